@@ -9,7 +9,7 @@ use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 
 /// The port of `listen:` if an address names none.
-const PORT: u16 = 20003;
+const DEFAULT_PORT: u16 = 20003;
 
 /// A member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,40 +23,44 @@ pub(crate) enum Address {
 impl Address {
     /// Reads `https://host[:port]`, `host:port` or `host`; the port is 20003 unless given.
     pub(crate) fn parse(text: &str) -> Result<Address, Error> {
-        let refuse = |reason: &str| Error::Address { text: shown(text), reason: reason.to_owned() };
+        let invalid =
+            |reason: &str| Error::Address { text: sanitize(text), reason: reason.to_owned() };
         let text = text.trim();
         let rest = match text.split_once("://") {
             Some(("https", rest)) => rest,
-            Some(_) => return Err(refuse("only https: is served")),
+            Some(_) => return Err(invalid("only https: is served")),
             None => text,
         };
         let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
         let host = authority.rsplit('@').next().unwrap_or(authority);
         if host.matches(':').count() > 1 && !host.starts_with('[') {
-            return Err(refuse("an IPv6 address stands in brackets: https://[::1]:20003"));
+            return Err(invalid("an IPv6 address stands in brackets: https://[::1]:20003"));
         }
         if host.len() != authority.len() {
-            return Err(refuse("user and password do not belong into an address"));
+            return Err(invalid("user and password do not belong into an address"));
         }
-        let host = in_ascii(host);
+        let host = host_to_ascii(host);
         let after_host = host.rsplit(']').next().unwrap_or(&host);
-        let port = if after_host.contains(':') { String::new() } else { format!(":{PORT}") };
-        let member = member(&format!("{host}{port}"));
-        member.map(Address::Https).ok_or_else(|| refuse("it must be a host, and a port in numbers"))
+        let port =
+            if after_host.contains(':') { String::new() } else { format!(":{DEFAULT_PORT}") };
+        let member = parse_authority(&format!("{host}{port}"));
+        member
+            .map(Address::Https)
+            .ok_or_else(|| invalid("it must be a host, and a port in numbers"))
     }
 
     /// `number:port` of where it leads; nothing for a name that this machine does not know.
-    pub(crate) fn numbers(&self) -> Vec<String> {
+    pub(crate) fn resolve(&self) -> Vec<String> {
         let Address::Https(member) = self else { return Vec::new() };
         let found = member.as_str().to_socket_addrs().into_iter().flatten();
         found.map(|address| address.to_string()).collect()
     }
 
     /// The address that a `Location` header names, seen from here.
-    pub(crate) fn redirected(&self, location: &str) -> Result<Address, Error> {
+    pub(crate) fn redirect_target(&self, location: &str) -> Result<Address, Error> {
         let refuse = |reason| Error::Redirect {
             address: self.to_string(),
-            location: shown(location),
+            location: sanitize(location),
             reason,
         };
         if !matches!(self, Address::Https(_)) {
@@ -69,25 +73,25 @@ impl Address {
             None if location.is_empty() || location.starts_with('/') => return Ok(self.clone()),
             None => return Err(refuse("it is no URL")),
         };
-        let place = place.split(['/', '?', '#']).next().unwrap_or_default();
-        if place.contains('@') {
+        let authority = place.split(['/', '?', '#']).next().unwrap_or_default();
+        if authority.contains('@') {
             return Err(refuse("it carries credentials"));
         }
-        let has_port = place.rsplit(']').next().unwrap_or(place).contains(':');
+        let has_port = authority.rsplit(']').next().unwrap_or(authority).contains(':');
         let port = if has_port { "" } else { ":443" };
-        let there = member(&format!("{place}{port}"));
-        there.map(Address::Https).ok_or_else(|| refuse("it is no URL"))
+        let target = parse_authority(&format!("{authority}{port}"));
+        target.map(Address::Https).ok_or_else(|| refuse("it is no URL"))
     }
 }
 
 /// `host:port`, if it is that.
-fn member(text: &str) -> Option<Authority> {
-    let member = text.parse::<Authority>().ok()?;
-    (!member.host().is_empty() && member.port_u16().is_some()).then_some(member)
+fn parse_authority(text: &str) -> Option<Authority> {
+    let authority = text.parse::<Authority>().ok()?;
+    (!authority.host().is_empty() && authority.port_u16().is_some()).then_some(authority)
 }
 
 /// A host's name as DNS has it: `münchen.example` is `xn--mnchen-3ya.example` there (RFC 3492).
-fn in_ascii(host: &str) -> String {
+fn host_to_ascii(host: &str) -> String {
     let label = |label: &str| match label.is_ascii() {
         true => label.to_owned(),
         false => format!("xn--{}", punycode(&label.to_lowercase())),
@@ -109,8 +113,8 @@ fn punycode(label: &str) -> String {
         for c in label.chars().map(u32::from) {
             delta += u32::from(c < next);
             if c == next {
-                put_number(delta, bias, &mut out);
-                bias = adapted(delta, done + 1, done == basic);
+                push_varint(delta, bias, &mut out);
+                bias = adapt_bias(delta, done + 1, done == basic);
                 (delta, done) = (0, done + 1);
             }
         }
@@ -120,7 +124,7 @@ fn punycode(label: &str) -> String {
 }
 
 /// A number in digits whose worth depends on `bias`.
-fn put_number(mut number: u32, bias: u32, out: &mut String) {
+fn push_varint(mut number: u32, bias: u32, out: &mut String) {
     let digit =
         |value: u32| char::from(b"abcdefghijklmnopqrstuvwxyz0123456789"[value as usize % 36]);
     for place in (36..).step_by(36) {
@@ -134,7 +138,7 @@ fn put_number(mut number: u32, bias: u32, out: &mut String) {
     out.push(digit(number));
 }
 
-fn adapted(delta: u32, count: u32, first: bool) -> u32 {
+fn adapt_bias(delta: u32, count: u32, first: bool) -> u32 {
     let mut delta = if first { delta / 700 } else { delta / 2 };
     delta += delta / count;
     let mut bias = 0;
@@ -146,7 +150,7 @@ fn adapted(delta: u32, count: u32, first: bool) -> u32 {
 }
 
 /// Shortens foreign text for a message. It drops control characters, and any login before the host.
-fn shown(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     let text = text.rsplit_once('@').map_or(text, |(_, host)| host);
     text.chars().filter(|c| !c.is_control()).take(200).collect()
 }
@@ -168,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_as_people_type_them() {
+    fn parses_typed_addresses() {
         for (text, means) in [
             ("https://10.0.0.1:20003", "https://10.0.0.1:20003"),
             ("https://10.0.0.1:20003/rpc2", "https://10.0.0.1:20003"),
@@ -193,18 +197,18 @@ mod tests {
     fn no_error_shows_the_password_in_an_address() {
         let here = Address::parse("https://n11:20003").unwrap();
         for text in ["https://admin:secret@n11", "admin:secret@n11", "https://admin:secret/@n11"] {
-            let errors = [Address::parse(text), here.redirected(text)].map(Result::unwrap_err);
+            let errors = [Address::parse(text), here.redirect_target(text)].map(Result::unwrap_err);
             assert!(!format!("{errors:?}").contains("secret"), "{errors:?}");
         }
     }
 
     #[test]
-    fn a_redirect_leads_to_a_member_over_tls_or_nowhere() {
+    fn redirects_need_https_without_credentials() {
         let here = Address::parse("https://n11:20003").unwrap();
-        let there = here.redirected("https://10.0.0.2:20003/rpc2?x=1").unwrap();
+        let there = here.redirect_target("https://10.0.0.2:20003/rpc2?x=1").unwrap();
         assert_eq!(there.to_string(), "https://10.0.0.2:20003");
         for location in ["http://10.0.0.2:20003/", "https://a:b@10.0.0.2/", "file:///etc/passwd"] {
-            assert!(here.redirected(location).is_err(), "{location}");
+            assert!(here.redirect_target(location).is_err(), "{location}");
         }
     }
 }

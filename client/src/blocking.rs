@@ -54,38 +54,38 @@ impl Client {
         &self.inner
     }
 
-    fn on<F: Future>(&self, call: F) -> F::Output {
+    fn block_on<F: Future>(&self, call: F) -> F::Output {
         self.runtime.block_on(call)
     }
 
     /// See [`crate::Client::call`].
     pub fn call(&self, method: &str, params: Value, repeatable: bool) -> Result<Value, Error> {
-        self.on(self.inner.call(method, params, repeatable))
+        self.block_on(self.inner.call(method, params, repeatable))
     }
 
     /// See [`crate::Client::batch`].
     pub fn batch(&self, calls: &[(&str, Value)]) -> Result<Vec<Result<Value, Error>>, Error> {
-        self.on(self.inner.batch(calls))
+        self.block_on(self.inner.batch(calls))
     }
 
     /// See [`crate::Client::job_list`].
     pub fn job_list(&self) -> Result<Vec<String>, Error> {
-        self.on(self.inner.job_list())
+        self.block_on(self.inner.job_list())
     }
 
     /// See [`crate::Client::job_help`].
     pub fn job_help(&self, name: &str) -> Result<String, Error> {
-        self.on(self.inner.job_help(name))
+        self.block_on(self.inner.job_help(name))
     }
 
     /// See [`crate::Client::job_desc`].
     pub fn job_desc(&self, name: &str) -> Result<JobDescription, Error> {
-        self.on(self.inner.job_desc(name))
+        self.block_on(self.inner.job_desc(name))
     }
 
     /// See [`crate::Client::job_descs`].
     pub fn job_descs(&self, names: &[String]) -> Result<Vec<JobDescription>, Error> {
-        self.on(self.inner.job_descs(names))
+        self.block_on(self.inner.job_descs(names))
     }
 
     /// See [`crate::Client::start`].
@@ -95,7 +95,7 @@ impl Client {
         params: Value,
         options: &StartOptions,
     ) -> Result<String, Error> {
-        self.on(self.inner.start(name, params, options))
+        self.block_on(self.inner.start(name, params, options))
     }
 
     /// See [`crate::Client::exec`].
@@ -105,7 +105,7 @@ impl Client {
         params: Value,
         options: &StartOptions,
     ) -> Result<ResultObject, Error> {
-        self.on(self.inner.exec(name, params, options))
+        self.block_on(self.inner.exec(name, params, options))
     }
 
     /// See [`crate::Client::exec_within`].
@@ -116,7 +116,7 @@ impl Client {
         options: &StartOptions,
         wait: Duration,
     ) -> Result<ResultObject, Error> {
-        self.on(self.inner.exec_within(name, params, options, wait))
+        self.block_on(self.inner.exec_within(name, params, options, wait))
     }
 
     /// See [`crate::Client::run`].
@@ -126,52 +126,52 @@ impl Client {
         params: Value,
         options: &StartOptions,
     ) -> Result<ResultObject, Error> {
-        self.on(self.inner.run(name, params, options))
+        self.block_on(self.inner.run(name, params, options))
     }
 
     /// See [`crate::Client::wait`].
     pub fn wait(&self, job: &str, within: Option<Duration>) -> Result<bool, Error> {
-        self.on(self.inner.wait(job, within))
+        self.block_on(self.inner.wait(job, within))
     }
 
     /// See [`crate::Client::finished`].
     pub fn finished(&self, job: &str) -> Result<bool, Error> {
-        self.on(self.inner.finished(job))
+        self.block_on(self.inner.finished(job))
     }
 
     /// See [`crate::Client::result`].
     pub fn result(&self, job: &str) -> Result<ResultObject, Error> {
-        self.on(self.inner.result(job))
+        self.block_on(self.inner.result(job))
     }
 
     /// See [`crate::Client::info`].
     pub fn info(&self, job: &str) -> Result<Value, Error> {
-        self.on(self.inner.info(job))
+        self.block_on(self.inner.info(job))
     }
 
     /// See [`crate::Client::file`].
     pub fn file(&self, job: &str) -> Result<String, Error> {
-        self.on(self.inner.file(job))
+        self.block_on(self.inner.file(job))
     }
 
     /// See [`crate::Client::command_output`].
     pub fn command_output(&self, job: &str, command: &str) -> Result<String, Error> {
-        self.on(self.inner.command_output(job, command))
+        self.block_on(self.inner.command_output(job, command))
     }
 
     /// See [`crate::Client::output_piece`].
     pub fn output_piece(&self, job: &str, command: &str, from: u64) -> Result<OutputPiece, Error> {
-        self.on(self.inner.output_piece(job, command, from))
+        self.block_on(self.inner.output_piece(job, command, from))
     }
 
     /// See [`crate::Client::cancel`].
     pub fn cancel(&self, job: &str) -> Result<Cancelled, Error> {
-        self.on(self.inner.cancel(job))
+        self.block_on(self.inner.cancel(job))
     }
 
     /// See [`crate::Client::history`].
     pub fn history(&self, filter: &Map<String, Value>) -> Result<HistoryPage, Error> {
-        self.on(self.inner.history(filter))
+        self.block_on(self.inner.history(filter))
     }
 
     /// See [`crate::Client::history_pages`].
@@ -191,22 +191,22 @@ impl Client {
         password: &Secret,
         lifetime: Option<Duration>,
     ) -> Result<Login, Error> {
-        self.on(self.inner.login(user, password, lifetime))
+        self.block_on(self.inner.login(user, password, lifetime))
     }
 
     /// See [`crate::Client::logout`].
     pub fn logout(&self, token: &Secret) -> Result<(), Error> {
-        self.on(self.inner.logout(token))
+        self.block_on(self.inner.logout(token))
     }
 
     /// See [`crate::Client::state`].
     pub fn state(&self) -> Result<Value, Error> {
-        self.on(self.inner.state())
+        self.block_on(self.inner.state())
     }
 
     /// See [`crate::Client::health`].
     pub fn health(&self) -> Vec<(String, Result<Health, Error>)> {
-        self.on(self.inner.health())
+        self.block_on(self.inner.health())
     }
 }
 

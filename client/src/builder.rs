@@ -1,10 +1,10 @@
 //! Builds a client from addresses, a CA certificate, credentials and timeouts.
 
 use crate::address::Address;
-use crate::call::{Caller, Credentials, Patience};
+use crate::call_retry::{CallTimeouts, Credentials, RpcCaller};
 use crate::client::Client;
 use crate::error::Error;
-use crate::members::Roster;
+use crate::members::NodeAddresses;
 use crate::secret::Secret;
 use crate::tls::{self, ClientCertificate};
 use crate::transport::Transport;
@@ -20,23 +20,23 @@ pub struct ClientBuilder {
     ca_file: Option<PathBuf>,
     certificate: Option<ClientCertificate>,
     user: Option<String>,
-    password: Option<Password>,
-    token: Option<Password>,
-    patience: Patience,
-    only_given: bool,
+    password: Option<SecretSource>,
+    token: Option<SecretSource>,
+    timeouts: CallTimeouts,
+    no_discovery: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Password {
+enum SecretSource {
     Given(Secret),
     File(PathBuf),
 }
 
-impl Password {
+impl SecretSource {
     fn read(self, what: &'static str) -> Result<Secret, Error> {
         match self {
-            Password::Given(secret) => Ok(secret),
-            Password::File(path) => Secret::read(&path).map_err(|source| Error::File {
+            SecretSource::Given(secret) => Ok(secret),
+            SecretSource::File(path) => Secret::read(&path).map_err(|source| Error::File {
                 what,
                 path,
                 source: source.into(),
@@ -90,28 +90,28 @@ impl ClientBuilder {
     /// The user's password.
     #[must_use]
     pub fn password(mut self, password: Secret) -> Self {
-        self.password = Some(Password::Given(password));
+        self.password = Some(SecretSource::Given(password));
         self
     }
 
     /// A file that holds the user's password.
     #[must_use]
     pub fn password_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.password = Some(Password::File(path.into()));
+        self.password = Some(SecretSource::File(path.into()));
         self
     }
 
     /// A token of `user_login`; used instead of user and password.
     #[must_use]
     pub fn token(mut self, token: Secret) -> Self {
-        self.token = Some(Password::Given(token));
+        self.token = Some(SecretSource::Given(token));
         self
     }
 
     /// A file that holds a token.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.token = Some(Password::File(path.into()));
+        self.token = Some(SecretSource::File(path.into()));
         self
     }
 
@@ -119,15 +119,15 @@ impl ClientBuilder {
     /// first failure. Default: 30 s, which outlasts an election many times over.
     #[must_use]
     pub fn retry_for(mut self, within: Duration) -> Self {
-        self.patience.retry_for = within;
+        self.timeouts.retry_for = within;
         self
     }
 
     /// Calls `tell` once in a call that goes on without an answer after this time: a person who
     /// waits wants to know for what.
     #[must_use]
-    pub fn when_waiting(mut self, after: Duration, tell: fn(&Error)) -> Self {
-        self.patience.waiting = Some((after, tell));
+    pub fn when_waiting(mut self, after: Duration, callback: fn(&Error)) -> Self {
+        self.timeouts.on_waiting = Some((after, callback));
         self
     }
 
@@ -135,7 +135,7 @@ impl ClientBuilder {
     /// 60 s.
     #[must_use]
     pub fn answer_within(mut self, within: Duration) -> Self {
-        self.patience.answer_within = within;
+        self.timeouts.response_timeout = within;
         self
     }
 
@@ -144,7 +144,7 @@ impl ClientBuilder {
     /// verified by the same CA.
     #[must_use]
     pub fn learn_members(mut self, learn: bool) -> Self {
-        self.only_given = !learn;
+        self.no_discovery = !learn;
         self
     }
 
@@ -171,7 +171,7 @@ impl ClientBuilder {
         }
         let tls = match (&self.socket, &self.ca_file) {
             (Some(_), _) => None,
-            (None, Some(ca_file)) => Some(tls::config(ca_file, self.certificate.as_ref())?),
+            (None, Some(ca_file)) => Some(tls::client_config(ca_file, self.certificate.as_ref())?),
             (None, None) => {
                 return Err(Error::Tls {
                     source: "the cluster's CA file is not given; without it nobody can tell who \
@@ -190,8 +190,8 @@ impl ClientBuilder {
         };
         let transport = Transport::new(tls);
         // Behind a local socket there is one node, and it finds the master itself.
-        let learns = self.socket.is_none() && !self.only_given;
-        let roster = Roster::new(members, learns);
-        Ok(Client::new(Caller::new(roster, transport, credentials, self.patience)))
+        let discovers = self.socket.is_none() && !self.no_discovery;
+        let roster = NodeAddresses::new(members, discovers);
+        Ok(Client::new(RpcCaller::new(roster, transport, credentials, self.timeouts)))
     }
 }

@@ -4,7 +4,7 @@
 //! daemon. How a call reaches the master is `call`'s.
 
 use crate::builder::ClientBuilder;
-use crate::call::{Call, Caller, Credentials};
+use crate::call_retry::{Credentials, RpcCall, RpcCaller};
 use crate::description::JobDescription;
 use crate::error::Error;
 use crate::events::{EventFilter, EventStream};
@@ -23,14 +23,14 @@ use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
 /// Longest time that one `job_wait` or `job_exec` stays open: a loop of them notices a lost
 /// master, one long call does not.
-const WAIT_ONE: Duration = Duration::from_secs(30);
+const LONG_POLL_MAX: Duration = Duration::from_secs(30);
 /// Pause after a wait that ended long before its time.
-const AFTER_EARLY: Duration = Duration::from_secs(1);
+const EARLY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A client of one cluster. Cloning is cheap, clones share connections and login.
 #[derive(Clone, Debug)]
 pub struct Client {
-    caller: Arc<Caller>,
+    caller: Arc<RpcCaller>,
 }
 
 /// The response of `job_cancel`.
@@ -79,7 +79,7 @@ impl Client {
         ClientBuilder::default()
     }
 
-    pub(crate) fn new(caller: Caller) -> Client {
+    pub(crate) fn new(caller: RpcCaller) -> Client {
         Client { caller: Arc::new(caller) }
     }
 
@@ -95,7 +95,9 @@ impl Client {
         repeatable: bool,
     ) -> Result<Value, Error> {
         let waits = Duration::ZERO;
-        self.caller.call(&Call { method, params, repeatable, login: true, waits }).await
+        self.caller
+            .call(&RpcCall { method, params, repeatable, login: true, server_wait: waits })
+            .await
     }
 
     /// Several calls in one request; all of them must be repeatable. The outer error is of the
@@ -107,7 +109,11 @@ impl Client {
         self.caller.batch(calls).await
     }
 
-    pub(crate) async fn read(&self, method: &str, params: Value) -> Result<Value, Error> {
+    pub(crate) async fn call_repeatable(
+        &self,
+        method: &str,
+        params: Value,
+    ) -> Result<Value, Error> {
         self.call(method, params, true).await
     }
 
@@ -119,7 +125,9 @@ impl Client {
         repeatable: bool,
         waits: Duration,
     ) -> Result<Value, Error> {
-        self.caller.call(&Call { method, params, repeatable, login: true, waits }).await
+        self.caller
+            .call(&RpcCall { method, params, repeatable, login: true, server_wait: waits })
+            .await
     }
 
     /// The names of all jobs, sorted.
@@ -127,8 +135,8 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call).
     pub async fn job_list(&self) -> Result<Vec<String>, Error> {
-        let reply = self.read("job_list", json!([])).await?;
-        typed("job_list", reply)
+        let reply = self.call_repeatable("job_list", json!([])).await?;
+        parse_reply("job_list", reply)
     }
 
     /// The help text of a job.
@@ -136,8 +144,8 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call).
     pub async fn job_help(&self, name: &str) -> Result<String, Error> {
-        let reply = self.read("job_help", json!([name])).await?;
-        typed("job_help", reply)
+        let reply = self.call_repeatable("job_help", json!([name])).await?;
+        parse_reply("job_help", reply)
     }
 
     /// A job's declaration.
@@ -145,7 +153,7 @@ impl Client {
     /// # Errors
     /// `unknown_job`; else as [`call`](Self::call).
     pub async fn job_desc(&self, name: &str) -> Result<JobDescription, Error> {
-        described(name, self.read("job_desc", json!([name])).await?)
+        parse_job_desc(name, self.call_repeatable("job_desc", json!([name])).await?)
     }
 
     /// The declarations of several jobs in one request.
@@ -155,7 +163,7 @@ impl Client {
     pub async fn job_descs(&self, names: &[String]) -> Result<Vec<JobDescription>, Error> {
         let calls: Vec<_> = names.iter().map(|name| ("job_desc", json!([name]))).collect();
         let replies = self.batch(&calls).await?;
-        names.iter().zip(replies).map(|(name, reply)| described(name, reply?)).collect()
+        names.iter().zip(replies).map(|(name, reply)| parse_job_desc(name, reply?)).collect()
     }
 
     /// Starts a job and returns its id. Safe to be called when the network is not: the start
@@ -170,7 +178,7 @@ impl Client {
         params: Value,
         options: &StartOptions,
     ) -> Result<String, Error> {
-        typed("job_start", self.submit("job_start", name, params, options, None).await?)
+        parse_reply("job_start", self.submit("job_start", name, params, options, None).await?)
     }
 
     /// Starts a job, waits for its last stage and returns its result, whatever its outcome. If
@@ -185,9 +193,9 @@ impl Client {
         params: Value,
         options: &StartOptions,
     ) -> Result<ResultObject, Error> {
-        let mut result = self.exec_within(name, params, options, WAIT_ONE).await?;
+        let mut result = self.exec_within(name, params, options, LONG_POLL_MAX).await?;
         if result.result_code == UNFINISHED {
-            match self.end_of(&result.result_jobid).await {
+            match self.wait_for_result(&result.result_jobid).await {
                 Ok(ended) => return Ok(ended),
                 // As an error it would look like a call that made no job.
                 Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
@@ -196,7 +204,7 @@ impl Client {
         Ok(result)
     }
 
-    async fn end_of(&self, job: &str) -> Result<ResultObject, Error> {
+    async fn wait_for_result(&self, job: &str) -> Result<ResultObject, Error> {
         self.wait(job, None).await?;
         self.result(job).await
     }
@@ -213,7 +221,7 @@ impl Client {
         options: &StartOptions,
         wait: Duration,
     ) -> Result<ResultObject, Error> {
-        typed("job_exec", self.submit("job_exec", name, params, options, Some(wait)).await?)
+        parse_reply("job_exec", self.submit("job_exec", name, params, options, Some(wait)).await?)
     }
 
     async fn submit(
@@ -224,16 +232,16 @@ impl Client {
         options: &StartOptions,
         wait: Option<Duration>,
     ) -> Result<Value, Error> {
-        let mut own = options.request_id.is_none();
-        let mut key = self.key(options).await;
+        let mut is_generated = options.request_id.is_none();
+        let mut key = self.request_id_for(options).await;
         loop {
             let kwargs = options.kwargs(params.clone(), &key, wait.map(|wait| wait.as_secs()));
             let call = json!([name, kwargs]);
             match self.call_waiting(method, call, true, wait.unwrap_or_default()).await {
-                Err(error) if own && error.is_expired_key() => {
+                Err(error) if is_generated && error.is_expired_key() => {
                     // Its time is that of a member whose clock is behind. Nothing has begun, and a
                     // key without a time in it is never too old.
-                    own = false;
+                    is_generated = false;
                     key = format!("n-{key}");
                 }
                 answer => return answer,
@@ -264,17 +272,17 @@ impl Client {
         let started = Instant::now();
         let left = |most| within.map_or(most, |w| w.saturating_sub(started.elapsed()).min(most));
         loop {
-            let wait = left(WAIT_ONE);
+            let wait = left(LONG_POLL_MAX);
             let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
             let (call, began) = (json!([job, seconds]), Instant::now());
             let reply = self.call_waiting("job_wait", call, true, wait).await?;
-            let done: bool = typed("job_wait", reply)?;
+            let done: bool = parse_reply("job_wait", reply)?;
             if done || within.is_some_and(|within| started.elapsed() >= within) {
                 return Ok(done);
             }
             if began.elapsed() < wait / 2 {
                 // A node that drains says `false` at once; the next master will say it later.
-                tokio::time::sleep(left(AFTER_EARLY)).await;
+                tokio::time::sleep(left(EARLY_PAUSE)).await;
             }
         }
     }
@@ -284,7 +292,7 @@ impl Client {
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).
     pub async fn finished(&self, job: &str) -> Result<bool, Error> {
-        typed("job_finished", self.read("job_finished", json!([job])).await?)
+        parse_reply("job_finished", self.call_repeatable("job_finished", json!([job])).await?)
     }
 
     /// A job's result; while it runs, with code 5.
@@ -292,7 +300,7 @@ impl Client {
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).
     pub async fn result(&self, job: &str) -> Result<ResultObject, Error> {
-        typed("job_result", self.read("job_result", json!([job])).await?)
+        parse_reply("job_result", self.call_repeatable("job_result", json!([job])).await?)
     }
 
     /// A job's record so far.
@@ -300,7 +308,7 @@ impl Client {
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).
     pub async fn info(&self, job: &str) -> Result<Value, Error> {
-        self.read("job_info", json!([job])).await
+        self.call_repeatable("job_info", json!([job])).await
     }
 
     /// A job's file, YAML text.
@@ -308,7 +316,7 @@ impl Client {
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).
     pub async fn file(&self, job: &str) -> Result<String, Error> {
-        typed("job_file", self.read("job_file", json!([job])).await?)
+        parse_reply("job_file", self.call_repeatable("job_file", json!([job])).await?)
     }
 
     /// All that a command of a job printed; `command` is its name in the job's record.
@@ -317,7 +325,7 @@ impl Client {
     /// `unknown_job_id`; `invalid_arguments` if the job has no such command; `too_busy` if no
     /// member that has it answers; else as [`call`](Self::call).
     pub async fn command_output(&self, job: &str, command: &str) -> Result<String, Error> {
-        typed("job_file", self.read("job_file", json!([job, command])).await?)
+        parse_reply("job_file", self.call_repeatable("job_file", json!([job, command])).await?)
     }
 
     /// The bytes that a command of a job printed, from one on: a mebibyte at most, and where the
@@ -331,7 +339,7 @@ impl Client {
         command: &str,
         from: u64,
     ) -> Result<OutputPiece, Error> {
-        let reply = self.read("job_output", json!([job, command, from])).await?;
+        let reply = self.call_repeatable("job_output", json!([job, command, from])).await?;
         let bytes = reply["piece"][BASE64_KEY].as_str().and_then(|text| STANDARD.decode(text).ok());
         match (bytes, reply["output_bytes"].as_u64()) {
             (Some(bytes), Some(printed)) => {
@@ -354,7 +362,7 @@ impl Client {
         let params = json!([job]);
         let (reply, lost) = match self.call("job_cancel", params.clone(), false).await {
             Err(lost) if lost.code() == Some(ErrorCode::OutcomeUnknown) => {
-                (self.read("job_cancel", params).await?, Some(lost))
+                (self.call_repeatable("job_cancel", params).await?, Some(lost))
             }
             reply => (reply?, None),
         };
@@ -364,7 +372,7 @@ impl Client {
             (Some("too_late"), None) => Ok(Cancelled::TooLate),
             // Too late for the second call, and perhaps by the first.
             (Some("too_late"), Some(lost)) => Err(lost),
-            _ => Err(unclear("job_cancel", "none of its three words")),
+            _ => Err(malformed_reply("job_cancel", "none of its three words")),
         }
     }
 
@@ -373,8 +381,9 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call).
     pub async fn history(&self, filter: &Map<String, Value>) -> Result<HistoryPage, Error> {
-        let reply = self.read("job_history", json!([filter])).await?;
-        HistoryPage::from_reply(reply).ok_or_else(|| unclear("job_history", "no list of records"))
+        let reply = self.call_repeatable("job_history", json!([filter])).await?;
+        HistoryPage::from_reply(reply)
+            .ok_or_else(|| malformed_reply("job_history", "no list of records"))
     }
 
     /// All pages of the history that match a filter.
@@ -402,9 +411,16 @@ impl Client {
             Some(time) => json!([user, password.expose(), time.as_secs()]),
         };
         let waits = Duration::ZERO;
-        let call = Call { method: "user_login", params, repeatable: true, login: false, waits };
+        let call = RpcCall {
+            method: "user_login",
+            params,
+            repeatable: true,
+            login: false,
+            server_wait: waits,
+        };
         let reply = self.caller.call(&call).await?;
-        let token = reply["token"].as_str().ok_or_else(|| unclear("user_login", "no token"))?;
+        let token =
+            reply["token"].as_str().ok_or_else(|| malformed_reply("user_login", "no token"))?;
         let token = Secret::new(token);
         self.caller.set_credentials(Credentials::Token(token.clone()));
         let expires = reply["expires"].as_str().unwrap_or_default().to_owned();
@@ -416,7 +432,7 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call).
     pub async fn logout(&self, token: &Secret) -> Result<(), Error> {
-        self.read("user_logout", json!([token.expose()])).await.map(drop)
+        self.call_repeatable("user_logout", json!([token.expose()])).await.map(drop)
     }
 
     /// The caller as the cluster authenticates it: `{user, groups, via, expires}`.
@@ -424,7 +440,7 @@ impl Client {
     /// # Errors
     /// As [`call`](Self::call).
     pub async fn state(&self) -> Result<Value, Error> {
-        self.read("user_state", json!([])).await
+        self.call_repeatable("user_state", json!([])).await
     }
 
     /// `GET /health/ready` of every member given to the builder: its address, and what it says or
@@ -442,21 +458,21 @@ impl Client {
         found
     }
 
-    async fn key(&self, options: &StartOptions) -> String {
+    async fn request_id_for(&self, options: &StartOptions) -> String {
         match &options.request_id {
             Some(key) => key.clone(),
             None if options.volatile => String::new(),
             None => {
-                if !self.caller.clock.known() {
-                    self.caller.learn_time().await;
+                if !self.caller.clock.is_synced() {
+                    self.caller.sync_clock().await;
                 }
-                request_id::fresh(&self.caller.clock)
+                request_id::generate(&self.caller.clock)
             }
         }
     }
 }
 
-fn described(name: &str, reply: Value) -> Result<JobDescription, Error> {
+fn parse_job_desc(name: &str, reply: Value) -> Result<JobDescription, Error> {
     match (&reply[0], &reply[1]) {
         (Value::Bool(true), details) => Ok(JobDescription::from_details(name, details)),
         (Value::Bool(false), message) => {
@@ -464,15 +480,15 @@ fn described(name: &str, reply: Value) -> Result<JobDescription, Error> {
             let error = RpcError::new(ErrorCode::UnknownJob, message);
             Err(error.field("name").hint("`tiebeam jobs` lists them").into())
         }
-        _ => Err(unclear("job_desc", "neither [true, …] nor [false, …]")),
+        _ => Err(malformed_reply("job_desc", "neither [true, …] nor [false, …]")),
     }
 }
 
-fn typed<T: serde::de::DeserializeOwned>(method: &str, reply: Value) -> Result<T, Error> {
-    serde_json::from_value(reply).map_err(|error| unclear(method, &error.to_string()))
+fn parse_reply<T: serde::de::DeserializeOwned>(method: &str, reply: Value) -> Result<T, Error> {
+    serde_json::from_value(reply).map_err(|error| malformed_reply(method, &error.to_string()))
 }
 
-fn unclear(method: &str, reason: &str) -> Error {
+fn malformed_reply(method: &str, reason: &str) -> Error {
     Error::Answer {
         address: "the cluster".to_owned(),
         method: method.to_owned(),

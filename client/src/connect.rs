@@ -4,7 +4,7 @@
 //! which keeps connections.
 
 use crate::error::Source;
-use crate::resolver::Names;
+use crate::resolver::FallbackResolver;
 use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
@@ -24,7 +24,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Time for a connection and its TLS handshake: members are near.
-const CONNECT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Head start of a name's first address before the next one is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(250);
 
@@ -32,26 +32,26 @@ const HEAD_START: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     pub(crate) tls: Arc<ClientConfig>,
-    pub(crate) names: Arc<Names>,
+    pub(crate) dns: Arc<FallbackResolver>,
 }
 
 impl tower_service::Service<Uri> for Connector {
-    type Response = Stream;
+    type Response = NodeStream;
     type Error = Source;
-    type Future = Pin<Box<dyn Future<Output = Result<Stream, Source>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<NodeStream, Source>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Source>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (tls, names) = (Arc::clone(&self.tls), Arc::clone(&self.names));
+        let (tls, dns) = (Arc::clone(&self.tls), Arc::clone(&self.dns));
         Box::pin(async move {
             let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-            let found = names.find(&host, uri.port_u16().unwrap_or(443)).await?;
-            let connected = tokio::time::timeout(CONNECT, connect(&host, found, tls)).await;
-            let (stream, number) = connected.map_err(|_late| "no connection in 5 s")??;
-            names.worked(&host, number);
+            let found = dns.resolve(&host, uri.port_u16().unwrap_or(443)).await?;
+            let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect(&host, found, tls)).await;
+            let (stream, peer) = connected.map_err(|_late| "no connection in 5 s")??;
+            dns.record_success(&host, peer);
             Ok(stream)
         })
     }
@@ -61,17 +61,17 @@ async fn connect(
     host: &str,
     found: Vec<SocketAddr>,
     tls: Arc<ClientConfig>,
-) -> Result<(Stream, SocketAddr), Source> {
-    let stream = first_of(found.into_iter()).await?;
+) -> Result<(NodeStream, SocketAddr), Source> {
+    let stream = connect_first(found.into_iter()).await?;
     stream.set_nodelay(true)?;
-    let number = stream.peer_addr()?;
+    let peer = stream.peer_addr()?;
     let name = ServerName::try_from(host.to_owned())?;
     let secured = TlsConnector::from(tls).connect(name, stream).await?;
-    Ok((Stream(TokioIo::new(secured)), number))
+    Ok((NodeStream(TokioIo::new(secured)), peer))
 }
 
 /// The stream to the address that answers first; each has a head start before the next.
-async fn first_of(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+async fn connect_first(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
     let mut tries = JoinSet::new();
     for (at, address) in (0..).zip(addresses) {
         tries.spawn(async move {
@@ -91,9 +91,9 @@ async fn first_of(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<Tcp
 
 /// A connection with TLS on.
 #[derive(Debug)]
-pub(crate) struct Stream(TokioIo<TlsStream<TcpStream>>);
+pub(crate) struct NodeStream(TokioIo<TlsStream<TcpStream>>);
 
-impl Connection for Stream {
+impl Connection for NodeStream {
     fn connected(&self) -> Connected {
         let (_, session) = self.0.inner().get_ref();
         match session.alpn_protocol() {
@@ -103,7 +103,7 @@ impl Connection for Stream {
     }
 }
 
-impl Read for Stream {
+impl Read for NodeStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -113,7 +113,7 @@ impl Read for Stream {
     }
 }
 
-impl Write for Stream {
+impl Write for NodeStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -49,12 +49,12 @@ impl JobDescription {
         for (index, mandatory) in [(1, true), (2, false)] {
             for (key, described) in at(index).as_object().unwrap_or(&Map::new()) {
                 let schema = &schema["properties"][key];
-                parameters.insert(key.clone(), parameter(described, schema, mandatory));
+                parameters.insert(key.clone(), parse_parameter(described, schema, mandatory));
             }
         }
-        let substitutes = at(3)
-            .as_object()
-            .map(|map| map.iter().map(|(key, others)| (key.clone(), words(others))).collect());
+        let substitutes = at(3).as_object().map(|map| {
+            map.iter().map(|(key, others)| (key.clone(), parse_names(others))).collect()
+        });
         JobDescription {
             name: name.to_owned(),
             summary: text(0),
@@ -67,11 +67,11 @@ impl JobDescription {
     }
 }
 
-fn parameter(described: &Value, schema: &Value, mandatory: bool) -> Parameter {
+fn parse_parameter(described: &Value, schema: &Value, mandatory: bool) -> Parameter {
     let types = match schema {
         // A schema without a type takes anything.
-        Value::Object(_) => words(&schema["type"]),
-        _ => words(&described["type"]),
+        Value::Object(_) => parse_names(&schema["type"]),
+        _ => parse_names(&described["type"]),
     };
     Parameter {
         description: described["desc"].as_str().unwrap_or_default().to_owned(),
@@ -84,14 +84,14 @@ fn parameter(described: &Value, schema: &Value, mandatory: bool) -> Parameter {
 }
 
 /// `"str"`, `"str, int"`, `"str|int"`, `["str", "int"]`: all say the same kind of thing.
-fn words(value: &Value) -> Vec<String> {
+fn parse_names(value: &Value) -> Vec<String> {
     match value {
         Value::String(text) => text
             .split(|c: char| !c.is_alphanumeric() && c != '_')
             .filter(|word| !word.is_empty() && *word != "or")
             .map(str::to_owned)
             .collect(),
-        Value::Array(items) => items.iter().flat_map(words).collect(),
+        Value::Array(items) => items.iter().flat_map(parse_names).collect(),
         _ => Vec::new(),
     }
 }
@@ -102,7 +102,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_declaration_is_read_and_a_short_one_is_no_panic() {
+    fn parses_full_and_truncated_declarations() {
         let details = json!([
             "makes a user",
             {"username": {"desc": "name", "type": "str"}},

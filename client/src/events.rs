@@ -94,14 +94,14 @@ pub struct EventStream {
     /// The poll under way. It outlives a [`next`](Self::next) that is given up, and so do the
     /// events that it brings.
     polling: JoinSet<Result<Value, Error>>,
-    waiting: VecDeque<Event>,
+    pending: VecDeque<Event>,
     renewals: u32,
 }
 
 impl EventStream {
     pub(crate) fn new(client: Client, filter: EventFilter) -> EventStream {
-        let (polling, waiting) = (JoinSet::new(), VecDeque::new());
-        EventStream { client, filter, subscription: None, polling, waiting, renewals: 0 }
+        let (polling, pending) = (JoinSet::new(), VecDeque::new());
+        EventStream { client, filter, subscription: None, polling, pending, renewals: 0 }
     }
 
     /// The cursor to go on from, after the last event that was returned.
@@ -118,7 +118,7 @@ impl EventStream {
     /// again. Else as every call.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
-            if let Some(event) = self.waiting.pop_front() {
+            if let Some(event) = self.pending.pop_front() {
                 if let Some(gap) = event.value.get("gap") {
                     let from = gap["to"].as_str().unwrap_or_default().to_owned();
                     return Err(Error::EventGap { from });
@@ -147,7 +147,7 @@ impl EventStream {
                 Some(subscription) => subscription.clone(),
                 None => {
                     let filter = json!([self.filter.to_json()]);
-                    let reply = self.client.read("subscribe", filter).await?;
+                    let reply = self.client.call_repeatable("subscribe", filter).await?;
                     self.subscription.insert(reply).clone()
                 }
             };
@@ -160,10 +160,10 @@ impl EventStream {
         match self.polling.join_next().await {
             Some(Ok(Ok(Value::Array(events)))) => {
                 self.renewals = 0;
-                self.waiting.extend(events.into_iter().map(Event::from_value));
+                self.pending.extend(events.into_iter().map(Event::from_value));
                 Ok(())
             }
-            Some(Ok(Err(error))) if forgotten(&error) => self.renew(error),
+            Some(Ok(Err(error))) if needs_resubscribe(&error) => self.reset_subscription(error),
             Some(Ok(Err(error))) => Err(error),
             Some(Ok(Ok(_)) | Err(_)) | None => {
                 self.subscription = None;
@@ -178,7 +178,7 @@ impl EventStream {
 
     /// The node or master that knew the subscription is gone: the next poll makes another one, from
     /// the cursor.
-    fn renew(&mut self, error: Error) -> Result<(), Error> {
+    fn reset_subscription(&mut self, error: Error) -> Result<(), Error> {
         self.subscription = None;
         self.renewals += 1;
         if self.renewals > RENEWALS_MAX {
@@ -195,7 +195,7 @@ impl EventStream {
 
 /// Whether to subscribe again from the cursor: nobody knows the subscription, or an answer with
 /// events in it was lost.
-fn forgotten(error: &Error) -> bool {
+fn needs_resubscribe(error: &Error) -> bool {
     matches!(
         error.code(),
         Some(
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_names_only_what_is_wanted() {
+    fn filter_omits_unset_fields() {
         assert_eq!(EventFilter::default().to_json(), json!({"jobs": "mine"}));
         let filter = EventFilter {
             jobs: JobsFilter::Ids(vec!["11.2".into()]),

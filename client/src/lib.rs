@@ -44,9 +44,9 @@ pub mod verify;
 
 mod address;
 mod builder;
-mod call;
+mod call_retry;
 mod client;
-mod clock;
+mod cluster_clock;
 mod connect;
 mod description;
 mod error;

@@ -11,45 +11,45 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Interval for refreshing the list of nodes. It is long, because membership changes by hand.
-const LEARN_EVERY: Duration = Duration::from_secs(60);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 /// Learned members that are kept: 7 voters and 64 learners are all that a cluster can have.
-const LEARNED_MAX: usize = 71;
+const DISCOVERED_MAX: usize = 71;
 
 /// The members of a cluster, as far as a client knows them.
 #[derive(Debug)]
-pub(crate) struct Roster {
-    given: Vec<Address>,
-    learns: bool,
-    known: Mutex<Known>,
+pub(crate) struct NodeAddresses {
+    configured: Vec<Address>,
+    discovers: bool,
+    state: Mutex<DiscoveryState>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct DiscoveryState {
     master: Option<Address>,
-    learned: Vec<Address>,
-    asked: Option<Instant>,
+    discovered: Vec<Address>,
+    refreshed_at: Option<Instant>,
 }
 
-impl Roster {
+impl NodeAddresses {
     /// With the members that the client was given; `learns` if it is to ask for the others.
-    pub(crate) fn new(given: Vec<Address>, learns: bool) -> Roster {
-        Roster { given, learns, known: Mutex::default() }
+    pub(crate) fn new(configured: Vec<Address>, discovers: bool) -> NodeAddresses {
+        NodeAddresses { configured, discovers, state: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, DiscoveryState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The members that the client was given.
-    pub(crate) fn given(&self) -> &[Address] {
-        &self.given
+    pub(crate) fn configured(&self) -> &[Address] {
+        &self.configured
     }
 
     /// The master as far as known, then the members given, then those learned, each once.
-    pub(crate) fn order(&self) -> Vec<Address> {
-        let known = self.known();
+    pub(crate) fn try_order(&self) -> Vec<Address> {
+        let state = self.state();
         let mut order: Vec<Address> = Vec::new();
-        for address in known.master.iter().chain(&self.given).chain(&known.learned) {
+        for address in state.master.iter().chain(&self.configured).chain(&state.discovered) {
             if !order.contains(address) {
                 order.push(address.clone());
             }
@@ -58,32 +58,32 @@ impl Roster {
     }
 
     /// This member answered as the master; `None` if the one that did is none any more.
-    pub(crate) fn remember(&self, master: Option<Address>) {
-        self.known().master = master;
+    pub(crate) fn set_master(&self, master: Option<Address>) {
+        self.state().master = master;
     }
 
     /// The master that answered last.
     pub(crate) fn master(&self) -> Option<Address> {
-        self.known().master.clone()
+        self.state().master.clone()
     }
 
-    /// Whether the members are to be asked for now; true once in [`LEARN_EVERY`].
-    pub(crate) fn take_turn(&self) -> bool {
-        let mut known = self.known();
-        let due = known.asked.is_none_or(|asked| asked.elapsed() >= LEARN_EVERY);
-        if self.learns && due {
-            known.asked = Some(Instant::now());
+    /// Whether the members are to be asked for now; true once in [`DISCOVERY_INTERVAL`].
+    pub(crate) fn claim_discovery(&self) -> bool {
+        let mut state = self.state();
+        let due = state.refreshed_at.is_none_or(|at| at.elapsed() >= DISCOVERY_INTERVAL);
+        if self.discovers && due {
+            state.refreshed_at = Some(Instant::now());
         }
-        self.learns && due
+        self.discovers && due
     }
 
     /// Takes the addresses from a result of `node_list`, and skips invalid ones.
-    pub(crate) fn learn(&self, result: &Value) {
+    pub(crate) fn set_discovered(&self, result: &Value) {
         let nodes = result["result_output"].as_object();
         let addresses =
             nodes.into_iter().flatten().filter_map(|(_, node)| node["address"].as_str());
-        let learned = addresses.filter_map(|text| Address::parse(text).ok()).take(LEARNED_MAX);
-        self.known().learned = learned.collect();
+        let learned = addresses.filter_map(|text| Address::parse(text).ok()).take(DISCOVERED_MAX);
+        self.state().discovered = learned.collect();
     }
 }
 
@@ -93,19 +93,19 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_master_comes_first_and_what_was_learned_last() {
+    fn master_is_tried_first_and_discovered_nodes_last() {
         let address = |text: &str| Address::parse(text).expect("an address");
-        let roster = Roster::new(vec![address("a:1"), address("b:1")], true);
-        assert!(roster.take_turn() && !roster.take_turn());
+        let roster = NodeAddresses::new(vec![address("a:1"), address("b:1")], true);
+        assert!(roster.claim_discovery() && !roster.claim_discovery());
         let nodes = json!({"11": {"address": "b:1"}, "12": {"address": "c:1"},
             "13": {"address": "http://d:1"}, "14": {}});
-        roster.learn(&json!({"result_output": nodes}));
-        assert_eq!(roster.order(), [address("a:1"), address("b:1"), address("c:1")]);
-        roster.remember(Some(address("c:1")));
-        assert_eq!(roster.order(), [address("c:1"), address("a:1"), address("b:1")]);
-        roster.learn(&json!({"result_output": {"11": {"address": "e:1"}}}));
-        roster.remember(None);
-        assert_eq!(roster.order(), [address("a:1"), address("b:1"), address("e:1")]);
-        assert!(!Roster::new(Vec::new(), false).take_turn());
+        roster.set_discovered(&json!({"result_output": nodes}));
+        assert_eq!(roster.try_order(), [address("a:1"), address("b:1"), address("c:1")]);
+        roster.set_master(Some(address("c:1")));
+        assert_eq!(roster.try_order(), [address("c:1"), address("a:1"), address("b:1")]);
+        roster.set_discovered(&json!({"result_output": {"11": {"address": "e:1"}}}));
+        roster.set_master(None);
+        assert_eq!(roster.try_order(), [address("a:1"), address("b:1"), address("e:1")]);
+        assert!(!NodeAddresses::new(Vec::new(), false).claim_discovery());
     }
 }

@@ -11,29 +11,29 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The timeout of a lookup. It allows for one dead nameserver and one slow one.
-const LOOK_UP: Duration = Duration::from_secs(11);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(11);
 /// The shorter timeout of a lookup, when an earlier result can serve instead.
-const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
+const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The numbers to which names led, by name and port.
 #[derive(Debug, Default)]
-pub(crate) struct Names(Mutex<HashMap<(String, u16), SocketAddr>>);
+pub(crate) struct FallbackResolver(Mutex<HashMap<(String, u16), SocketAddr>>);
 
-impl Names {
+impl FallbackResolver {
     /// The numbers that a host leads to.
-    pub(crate) async fn find(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        if let Ok(number) = host.parse::<IpAddr>() {
-            return Ok(vec![SocketAddr::new(number, port)]);
+    pub(crate) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(ip) = host.parse::<IpAddr>() {
+            return Ok(vec![SocketAddr::new(ip, port)]);
         }
-        let known = {
-            let worked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            worked.get(&(host.to_owned(), port)).copied()
+        let cached = {
+            let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.get(&(host.to_owned(), port)).copied()
         };
-        let limit = if known.is_some() { LOOK_UP_AGAIN } else { LOOK_UP };
-        let asked = tokio::time::timeout(limit, tokio::net::lookup_host((host, port))).await;
-        match (asked, known) {
+        let limit = if cached.is_some() { CACHED_TIMEOUT } else { LOOKUP_TIMEOUT };
+        let lookup = tokio::time::timeout(limit, tokio::net::lookup_host((host, port))).await;
+        match (lookup, cached) {
             (Ok(Ok(found)), _) => Ok(found.collect()),
-            (_, Some(known)) => Ok(vec![known]),
+            (_, Some(cached)) => Ok(vec![cached]),
             (Ok(Err(error)), None) => Err(error),
             (Err(_late), None) => {
                 let text = format!("no nameserver answered in {} s", limit.as_secs());
@@ -43,9 +43,9 @@ impl Names {
     }
 
     /// The host led to this number, and somebody was there.
-    pub(crate) fn worked(&self, host: &str, number: SocketAddr) {
-        let mut worked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        worked.insert((host.to_owned(), number.port()), number);
+    pub(crate) fn record_success(&self, host: &str, address: SocketAddr) {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.insert((host.to_owned(), address.port()), address);
     }
 }
 
@@ -54,13 +54,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn where_a_name_led_last_is_used_when_nobody_knows_the_name() {
-        let (names, host) = (Names::default(), "no-such-member.invalid");
-        assert!(names.find(host, 7).await.is_err());
+    async fn failed_lookup_falls_back_to_cached_address() {
+        let (names, host) = (FallbackResolver::default(), "no-such-member.invalid");
+        assert!(names.resolve(host, 7).await.is_err());
         let number: SocketAddr = "127.0.0.9:7".parse().unwrap();
-        names.worked(host, number);
-        assert_eq!(names.find(host, 7).await.unwrap(), [number]);
-        assert!(names.find(host, 8).await.is_err(), "that is another member");
-        assert_eq!(names.find("127.0.0.9", 7).await.unwrap(), [number], "a number is no name");
+        names.record_success(host, number);
+        assert_eq!(names.resolve(host, 7).await.unwrap(), [number]);
+        assert!(names.resolve(host, 8).await.is_err(), "that is another member");
+        assert_eq!(names.resolve("127.0.0.9", 7).await.unwrap(), [number], "a number is no name");
     }
 }

@@ -43,12 +43,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn debug_shows_nothing_of_it() {
+    fn debug_hides_the_secret() {
         assert_eq!(format!("{:?}", Secret::new("hunter2")), "withheld");
     }
 
     #[test]
-    fn a_file_s_last_line_end_is_not_part_of_it() {
+    fn read_strips_trailing_newlines() {
         let path = std::env::temp_dir().join(format!("tiebeam-secret-{}", std::process::id()));
         for text in ["pw\n", "pw\r\n", "pw", "pw\n\n", "\u{feff}pw\r\n\r\n"] {
             std::fs::write(&path, text).unwrap();

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_asked_for_is_sent() {
+    fn kwargs_omit_unset_options() {
         let plain = StartOptions::default().kwargs(Value::Null, "k", None);
         assert_eq!(plain, json!({"params": {}, "request_id": "k"}));
         let options = StartOptions {

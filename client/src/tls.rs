@@ -25,12 +25,12 @@ pub(crate) struct ClientCertificate {
 }
 
 /// TLS 1.2 and 1.3 with the CA file's certificates as the only roots; HTTP/2 and HTTP/1.1.
-pub(crate) fn config(
+pub(crate) fn client_config(
     ca_file: &Path,
     certificate: Option<&ClientCertificate>,
 ) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Pinned::new(ca_file, provider.clone())?;
+    let verifier = CaFileVerifier::new(ca_file, provider.clone())?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::Tls { source: error.into() })?
@@ -39,10 +39,10 @@ pub(crate) fn config(
     let mut config = match certificate {
         None => builder.with_no_client_auth(),
         Some(pair) => {
-            let chain = certificates("client certificate", &pair.certificate)?;
-            let key = pem_text("client key", &pair.key)?;
+            let chain = read_certificates("client certificate", &pair.certificate)?;
+            let key = read_pem("client key", &pair.key)?;
             let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-                .map_err(|error| unreadable("client key", &pair.key, error))?;
+                .map_err(|error| file_error("client key", &pair.key, error))?;
             builder
                 .with_client_auth_cert(chain, key)
                 .map_err(|error| Error::Tls { source: error.into() })?
@@ -57,22 +57,25 @@ pub(crate) fn config(
 /// The latter is what `openssl req -x509` makes for a server: it says that it is an authority, for
 /// which the verifier below refuses it as a server's, while OpenSSL, Java and Go take it.
 #[derive(Debug)]
-struct Pinned {
+struct CaFileVerifier {
     verifier: Arc<WebPkiServerVerifier>,
     certificates: Vec<CertificateDer<'static>>,
 }
 
-impl Pinned {
-    fn new(ca_file: &Path, provider: Arc<rustls::crypto::CryptoProvider>) -> Result<Pinned, Error> {
-        let certificates = certificates("CA file", ca_file)?;
+impl CaFileVerifier {
+    fn new(
+        ca_file: &Path,
+        provider: Arc<rustls::crypto::CryptoProvider>,
+    ) -> Result<CaFileVerifier, Error> {
+        let certificates = read_certificates("CA file", ca_file)?;
         let mut roots = RootCertStore::empty();
         for certificate in &certificates {
             let added = roots.add(certificate.clone());
-            added.map_err(|error| unreadable("CA file", ca_file, error))?;
+            added.map_err(|error| file_error("CA file", ca_file, error))?;
         }
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().map_err(|error| Error::Tls { source: error.into() })?;
-        Ok(Pinned { verifier, certificates })
+        Ok(CaFileVerifier { verifier, certificates })
     }
 
     /// Whether a certificate was refused only for being an authority's, and is pinned itself. The
@@ -85,7 +88,7 @@ impl Pinned {
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for CaFileVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -133,22 +136,25 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
-fn pem_text(what: &'static str, path: &Path) -> Result<String, Error> {
-    let bytes = std::fs::read(path).map_err(|error| unreadable(what, path, error))?;
+fn read_pem(what: &'static str, path: &Path) -> Result<String, Error> {
+    let bytes = std::fs::read(path).map_err(|error| file_error(what, path, error))?;
     Ok(pem::text(&bytes))
 }
 
-fn certificates(what: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let text = pem_text(what, path)?;
+fn read_certificates(
+    what: &'static str,
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let text = read_pem(what, path)?;
     let found = CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| unreadable(what, path, error))?;
+        .map_err(|error| file_error(what, path, error))?;
     if found.is_empty() {
         return Err(Error::File { what, path: path.into(), source: "no certificate in it".into() });
     }
     Ok(found)
 }
 
-fn unreadable(what: &'static str, path: &Path, error: impl Into<Source>) -> Error {
+fn file_error(what: &'static str, path: &Path, error: impl Into<Source>) -> Error {
     Error::File { what, path: path.into(), source: error.into() }
 }

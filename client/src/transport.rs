@@ -17,13 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Largest answer in bytes: a whole configuration is 4 MiB, a page of records a few times that.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// What the daemon records as user agent.
 const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
 
 /// What came back.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct RawResponse {
     pub(crate) status: u16,
     pub(crate) location: Option<String>,
     pub(crate) retry_after: Option<Duration>,
@@ -33,7 +33,7 @@ pub(crate) struct Answer {
 
 /// Why nothing came back.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum SendFailure {
     /// The request did not leave: sending it elsewhere is safe.
     NotSent(Source),
     /// It may have arrived.
@@ -41,14 +41,14 @@ pub(crate) enum Failure {
 }
 
 /// What is sent.
-pub(crate) struct Request<'a> {
+pub(crate) struct RawRequest<'a> {
     /// The path; `/` for RPC.
     pub(crate) path: &'a str,
     /// `None` sends a GET.
     pub(crate) body: Option<Vec<u8>>,
     pub(crate) authorization: Option<HeaderValue>,
     /// The timeout for connecting and for the response together.
-    pub(crate) within: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// The connections of a client.
@@ -65,8 +65,7 @@ impl Transport {
         let mut pool = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
         pool.pool_timer(TokioTimer::new()).timer(TokioTimer::new());
         Transport {
-            https: tls
-                .map(|tls| pool.build(Connector { tls: Arc::new(tls), names: Arc::default() })),
+            https: tls.map(|tls| pool.build(Connector { tls: Arc::new(tls), dns: Arc::default() })),
         }
     }
 
@@ -74,41 +73,41 @@ impl Transport {
     pub(crate) async fn send(
         &self,
         address: &Address,
-        request: Request<'_>,
-    ) -> Result<Answer, Failure> {
-        let within = request.within;
+        request: RawRequest<'_>,
+    ) -> Result<RawResponse, SendFailure> {
+        let timeout = request.timeout;
         let sent = async {
             match address {
                 Address::Https(member) => self.send_https(member, request).await,
                 Address::Unix(path) => send_unix(path, request).await,
             }
         };
-        match tokio::time::timeout(within, sent).await {
+        match tokio::time::timeout(timeout, sent).await {
             Ok(answer) => answer,
-            Err(late) => Err(Failure::Unanswered(late.into())),
+            Err(elapsed) => Err(SendFailure::Unanswered(elapsed.into())),
         }
     }
 
     async fn send_https(
         &self,
         member: &Authority,
-        request: Request<'_>,
-    ) -> Result<Answer, Failure> {
+        request: RawRequest<'_>,
+    ) -> Result<RawResponse, SendFailure> {
         let pool = self.https.as_ref().ok_or_else(|| {
-            Failure::NotSent("this client has no CA file, so it cannot use TLS".into())
+            SendFailure::NotSent("this client has no CA file, so it cannot use TLS".into())
         })?;
-        let call = request.call(&format!("https://{member}{}", request.path))?;
+        let call = request.to_http(&format!("https://{member}{}", request.path))?;
         let answer = pool.request(call).await.map_err(|error| match error.is_connect() {
-            true => Failure::NotSent(error.into()),
-            false => Failure::Unanswered(error.into()),
+            true => SendFailure::NotSent(error.into()),
+            false => SendFailure::Unanswered(error.into()),
         })?;
-        read(answer).await
+        read_response(answer).await
     }
 }
 
-impl Request<'_> {
+impl RawRequest<'_> {
     /// The request as hyper takes it.
-    fn call(&self, uri: &str) -> Result<http::Request<Full<Bytes>>, Failure> {
+    fn to_http(&self, uri: &str) -> Result<http::Request<Full<Bytes>>, SendFailure> {
         let method = if self.body.is_some() { http::Method::POST } else { http::Method::GET };
         let mut call = http::Request::builder()
             .method(method)
@@ -119,37 +118,37 @@ impl Request<'_> {
             call = call.header(AUTHORIZATION, value);
         }
         let body = Bytes::from(self.body.clone().unwrap_or_default());
-        call.body(Full::new(body)).map_err(|error| Failure::NotSent(error.into()))
+        call.body(Full::new(body)).map_err(|error| SendFailure::NotSent(error.into()))
     }
 }
 
-async fn send_unix(path: &Path, request: Request<'_>) -> Result<Answer, Failure> {
+async fn send_unix(path: &Path, request: RawRequest<'_>) -> Result<RawResponse, SendFailure> {
     let stream = tokio::net::UnixStream::connect(path)
         .await
-        .map_err(|error| Failure::NotSent(error.into()))?;
+        .map_err(|error| SendFailure::NotSent(error.into()))?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
-        .map_err(|error| Failure::NotSent(error.into()))?;
+        .map_err(|error| SendFailure::NotSent(error.into()))?;
     let driver = tokio::spawn(connection);
-    let mut call = request.call(request.path)?;
+    let mut call = request.to_http(request.path)?;
     call.headers_mut().insert(HOST, HeaderValue::from_static("localhost"));
     let answer =
-        sender.send_request(call).await.map_err(|error| Failure::Unanswered(error.into()))?;
-    let answer = read(answer).await;
+        sender.send_request(call).await.map_err(|error| SendFailure::Unanswered(error.into()))?;
+    let answer = read_response(answer).await;
     driver.abort();
     answer
 }
 
-async fn read(answer: http::Response<Incoming>) -> Result<Answer, Failure> {
-    let head = head(answer.status().as_u16(), answer.headers());
-    let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX);
-    let body = body.collect().await.map_err(Failure::Unanswered)?;
-    Ok(Answer { body: body.to_bytes().into(), ..head })
+async fn read_response(answer: http::Response<Incoming>) -> Result<RawResponse, SendFailure> {
+    let head = parse_headers(answer.status().as_u16(), answer.headers());
+    let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX);
+    let body = body.collect().await.map_err(SendFailure::Unanswered)?;
+    Ok(RawResponse { body: body.to_bytes().into(), ..head })
 }
 
-fn head(status: u16, headers: &HeaderMap) -> Answer {
+fn parse_headers(status: u16, headers: &HeaderMap) -> RawResponse {
     let text = |name| headers.get(name).and_then(|v: &HeaderValue| v.to_str().ok());
-    Answer {
+    RawResponse {
         status,
         location: text(LOCATION).map(str::to_owned),
         retry_after: text(RETRY_AFTER).and_then(|s| s.parse().ok()).map(Duration::from_secs),

@@ -14,9 +14,9 @@
 //! It needs the standard library and `tiebeam-proto` alone, so that whoever keeps copies of job
 //! files can check them without a cluster. `tiebeam verify` calls it.
 
-mod runs;
+mod chain_runs;
 
-use runs::{Joined, Runs};
+use chain_runs::{ChainRuns, JoinedChain};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
@@ -89,7 +89,7 @@ pub struct FolderReport {
 }
 
 /// A job file whose own link holds.
-struct Filed {
+struct CheckedJobFile {
     path: PathBuf,
     job: String,
     hashes: (Hash, Hash),
@@ -101,29 +101,29 @@ struct Filed {
 }
 
 /// An addendum in a job file.
-struct Late {
-    form: Vec<u8>,
+struct FileAddendum {
+    canonical: Vec<u8>,
     is_erased: bool,
     /// Whether a line has confirmed it.
     matched: bool,
 }
 
 #[derive(Default)]
-struct Check {
+struct FolderVerifier {
     report: FolderReport,
     /// By record number.
-    files: BTreeMap<u64, Filed>,
+    files: BTreeMap<u64, CheckedJobFile>,
     /// Records whose file is there and does not hold.
     edited: BTreeSet<u64>,
     /// Per job: the addenda in its file.
-    addenda: BTreeMap<String, Vec<Late>>,
+    addenda: BTreeMap<String, Vec<FileAddendum>>,
     /// Per record of an addendum: its job, and its digest if the first chain has confirmed it.
-    late: BTreeMap<u64, (String, Option<Hash>)>,
+    addendum_jobs: BTreeMap<u64, (String, Option<Hash>)>,
     bounds: Bounds,
     /// The first line of the second chain: its record, and the hash that it follows.
-    junction: Option<(u64, Hash)>,
-    chain: Runs,
-    second: Runs,
+    proof_start: Option<(u64, Hash)>,
+    chain: ChainRuns,
+    second: ChainRuns,
     problems: Vec<FolderProblem>,
 }
 
@@ -135,28 +135,28 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     // In a folder that is in use, files come before a bound moves and go after one has moved.
     let files_to = read_bounds(folder).unwrap_or_default().files_to;
     let mut paths = Vec::new();
-    list(folder, DEPTH_MAX, &mut paths)?;
+    collect_files(folder, DEPTH_MAX, &mut paths)?;
     paths.sort();
-    let mut check = Check::default();
+    let mut check = FolderVerifier::default();
     let named = |path: &Path, name: &str| path.file_name().is_some_and(|own| own == name);
     for path in paths.iter().filter(|path| path.extension().is_some_and(|e| e == "yaml")) {
-        check.file(path)?;
+        check.check_job_file(path)?;
     }
     match read_bounds(folder) {
         Some(bounds) => check.bounds = Bounds { files_to, ..bounds },
-        None => check.problem(None, &folder.join(bounds::NAME), 0, "it holds no bounds"),
+        None => check.add_problem(None, &folder.join(bounds::NAME), 0, "it holds no bounds"),
     }
     let second: Vec<_> = paths.iter().filter(|path| named(path, proof::LINES_NAME)).collect();
-    check.junction = second.iter().filter_map(|path| first_proof(path)).min();
+    check.proof_start = second.iter().filter_map(|path| first_proof(path)).min();
     for path in paths.iter().filter(|path| named(path, LINES_NAME)) {
-        check.lines(path)?;
+        check.check_chain_file(path)?;
     }
-    check.join();
+    check.join_chain();
     for path in second {
-        check.second_lines(path)?;
+        check.check_proof_file(path)?;
     }
-    check.join_second();
-    check.leftovers();
+    check.join_second_chain();
+    check.report_unmatched();
     Ok(check.finish())
 }
 
@@ -171,13 +171,13 @@ fn first_proof(path: &Path) -> Option<(u64, Hash)> {
     ProofLine::parse(line.as_bytes()).map(|(index, previous, _)| (index, previous))
 }
 
-fn list(folder: &Path, depth: usize, paths: &mut Vec<PathBuf>) -> io::Result<()> {
+fn collect_files(folder: &Path, depth: usize, paths: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let kind = entry.file_type()?;
         let hidden = entry.file_name().to_string_lossy().starts_with('.');
         if kind.is_dir() && depth > 0 && !hidden {
-            list(&entry.path(), depth - 1, paths)?;
+            collect_files(&entry.path(), depth - 1, paths)?;
         } else if kind.is_file() && !hidden {
             paths.push(entry.path());
         }
@@ -185,8 +185,8 @@ fn list(folder: &Path, depth: usize, paths: &mut Vec<PathBuf>) -> io::Result<()>
     Ok(())
 }
 
-impl Check {
-    fn problem(&mut self, index: Option<u64>, path: &Path, line: u64, what: impl Into<String>) {
+impl FolderVerifier {
+    fn add_problem(&mut self, index: Option<u64>, path: &Path, line: u64, what: impl Into<String>) {
         self.report.problem_count += 1;
         let problem = FolderProblem { index, path: path.to_owned(), line, what: what.into() };
         let at = self.problems.partition_point(|other| *other < problem);
@@ -195,7 +195,7 @@ impl Check {
     }
 
     /// Reads a job file and checks it against its own link.
-    fn file(&mut self, path: &Path) -> io::Result<()> {
+    fn check_job_file(&mut self, path: &Path) -> io::Result<()> {
         let bytes = match fs::read(path) {
             // The daemon of a folder that is in use prunes meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -204,16 +204,16 @@ impl Check {
         let parsed = match std::str::from_utf8(&bytes).map(jobfile::parse) {
             Ok(Ok(parsed)) => parsed,
             Ok(Err(error)) => {
-                self.problem(None, path, 0, format!("{error}"));
+                self.add_problem(None, path, 0, format!("{error}"));
                 return Ok(());
             }
             Err(_) => {
-                self.problem(None, path, 0, "it is not UTF-8");
+                self.add_problem(None, path, 0, "it is not UTF-8");
                 return Ok(());
             }
         };
         let Some(link) = parsed.link else {
-            self.problem(None, path, 0, "it has no `chain`");
+            self.add_problem(None, path, 0, "it has no `chain`");
             return Ok(());
         };
         let index = Some(link.index);
@@ -223,19 +223,29 @@ impl Check {
         if !is_erased && !chain::holds(&link, &form) {
             self.edited.insert(link.index);
             let what = "its record has not the hash that it names: it was edited";
-            self.problem(index, path, 0, what);
+            self.add_problem(index, path, 0, what);
             return Ok(());
         }
         let stem = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         if parsed.record["job"] != *stem {
-            self.problem(index, path, 0, "it holds the record of another job than its name says");
+            self.add_problem(
+                index,
+                path,
+                0,
+                "it holds the record of another job than its name says",
+            );
         }
         if proof::is_tombstone(&parsed.record) && !parsed.addenda.is_empty() {
-            self.problem(index, path, 0, "its record is erased whole, but it still has addenda");
+            self.add_problem(
+                index,
+                path,
+                0,
+                "its record is erased whole, but it still has addenda",
+            );
         }
         let hash = |text| chain::from_text(text).unwrap_or(chain::GENESIS);
         let job = stem.to_owned();
-        let filed = Filed {
+        let file = CheckedJobFile {
             path: path.to_owned(),
             job,
             hashes: (hash(&link.previous), hash(&link.this)),
@@ -244,36 +254,40 @@ impl Check {
             // A version that writes `log` also writes the second chain.
             proven: (is_erased || !parsed.record["log"].is_null(), false),
         };
-        if let Some(other) = self.files.insert(link.index, filed) {
+        if let Some(other) = self.files.insert(link.index, file) {
             let what = format!("{} has the same place in the chain", other.path.display());
-            self.problem(index, path, 0, what);
+            self.add_problem(index, path, 0, what);
         }
         if !parsed.addenda.is_empty() {
-            let late =
+            let addenda =
                 parsed.addenda.iter().map(|one| (canonical::to_vec(one), proof::is_erased(one)));
-            let late = late.map(|(form, is_erased)| Late { form, is_erased, matched: false });
-            self.addenda.insert(stem.to_owned(), late.collect());
+            let addenda = addenda.map(|(form, is_erased)| FileAddendum {
+                canonical: form,
+                is_erased,
+                matched: false,
+            });
+            self.addenda.insert(stem.to_owned(), addenda.collect());
         }
         Ok(())
     }
 
-    fn lines(&mut self, path: &Path) -> io::Result<()> {
-        self.chain.begin();
-        each_line(path, |number, bytes| {
+    fn check_chain_file(&mut self, path: &Path) -> io::Result<()> {
+        self.chain.begin_file();
+        for_each_line(path, |number, bytes| {
             let line = ChainLine::parse(bytes);
             let hashes = line.as_ref().and_then(|line| {
                 chain::from_text(&line.previous).zip(chain::from_text(&line.this))
             });
             let (Some(line), Some(hashes)) = (line, hashes) else {
-                return self.problem(None, path, number, "it is no line of a chain");
+                return self.add_problem(None, path, number, "it is no line of a chain");
             };
             self.report.lines += 1;
-            self.line(path, number, &line, hashes);
+            self.check_line(path, number, &line, hashes);
             let is_before = |(first, _): &(u64, Hash)| first.checked_sub(1) == Some(line.index);
             if let Some((first, _)) =
-                self.junction.filter(|one| is_before(one) && one.1 != hashes.1)
+                self.proof_start.filter(|one| is_before(one) && one.1 != hashes.1)
             {
-                self.problem(
+                self.add_problem(
                     Some(first),
                     path,
                     number,
@@ -281,17 +295,17 @@ impl Check {
                 );
             }
             if let Some(what) = self.chain.add((path, number), line.index, hashes) {
-                self.problem(Some(line.index), path, number, what);
+                self.add_problem(Some(line.index), path, number, what);
             }
         })
     }
 
     /// Computes the links of the second chain, and compares its digests with what is there.
-    fn second_lines(&mut self, path: &Path) -> io::Result<()> {
-        self.second.begin();
-        each_line(path, |number, bytes| {
+    fn check_proof_file(&mut self, path: &Path) -> io::Result<()> {
+        self.second.begin_file();
+        for_each_line(path, |number, bytes| {
             let Some((index, previous, digest)) = ProofLine::parse(bytes) else {
-                return self.problem(None, path, number, "it is no line of the second chain");
+                return self.add_problem(None, path, number, "it is no line of the second chain");
             };
             // A running node writes these lines first. The head must not cover what is not there.
             if index > self.report.to {
@@ -299,10 +313,10 @@ impl Check {
             }
             let hashes = (previous, proof::link(&previous, &digest));
             if let Some(what) = self.second.add((path, number), index, hashes) {
-                self.problem(Some(index), path, number, what);
+                self.add_problem(Some(index), path, number, what);
             }
-            if let Some(at) = self.not_of(index, &digest) {
-                self.problem(
+            if let Some(at) = self.find_mismatch(index, &digest) {
+                self.add_problem(
                     Some(index),
                     &at,
                     0,
@@ -313,14 +327,14 @@ impl Check {
     }
 
     /// The job file that has something else at this place than the second chain.
-    fn not_of(&mut self, index: u64, digest: &Hash) -> Option<PathBuf> {
-        if let Some(filed) = self.files.get_mut(&index) {
-            filed.proven.1 = true;
-            return filed.digest.is_some_and(|own| own != *digest).then(|| filed.path.clone());
+    fn find_mismatch(&mut self, index: u64, digest: &Hash) -> Option<PathBuf> {
+        if let Some(file) = self.files.get_mut(&index) {
+            file.proven.1 = true;
+            return file.digest.is_some_and(|own| own != *digest).then(|| file.path.clone());
         }
-        let (job, here) = self.late.get(&index)?;
-        for late in self.addenda.get_mut(job).into_iter().flatten() {
-            late.matched |= late.is_erased && proof::digest(&late.form) == *digest;
+        let (job, here) = self.addendum_jobs.get(&index)?;
+        for addendum in self.addenda.get_mut(job).into_iter().flatten() {
+            addendum.matched |= addendum.is_erased && proof::digest(&addendum.canonical) == *digest;
         }
         here.filter(|here| here != digest)?;
         let file = self.files.values().find(|filed| filed.job == *job);
@@ -328,24 +342,30 @@ impl Check {
     }
 
     /// Compares a line with the job file that it speaks of.
-    fn line(&mut self, path: &Path, number: u64, line: &ChainLine, (previous, this): (Hash, Hash)) {
+    fn check_line(
+        &mut self,
+        path: &Path,
+        number: u64,
+        line: &ChainLine,
+        (previous, this): (Hash, Hash),
+    ) {
         let index = Some(line.index);
         let job = line.job.as_deref();
         match line.kind.as_str() {
             "addendum" => {
                 let late = job.and_then(|job| self.addenda.get_mut(job)).into_iter().flatten();
                 let mut digest = None;
-                for late in late.filter(|late| chain::hash(&previous, &late.form) == this) {
-                    (late.matched, digest) = (true, Some(proof::digest(&late.form)));
+                for late in late.filter(|late| chain::hash(&previous, &late.canonical) == this) {
+                    (late.matched, digest) = (true, Some(proof::digest(&late.canonical)));
                 }
-                self.late.insert(line.index, (job.unwrap_or_default().to_owned(), digest));
+                self.addendum_jobs.insert(line.index, (job.unwrap_or_default().to_owned(), digest));
             }
             "read" | "modify" | "act" => match self.files.get_mut(&line.index) {
                 None if self.edited.contains(&line.index) => {}
                 None if self.bounds.demand(line.index, line.kind == "read") => {
                     let job = job.unwrap_or_default();
                     let what = format!("the file of job {job} was removed; other members have it");
-                    self.problem(index, path, number, what);
+                    self.add_problem(index, path, number, what);
                 }
                 None => {
                     self.report.pruned += 1;
@@ -360,7 +380,7 @@ impl Check {
                 Some(filed) => {
                     filed.matched = true;
                     let what = format!("{} is not the file of this line", filed.path.display());
-                    self.problem(index, path, number, what);
+                    self.add_problem(index, path, number, what);
                 }
             },
             _ => {}
@@ -368,23 +388,23 @@ impl Check {
     }
 
     /// Checks that the lines of all days are one chain.
-    fn join(&mut self) {
-        let Joined { from, to, head, findings } = std::mem::take(&mut self.chain).join();
+    fn join_chain(&mut self) {
+        let JoinedChain { from, to, head, findings } = std::mem::take(&mut self.chain).join();
         (self.report.from, self.report.to, self.report.head) = (from, to, chain::to_text(&head));
         for (index, path, line, what) in findings {
-            self.problem(Some(index), &path, line, what);
+            self.add_problem(Some(index), &path, line, what);
         }
     }
 
     /// Joins the runs of the second chain, which must lie within the first chain and end with it.
-    fn join_second(&mut self) {
+    fn join_second_chain(&mut self) {
         let (second, to) = (std::mem::take(&mut self.second).join(), self.report.to);
         for (index, path, line, what) in second.findings {
-            self.problem(Some(index), &path, line, what);
+            self.add_problem(Some(index), &path, line, what);
         }
         if (1..self.report.from).contains(&second.from) {
             let what = format!("record {} has a line in the second chain only", second.from);
-            self.problem(Some(second.from), Path::new(LINES_NAME), 0, what);
+            self.add_problem(Some(second.from), Path::new(LINES_NAME), 0, what);
         }
         self.report.computed_from = second.from;
         if second.from > 0 {
@@ -392,24 +412,24 @@ impl Check {
         }
         if second.from > 0 && second.to < to {
             let what = format!("the second chain ends with record {}, before the first", second.to);
-            self.problem(Some(second.to + 1), Path::new(proof::LINES_NAME), 0, what);
+            self.add_problem(Some(second.to + 1), Path::new(proof::LINES_NAME), 0, what);
         }
     }
 
     /// Reports files and addenda that no line speaks of.
-    fn leftovers(&mut self) {
-        for (index, filed) in std::mem::take(&mut self.files) {
-            if !filed.matched {
-                self.problem(Some(index), &filed.path, 0, "no line of the chain speaks of it");
+    fn report_unmatched(&mut self) {
+        for (index, file) in std::mem::take(&mut self.files) {
+            if !file.matched {
+                self.add_problem(Some(index), &file.path, 0, "no line of the chain speaks of it");
             }
-            if filed.proven == (true, false) {
+            if file.proven == (true, false) {
                 let what = "no line of the second chain speaks of it";
-                self.problem(Some(index), &filed.path, 0, what);
+                self.add_problem(Some(index), &file.path, 0, what);
             }
-            let late = self.addenda.get(&filed.job);
+            let late = self.addenda.get(&file.job);
             if late.is_some_and(|late| late.iter().any(|late| !late.matched)) {
                 let what = "an addendum in it has no line in the chain";
-                self.problem(Some(index), &filed.path, 0, what);
+                self.add_problem(Some(index), &file.path, 0, what);
             }
         }
     }
@@ -421,7 +441,7 @@ impl Check {
 }
 
 /// Calls `take` with the number and the bytes of each line of a file.
-fn each_line(path: &Path, mut take: impl FnMut(u64, &[u8])) -> io::Result<()> {
+fn for_each_line(path: &Path, mut take: impl FnMut(u64, &[u8])) -> io::Result<()> {
     let mut reader = BufReader::new(File::open(path)?);
     let (mut bytes, mut number) = (Vec::new(), 0);
     while reader.read_until(b'\n', &mut bytes)? > 0 {
@@ -442,16 +462,16 @@ mod tests {
     use tiebeam_proto::record::ChainLink;
 
     /// A folder of its own below the system's temporary folder, removed at the end.
-    struct Folder(PathBuf);
+    struct VerifyTempDir(PathBuf);
 
-    impl Folder {
-        fn new() -> Folder {
+    impl VerifyTempDir {
+        fn new() -> VerifyTempDir {
             static COUNT: AtomicU32 = AtomicU32::new(0);
             let nth = COUNT.fetch_add(1, Ordering::Relaxed);
             let name = format!("tiebeam-verify-{}-{nth}", std::process::id());
             let path = std::env::temp_dir().join(name);
             fs::create_dir_all(&path).unwrap();
-            Folder(path)
+            VerifyTempDir(path)
         }
 
         fn path(&self) -> &Path {
@@ -459,21 +479,21 @@ mod tests {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for VerifyTempDir {
         fn drop(&mut self) {
             let _ = fs::remove_dir_all(&self.0);
         }
     }
 
     /// A record with its place in the chain.
-    struct Chained {
+    struct LinkedRecord {
         record: Value,
         link: ChainLink,
         kind: &'static str,
         job: Option<String>,
     }
 
-    impl Chained {
+    impl LinkedRecord {
         fn line(&self) -> String {
             let line = ChainLine {
                 index: self.link.index,
@@ -491,16 +511,16 @@ mod tests {
     }
 
     /// Makes the records of a chain.
-    struct Maker(Head);
+    struct TestChainBuilder(Head);
 
-    impl Maker {
-        fn link(&mut self, kind: &'static str, job: Option<String>, record: Value) -> Chained {
+    impl TestChainBuilder {
+        fn link(&mut self, kind: &'static str, job: Option<String>, record: Value) -> LinkedRecord {
             let link = self.0.extend(&canonical::to_vec(&record));
-            Chained { record, link, kind, job }
+            LinkedRecord { record, link, kind, job }
         }
 
         /// The job `11.<index>`, all by the same user.
-        fn job(&mut self) -> Chained {
+        fn job(&mut self) -> LinkedRecord {
             let job = format!("11.{}", self.0.index + 1);
             let record = json!({
                 "format": 1, "job": job, "name": "config_set", "kind": "modify", "user": "admin",
@@ -509,12 +529,12 @@ mod tests {
             self.link("modify", Some(job), record)
         }
 
-        fn audit(&mut self) -> Chained {
+        fn audit(&mut self) -> LinkedRecord {
             let record = json!({"format": 1, "audit": "login_failed", "user": "bob", "count": 1});
             self.link("audit", None, record)
         }
 
-        fn addendum(&mut self, job: &str) -> Chained {
+        fn addendum(&mut self, job: &str) -> LinkedRecord {
             let record = json!({"format": 1, "addendum": job, "note": "it ended"});
             self.link("addendum", Some(job.to_owned()), record)
         }
@@ -522,9 +542,9 @@ mod tests {
 
     /// 20 jobs, an audit record, an addendum to job 11.3, and job 11.23, over two days; midnight
     /// was not sharp. Job 11.5 was pruned.
-    fn written() -> (Folder, PathBuf, PathBuf) {
-        let (folder, mut maker) = (Folder::new(), Maker(Head::EMPTY));
-        let mut records: Vec<Chained> = (0..20).map(|_| maker.job()).collect();
+    fn write_history() -> (VerifyTempDir, PathBuf, PathBuf) {
+        let (folder, mut maker) = (VerifyTempDir::new(), TestChainBuilder(Head::EMPTY));
+        let mut records: Vec<LinkedRecord> = (0..20).map(|_| maker.job()).collect();
         records.extend([maker.audit(), maker.addendum("11.3"), maker.job()]);
         let days = ["2026/11/20", "2026/11/21"].map(|day| folder.path().join(day));
         days.iter().for_each(|day| fs::create_dir_all(day).unwrap());
@@ -545,7 +565,7 @@ mod tests {
         (folder, first, second)
     }
 
-    fn first_problem(folder: &Folder) -> String {
+    fn first_problem(folder: &VerifyTempDir) -> String {
         let report = verify_folder(folder.path()).unwrap();
         let problem = report.problems.first().map(ToString::to_string).unwrap_or_default();
         problem.replace(&format!("{}/", folder.path().display()), "")
@@ -558,8 +578,8 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_folder_has_no_problem() {
-        let (folder, ..) = written();
+    fn an_intact_folder_has_no_problem() {
+        let (folder, ..) = write_history();
         let report = verify_folder(folder.path()).unwrap();
         assert_eq!((report.lines, report.from, report.to), (23, 1, 23));
         assert_eq!((report.files, report.pruned), (20, 1), "{report:?}");
@@ -568,9 +588,9 @@ mod tests {
 
     #[test]
     fn a_file_that_was_pruned_meanwhile_is_no_error() {
-        let (folder, ..) = written();
-        let mut check = Check::default();
-        check.file(&folder.path().join("2026/11/20/11.5.yaml")).unwrap();
+        let (folder, ..) = write_history();
+        let mut check = FolderVerifier::default();
+        check.check_job_file(&folder.path().join("2026/11/20/11.5.yaml")).unwrap();
         assert_eq!((check.report.problem_count, check.files.len()), (0, 0));
     }
 
@@ -583,7 +603,7 @@ mod tests {
             ("format: 1\n", "format: 1\nuser: mallory\n"),
             ("chain:", "chains:"),
         ] {
-            let (folder, first, _) = written();
+            let (folder, first, _) = write_history();
             let path = first.join("11.4.yaml");
             let text = fs::read_to_string(&path).unwrap();
             assert!(text.contains(from), "{text}");
@@ -595,8 +615,8 @@ mod tests {
             assert!(pruned == 1 || !is_there, "{from}: {pruned}");
         }
         // Consistent in itself, but another record than the chain has.
-        let (folder, first, _) = written();
-        let mut forger = Maker(Head::EMPTY);
+        let (folder, first, _) = write_history();
+        let mut forger = TestChainBuilder(Head::EMPTY);
         forger.audit();
         (0..2).for_each(|_| drop(forger.job()));
         fs::write(first.join("11.4.yaml"), forger.job().text(&[])).unwrap();
@@ -608,7 +628,7 @@ mod tests {
 
     /// What others build on is a folder that holds.
     #[test]
-    fn the_example_of_the_manual_holds() {
+    fn the_manual_example_verifies() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../daemon/docs/evidence.md");
         // A crate that was packed has no manual beside it.
         let Ok(text) = fs::read_to_string(page) else { return };
@@ -616,7 +636,7 @@ mod tests {
             let rest = text.split(kind).nth(nth).expect("the page has an example");
             rest.split("```").next().unwrap_or_default().to_owned()
         };
-        let folder = Folder::new();
+        let folder = VerifyTempDir::new();
         let day = folder.path().join("2026/12/23");
         fs::create_dir_all(&day).unwrap();
         fs::write(day.join("11.984.yaml"), block("```yaml\n", 1)).unwrap();
@@ -628,8 +648,8 @@ mod tests {
     }
 
     #[test]
-    fn two_files_that_claim_one_place_are_both_named() {
-        let (folder, first, _) = written();
+    fn files_with_the_same_index_are_both_named() {
+        let (folder, first, _) = write_history();
         fs::copy(first.join("11.4.yaml"), first.join("11.4-copy.yaml")).unwrap();
         let report = verify_folder(folder.path()).unwrap();
         let of_two = report
@@ -643,7 +663,7 @@ mod tests {
 
     #[test]
     fn an_edited_addendum_is_named() {
-        let (folder, first, _) = written();
+        let (folder, first, _) = write_history();
         let path = first.join("11.3.yaml");
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("note: it ended", "note: it failed")).unwrap();
@@ -652,7 +672,7 @@ mod tests {
 
     #[test]
     fn a_removed_reordered_doubled_or_changed_line_is_named() {
-        let (folder, first, _) = written();
+        let (folder, first, _) = write_history();
         edit(&first.join(LINES_NAME), |mut lines| {
             lines.remove(4);
             lines
@@ -660,28 +680,28 @@ mod tests {
         let problem = first_problem(&folder);
         assert!(problem.starts_with("2026/11/20/chain.jsonl:5: the lines of records 5 to 5 "));
 
-        let (folder, first, _) = written();
+        let (folder, first, _) = write_history();
         edit(&first.join(LINES_NAME), |mut lines| {
             lines.swap(4, 6);
             lines
         });
         assert!(first_problem(&folder).starts_with("2026/11/20/chain.jsonl:"));
 
-        let (folder, first, _) = written();
+        let (folder, first, _) = write_history();
         edit(&first.join(LINES_NAME), |mut lines| {
             lines.insert(2, lines[1]);
             lines
         });
         assert!(first_problem(&folder).starts_with("2026/11/20/chain.jsonl:3: record 2 stands"));
 
-        let (folder, first, _) = written();
+        let (folder, first, _) = write_history();
         let path = first.join(LINES_NAME);
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replacen("\"kind\":", "\"king\":", 1)).unwrap();
         assert!(first_problem(&folder).starts_with("2026/11/20/chain.jsonl:1: it is no line"));
 
         // A whole day.
-        let (folder, first, _) = written();
+        let (folder, first, _) = write_history();
         fs::remove_file(first.join(LINES_NAME)).unwrap();
         let report = verify_folder(folder.path()).unwrap();
         assert_eq!(report.from, 11);

@@ -11,10 +11,10 @@ use tiebeam_proto::report;
 use tiebeamd::local::restart;
 use tiebeamd::local::secret::Secret;
 use tiebeamd::program::error::NodeError;
-use tiebeamd::program::init::Init;
-use tiebeamd::program::join::enroll::{self, Join};
+use tiebeamd::program::init::InitOptions;
+use tiebeamd::program::join::enroll::{self, JoinOptions};
 use tiebeamd::program::node_args::NewNode;
-use tiebeamd::program::{dev, init, offline, run};
+use tiebeamd::program::{dev, init, offline_commands, run};
 
 /// Under load a third of the daemon's time was the system's allocator; this one halves that.
 #[global_allocator]
@@ -47,7 +47,7 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
         /// A setting, e.g. --set rpc.hosts=db.example.com; wins over file and environment
-        #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_and_value)]
+        #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         settings: Vec<(String, String)>,
     },
     /// Make this machine a member of a cluster that is there
@@ -71,13 +71,13 @@ enum Command {
         console: Option<PathBuf>,
     },
     /// Verify log, snapshots, history and chain of a stopped node
-    Check(offline::CheckArguments),
+    Check(offline_commands::CheckArguments),
     /// Copy State and history of a node, running or stopped, into one file
-    Backup(offline::BackupArguments),
+    Backup(offline_commands::BackupArguments),
     /// Make a new one-node cluster from a backup; others join it afterwards
-    Restore(offline::RestoreArguments),
+    Restore(offline_commands::RestoreArguments),
     /// Get a cluster going again that cannot help itself; the node must be stopped
-    Recover(offline::RecoverArguments),
+    Recover(offline_commands::RecoverArguments),
     /// Print a completion script for a shell
     Completion {
         /// The shell
@@ -104,7 +104,7 @@ struct JoinArguments {
     token_file: Option<PathBuf>,
 }
 
-fn key_and_value(text: &str) -> Result<(String, String), String> {
+fn parse_key_value(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("write KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }
@@ -112,12 +112,12 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
 fn main() -> ExitCode {
     match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
         Some(tiebeamd_host::SHIM_ARGUMENT) => return tiebeamd_host::shim_main(),
-        Some(tiebeamd_probe::ARGUMENT) => return tiebeamd_probe::main(),
+        Some(tiebeamd_probe::SUBCOMMAND) => return tiebeamd_probe::main(),
         _ => {}
     }
     let arguments = Arguments::parse();
     if matches!(arguments.command, Command::Run { .. }) {
-        give_memory_back();
+        reexec_with_purge();
     }
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         eprintln!("tiebeamd: another cryptography provider is installed already");
@@ -126,22 +126,29 @@ fn main() -> ExitCode {
     match arguments.command {
         Command::Init { node, cluster, admin_password_file } => {
             let NewNode { data, node_id, name, listen, advertise } = node;
-            let asked =
-                Init { data, node_id, name, listen, advertise, cluster, admin_password_file };
-            make(&asked)
+            let options = InitOptions {
+                data,
+                node_id,
+                name,
+                listen,
+                advertise,
+                cluster,
+                admin_password_file,
+            };
+            run_init(&options)
         }
-        Command::Join(given) => enter(given),
-        Command::Run { data, settings } => ended(run::run(&data, &settings)),
+        Command::Join(args) => run_join(args),
+        Command::Run { data, settings } => exit_code(run::run(&data, &settings)),
         Command::Dev { nodes, data, listen, exec, console } => {
-            match dev::dev(&dev::Dev { nodes, data, listen, exec, console }) {
+            match dev::dev(&dev::DevOptions { nodes, data, listen, exec, console }) {
                 Ok(code) => code,
-                Err(error) => failed(&error),
+                Err(error) => report_failure(&error),
             }
         }
-        Command::Check(given) => offline::check(&given),
-        Command::Backup(given) => offline::backup(given),
-        Command::Restore(given) => offline::restore(given),
-        Command::Recover(given) => offline::recover(given),
+        Command::Check(args) => offline_commands::check(&args),
+        Command::Backup(args) => offline_commands::backup(args),
+        Command::Restore(args) => offline_commands::restore(args),
+        Command::Recover(args) => offline_commands::recover(args),
         Command::Completion { shell } => {
             clap_complete::generate(
                 shell,
@@ -152,38 +159,38 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Command::ManPages { folder } => clap_mangen::generate_to(Arguments::command(), folder)
-            .map_or_else(|error| failed(&error), |()| ExitCode::SUCCESS),
+            .map_or_else(|error| report_failure(&error), |()| ExitCode::SUCCESS),
     }
 }
 
 /// Re-executes the daemon once, with the environment variable that makes the allocator return freed
 /// memory at once. The allocator reads it only at process start. An idle node then needs less
 /// memory, and a loaded one is no slower.
-fn give_memory_back() {
+fn reexec_with_purge() {
     use std::os::unix::process::CommandExt;
     const DELAY: &str = "MIMALLOC_PURGE_DELAY";
     if std::env::var_os(DELAY).is_some() {
         return;
     }
     let Ok(program) = std::env::current_exe() else { return };
-    let mut words = std::env::args_os();
-    let mut again = std::process::Command::new(program);
-    if let Some(own_name) = words.next() {
-        again.arg0(own_name);
+    let mut args = std::env::args_os();
+    let mut command = std::process::Command::new(program);
+    if let Some(own_name) = args.next() {
+        command.arg0(own_name);
     }
     // If the exec fails, the process continues with the allocator's default.
-    let _ = again.args(words).env(DELAY, "0").exec();
+    let _ = command.args(args).env(DELAY, "0").exec();
 }
 
-fn make(asked: &Init) -> ExitCode {
-    if let Err(error) = tiebeamd::local::hardening::harden() {
-        return failed(&error);
+fn run_init(options: &InitOptions) -> ExitCode {
+    if let Err(error) = tiebeamd::local::hardening::harden_process() {
+        return report_failure(&error);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let made = runtime.map(|runtime| runtime.block_on(init::init(asked)));
+    let made = runtime.map(|runtime| runtime.block_on(init::init(options)));
     match made {
         Ok(Ok(made)) => {
-            println!("cluster {} is made in {}", asked.cluster, asked.data.display());
+            println!("cluster {} is made in {}", options.cluster, options.data.display());
             println!("CA certificate: {}", made.ca_file.display());
             match made.password {
                 Some(password) => {
@@ -191,38 +198,39 @@ fn make(asked: &Init) -> ExitCode {
                 }
                 None => println!("user: admin"),
             }
-            tell_next(&asked.data);
+            print_next_step(&options.data);
             ExitCode::SUCCESS
         }
-        Ok(Err(error)) => failed(&error),
-        Err(error) => failed(&error),
+        Ok(Err(error)) => report_failure(&error),
+        Err(error) => report_failure(&error),
     }
 }
 
-fn enter(given: JoinArguments) -> ExitCode {
-    if let Err(error) = tiebeamd::local::hardening::harden() {
-        return failed(&error);
+fn run_join(args: JoinArguments) -> ExitCode {
+    if let Err(error) = tiebeamd::local::hardening::harden_process() {
+        return report_failure(&error);
     }
-    let token = match token(given.token, given.token_file) {
+    let token = match read_token(args.token, args.token_file) {
         Ok(token) => token,
-        Err(error) => return failed(&error),
+        Err(error) => return report_failure(&error),
     };
-    let NewNode { data, node_id, name, listen, advertise } = given.node;
-    let asked = Join { data, node_id, name, listen, advertise, master: given.master, token };
+    let NewNode { data, node_id, name, listen, advertise } = args.node;
+    let options =
+        JoinOptions { data, node_id, name, listen, advertise, master: args.master, token };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map(|runtime| runtime.block_on(enroll::join(&asked))) {
+    match runtime.map(|runtime| runtime.block_on(enroll::join(&options))) {
         Ok(Ok(joined)) => {
             println!("node {} is a member of cluster {}", joined.node_id, joined.cluster);
-            tell_next(&asked.data);
+            print_next_step(&options.data);
             ExitCode::SUCCESS
         }
-        Ok(Err(error)) => failed(&error),
-        Err(error) => failed(&error),
+        Ok(Err(error)) => report_failure(&error),
+        Err(error) => report_failure(&error),
     }
 }
 
 /// The token's text, from wherever it is to come.
-fn token(given: Option<String>, file: Option<PathBuf>) -> std::io::Result<Secret<String>> {
+fn read_token(given: Option<String>, file: Option<PathBuf>) -> std::io::Result<Secret<String>> {
     let text = match (given.as_deref(), file) {
         (_, Some(file)) => std::fs::read_to_string(&file).map_err(|error| {
             std::io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
@@ -243,21 +251,21 @@ fn token(given: Option<String>, file: Option<PathBuf>) -> std::io::Result<Secret
     Ok(Secret::new(text.lines().next().unwrap_or_default().to_owned()))
 }
 
-fn ended(result: Result<(), NodeError>) -> ExitCode {
+fn exit_code(result: Result<(), NodeError>) -> ExitCode {
     match result {
-        Ok(()) if restart::is_wanted() => ExitCode::from(restart::STATUS),
+        Ok(()) if restart::is_requested() => ExitCode::from(restart::EXIT_STATUS),
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => failed(&error),
+        Err(error) => report_failure(&error),
     }
 }
 
-fn failed(error: &dyn std::error::Error) -> ExitCode {
+fn report_failure(error: &dyn std::error::Error) -> ExitCode {
     eprintln!("tiebeamd: {}", report::chain(error));
     ExitCode::FAILURE
 }
 
 /// Nothing is started here: scripts make nodes where there is no systemd.
-fn tell_next(data: &std::path::Path) {
+fn print_next_step(data: &std::path::Path) {
     println!("next: tiebeamd run --data {}", data.display());
     if data == std::path::Path::new("/var/lib/tiebeam") {
         let unit =
@@ -272,7 +280,7 @@ mod tests {
 
     #[test]
     fn a_token_file_that_cannot_be_read_is_named() {
-        let error = token(None, Some(PathBuf::from("/nowhere/token"))).err().expect("no file");
+        let error = read_token(None, Some(PathBuf::from("/nowhere/token"))).err().expect("no file");
         assert!(error.to_string().contains("/nowhere/token"), "{error}");
     }
 }

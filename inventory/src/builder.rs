@@ -1,8 +1,8 @@
 //! Collects devices while a reader goes through a file. The rules that all formats share are here:
 //! which names are valid, what is left out with a warning, and how large the result may become.
 
-use crate::fields::fill_in;
-use crate::{Format, Inventory, Lines, hostlist, name};
+use crate::fields::merge_missing;
+use crate::{DeviceLines, Inventory, InventoryFormat, hostlist, name};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_proto::limits::CONFIG_LIMITS;
@@ -14,9 +14,9 @@ const MENTIONS_MAX: usize = 32 * hostlist::NAMES_MAX;
 const WARNINGS_MAX: usize = 20;
 
 /// The result of a reader's step. The error names its line.
-pub type Step<T = ()> = Result<T, String>;
+pub type InventoryResult<T = ()> = Result<T, String>;
 
-pub struct Builder {
+pub struct InventoryBuilder {
     inventory: Inventory,
     /// The line that is being read, from 1.
     pub line: usize,
@@ -26,12 +26,12 @@ pub struct Builder {
     bytes: usize,
 }
 
-impl Builder {
-    pub fn new(format: Format) -> Builder {
+impl InventoryBuilder {
+    pub fn new(format: InventoryFormat) -> InventoryBuilder {
         let devices = BTreeMap::new();
         let inventory =
-            Inventory { format, devices, lines: Lines::default(), warnings: Vec::new() };
-        Builder { inventory, line: 1, warnings: BTreeMap::new(), mentions: 0, bytes: 0 }
+            Inventory { format, devices, lines: DeviceLines::default(), warnings: Vec::new() };
+        InventoryBuilder { inventory, line: 1, warnings: BTreeMap::new(), mentions: 0, bytes: 0 }
     }
 
     /// An error at the current line.
@@ -47,7 +47,7 @@ impl Builder {
     }
 
     /// Counts work towards the limit for one file.
-    pub fn count(&mut self, mentions: usize) -> Step {
+    pub fn count_mentions(&mut self, mentions: usize) -> InventoryResult {
         self.mentions = self.mentions.saturating_add(mentions);
         if self.mentions > MENTIONS_MAX {
             return Err(self.error("the file stands for too many names; import a part of it"));
@@ -56,15 +56,15 @@ impl Builder {
     }
 
     /// The names of a host list.
-    pub fn expand(&mut self, list: &str) -> Step<Vec<String>> {
+    pub fn expand(&mut self, list: &str) -> InventoryResult<Vec<String>> {
         let names =
             hostlist::expand(list).map_err(|why| self.error(format!("`{list:.63}`: {why}")))?;
-        self.count(names.len())?;
+        self.count_mentions(names.len())?;
         Ok(names)
     }
 
     /// Refuses entries that cannot fit into the configuration, before they are made.
-    pub fn check_room(&self, bytes: usize) -> Step {
+    pub fn check_size(&self, bytes: usize) -> InventoryResult {
         if bytes > CONFIG_LIMITS.1 {
             return Err(self.error(
                 "the configuration has no room for so many entries; put the fields that devices \
@@ -74,30 +74,30 @@ impl Builder {
         Ok(())
     }
 
-    fn grow(&mut self, bytes: usize) -> Step {
+    fn add_size(&mut self, bytes: usize) -> InventoryResult {
         self.bytes += bytes;
-        self.check_room(self.bytes)
+        self.check_size(self.bytes)
     }
 
     /// The fields of a device, which is added if it is new.
-    pub fn device(&mut self, device: &str) -> Step<&mut Value> {
-        self.count(1)?;
+    pub fn device(&mut self, device: &str) -> InventoryResult<&mut Value> {
+        self.count_mentions(1)?;
         if !self.inventory.lines.0.contains_key(device) {
             name::check(device).map_err(|why| self.error(format!("`{device:.63}`: {why}")))?;
-            self.grow(device.len() + r#""":{},"#.len())?;
+            self.add_size(device.len() + r#""":{},"#.len())?;
             self.inventory.lines.0.insert(device.to_owned(), self.line);
         }
         Ok(self.inventory.devices.entry(device.to_owned()).or_insert_with(|| json!({})))
     }
 
     /// Adds fields to a device. Returns those for which an earlier line gave another value.
-    pub fn fill_in(&mut self, device: &str, fields: &Value) -> Step<Vec<String>> {
-        Ok(fill_in(self.device(device)?, fields))
+    pub fn merge_fields(&mut self, device: &str, fields: &Value) -> InventoryResult<Vec<String>> {
+        Ok(merge_missing(self.device(device)?, fields))
     }
 
-    /// As [`Builder::fill_in`], where two values are a mistake.
-    pub fn set(&mut self, device: &str, fields: &Value) -> Step {
-        match self.fill_in(device, fields)?.first() {
+    /// As [`InventoryBuilder::merge_fields`], where two values are a mistake.
+    pub fn set_fields(&mut self, device: &str, fields: &Value) -> InventoryResult {
+        match self.merge_fields(device, fields)?.first() {
             Some(field) => {
                 Err(self.error(format!("an earlier line gives {device} another {field}")))
             }
@@ -106,7 +106,7 @@ impl Builder {
     }
 
     /// Puts a device into a group. `all` is a selector anyway, and many files have that group.
-    pub fn group(&mut self, device: &str, group: &str) -> Step {
+    pub fn add_to_group(&mut self, device: &str, group: &str) -> InventoryResult {
         if group.is_empty() || group == "all" {
             return Ok(());
         }
@@ -119,13 +119,13 @@ impl Builder {
         if groups.is_some_and(|groups| groups.iter().any(|known| known == group)) {
             return Ok(());
         }
-        self.count(known / 64)?;
-        self.grow(group.len() + r#""","#.len())?;
-        self.set(device, &json!({"groups": [group]}))
+        self.count_mentions(known / 64)?;
+        self.add_size(group.len() + r#""","#.len())?;
+        self.set_fields(device, &json!({"groups": [group]}))
     }
 
     /// Gives a device a label, unless the name cannot be a label's.
-    pub fn label(&mut self, device: &str, label: &str, value: &str) -> Step {
+    pub fn set_label(&mut self, device: &str, label: &str, value: &str) -> InventoryResult {
         let refusal = if BMC_FACTS.contains(&label) {
             Err("device_trust reads it from the BMC")
         } else {
@@ -136,12 +136,12 @@ impl Builder {
             return Ok(());
         }
         if self.device(device)?["labels"].get(label).is_none() {
-            self.grow(label.len() + value.len() + r#""":"","#.len())?;
+            self.add_size(label.len() + value.len() + r#""":"","#.len())?;
         }
-        self.set(device, &json!({"labels": {label: value}}))
+        self.set_fields(device, &json!({"labels": {label: value}}))
     }
 
-    pub fn finish(mut self) -> Step<Inventory> {
+    pub fn finish(mut self) -> InventoryResult<Inventory> {
         if self.inventory.devices.is_empty() {
             return Err("the file has no device".to_owned());
         }

@@ -1,7 +1,7 @@
 //! ClusterShell's groups: `compute: n[1-9]` in a flat file, or the same below the name of a source
 //! in YAML. A group may be made of others (`@compute`), with the operators `,`, `!`, `&` and `^`.
 
-use crate::builder::{Builder, Step};
+use crate::builder::{InventoryBuilder, InventoryResult};
 use crate::{fields, name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -11,18 +11,18 @@ use tiebeam_proto::yaml::{self, Content, Node};
 const DEPTH_MAX: usize = 32;
 
 /// Source and name of a group. A flat file has the empty source.
-type Key = (String, String);
+type GroupKey = (String, String);
 type Members = Rc<BTreeSet<String>>;
 
 #[derive(Default)]
-struct Groups {
+struct GroupResolver {
     /// The line and the expression of each group.
-    defined: BTreeMap<Key, (usize, String)>,
-    resolved: BTreeMap<Key, Members>,
+    defined: BTreeMap<GroupKey, (usize, String)>,
+    resolved: BTreeMap<GroupKey, Members>,
 }
 
 /// Name and expression of a line of a flat file.
-pub fn flat_line(line: &str) -> Option<(&str, &str)> {
+pub fn parse_flat_line(line: &str) -> Option<(&str, &str)> {
     let (group, expression) = line.split('#').next()?.split_once(':')?;
     let expression = expression.trim();
     let is_yaml =
@@ -55,8 +55,8 @@ fn expression(node: &Node) -> Option<String> {
     }
 }
 
-pub fn read(text: &str, builder: &mut Builder) -> Step {
-    let mut groups = Groups::default();
+pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+    let mut groups = GroupResolver::default();
     let mut lines = text.lines().enumerate();
     let is_empty = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
     if lines.clone().any(|(_, line)| !is_empty(line) && line.starts_with([' ', '{'])) {
@@ -64,8 +64,9 @@ pub fn read(text: &str, builder: &mut Builder) -> Step {
     } else {
         while let Some((at, line)) = lines.find(|(_, line)| !is_empty(line)) {
             builder.line = at + 1;
-            let form = || builder.error("write a group, a colon, then its nodes: compute: n[1-9]");
-            let (group, expression) = flat_line(line).ok_or_else(form)?;
+            let syntax_error =
+                || builder.error("write a group, a colon, then its nodes: compute: n[1-9]");
+            let (group, expression) = parse_flat_line(line).ok_or_else(syntax_error)?;
             let key = (String::new(), group.to_owned());
             groups.defined.entry(key).or_insert((at + 1, expression.to_owned()));
         }
@@ -75,14 +76,14 @@ pub fn read(text: &str, builder: &mut Builder) -> Step {
         builder.line = groups.defined[&key].0;
         for device in members.iter() {
             builder.device(device)?;
-            builder.group(device, &key.1)?;
+            builder.add_to_group(device, &key.1)?;
         }
     }
     Ok(())
 }
 
-impl Groups {
-    fn read_yaml(&mut self, text: &str, builder: &mut Builder) -> Step {
+impl GroupResolver {
+    fn read_yaml(&mut self, text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
         let form = "write a source, and below it each group with its nodes: compute: n[1-9]";
         let document = yaml::read(text).map_err(|error| error.to_string())?;
         let Some(Node { content: Content::Map(sources), .. }) = document else {
@@ -101,7 +102,12 @@ impl Groups {
     }
 
     /// The members of a group. Operators apply from left to right, as in ClusterShell.
-    fn resolve(&mut self, key: &Key, depth: usize, builder: &mut Builder) -> Step<Members> {
+    fn resolve(
+        &mut self,
+        key: &GroupKey,
+        depth: usize,
+        builder: &mut InventoryBuilder,
+    ) -> InventoryResult<Members> {
         if let Some(members) = self.resolved.get(key) {
             return Ok(members.clone());
         }
@@ -111,7 +117,7 @@ impl Groups {
             return Err(builder.error(format!("the group `{:.63}` contains itself", key.1)));
         }
         let mut members = BTreeSet::new();
-        for (operator, term) in terms(&expression) {
+        for (operator, term) in split_terms(&expression) {
             builder.line = line;
             let other = match term.strip_prefix('@') {
                 Some(group) => {
@@ -120,7 +126,7 @@ impl Groups {
                 }
                 None => Rc::new(builder.expand(term)?.into_iter().collect()),
             };
-            builder.count(other.len())?;
+            builder.count_mentions(other.len())?;
             match operator {
                 '&' => members.retain(|member| other.contains(member)),
                 '!' => members.retain(|member| !other.contains(member)),
@@ -139,7 +145,7 @@ fn toggle(members: &mut BTreeSet<String>, name: &str) {
 }
 
 /// The terms of an expression, each with the operator before it. A blank is a union.
-fn terms(expression: &str) -> Vec<(char, &str)> {
+fn split_terms(expression: &str) -> Vec<(char, &str)> {
     let mut terms = Vec::new();
     let mut operator = ',';
     let mut start = 0;

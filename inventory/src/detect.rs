@@ -1,25 +1,25 @@
 //! Recognises a file's format. A wrong guess would register nonsense, so a file without clear signs
 //! stays unknown, and only a certain finding overrules the format that the caller named.
 
-use crate::table::Header;
-use crate::{Format, ansible, clustershell, lists, slurm};
+use crate::csv_reader::CsvHeader;
+use crate::{InventoryFormat, ansible, clustershell, host_lines, slurm};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use tiebeam_proto::yaml::{self, Content, Node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum DetectedFormat {
     /// No other format could make sense of the file.
-    Certain(Format),
-    Likely(Format),
+    Certain(InventoryFormat),
+    Likely(InventoryFormat),
     Unknown,
 }
 
-impl Found {
-    pub fn format(self) -> Option<Format> {
+impl DetectedFormat {
+    pub fn format(self) -> Option<InventoryFormat> {
         match self {
-            Found::Certain(format) | Found::Likely(format) => Some(format),
-            Found::Unknown => None,
+            DetectedFormat::Certain(format) | DetectedFormat::Likely(format) => Some(format),
+            DetectedFormat::Unknown => None,
         }
     }
 }
@@ -28,51 +28,54 @@ fn is_ip(word: &str) -> bool {
     word.trim().parse::<IpAddr>().is_ok()
 }
 
-pub fn detect(text: &str) -> Found {
+pub fn detect(text: &str) -> DetectedFormat {
     let is_content = |line: &&str| !line.trim().is_empty() && !line.trim_start().starts_with('#');
     let lines: Vec<&str> = text.lines().filter(is_content).collect();
-    if lines.iter().any(|line| slurm::is_typical(line)) {
-        return Found::Certain(Format::Slurm);
+    if lines.iter().any(|line| slurm::is_slurm_line(line)) {
+        return DetectedFormat::Certain(InventoryFormat::Slurm);
     }
     let is_ini = |line: &&str| !line.starts_with(' ') && ansible::is_section(line);
     if lines.iter().any(is_ini) || ansible::has_groups(text) {
-        return Found::Certain(Format::Ansible);
+        return DetectedFormat::Certain(InventoryFormat::Ansible);
     }
-    if let Some(found) = of_maps(text, &lines) {
+    if let Some(found) = detect_map_format(text, &lines) {
         return found;
     }
     if lines.iter().any(|line| line.contains(" ansible_")) {
-        return Found::Likely(Format::Ansible);
+        return DetectedFormat::Likely(InventoryFormat::Ansible);
     }
-    let words: Vec<Vec<&str>> = lines.iter().map(|line| lists::words(line)).collect();
-    if let Some(found) = of_hosts(&words) {
+    let words: Vec<Vec<&str>> = lines.iter().map(|line| host_lines::words(line)).collect();
+    if let Some(found) = detect_hosts_file(&words) {
         return found;
     }
-    let header = Header::find(text);
-    if header.as_ref().is_some_and(|header| header.is_evidence(text)) {
-        return Found::Certain(Format::Csv);
+    let header = CsvHeader::find(text);
+    if header.as_ref().is_some_and(|header| header.is_conclusive(text)) {
+        return DetectedFormat::Certain(InventoryFormat::Csv);
     }
     let begins_with_header = header.is_some_and(|header| header.row == 0);
-    match columns(&lines) {
-        Some(rows) if begins_with_header || has_address_column(&rows) => Found::Likely(Format::Csv),
-        Some(_) if words.iter().all(|line| line.len() == 1) => Found::Unknown,
-        _ => of_lists(&words),
+    match split_columns(&lines) {
+        Some(rows) if begins_with_header || has_address_column(&rows) => {
+            DetectedFormat::Likely(InventoryFormat::Csv)
+        }
+        Some(_) if words.iter().all(|line| line.len() == 1) => DetectedFormat::Unknown,
+        _ => detect_list_format(&words),
     }
 }
 
 /// The formats whose lines are `name: value`.
-fn of_maps(text: &str, lines: &[&str]) -> Option<Found> {
-    let flat: Option<Vec<_>> = lines.iter().map(|line| clustershell::flat_line(line)).collect();
+fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedFormat> {
+    let flat: Option<Vec<_>> =
+        lines.iter().map(|line| clustershell::parse_flat_line(line)).collect();
     let has_addresses = lines.iter().any(|line| is_address_line(line));
     if let Some(flat) = flat.filter(|flat| !flat.is_empty() && !has_addresses) {
         if flat.iter().any(|(_, nodes)| nodes.contains(['[', '@'])) {
-            return Some(Found::Certain(Format::ClusterShell));
+            return Some(DetectedFormat::Certain(InventoryFormat::ClusterShell));
         }
         // `n1: 10.0.0.1` is a device with its address rather than a group.
         if flat.iter().all(|(_, nodes)| is_ip(nodes)) {
-            return Some(Found::Unknown);
+            return Some(DetectedFormat::Unknown);
         }
-        return Some(Found::Likely(Format::ClusterShell));
+        return Some(DetectedFormat::Likely(InventoryFormat::ClusterShell));
     }
     let first = lines.iter().find(|line| line.trim_end() != "---")?.trim();
     let is_key = first.split_once(':').is_some_and(|(key, rest)| {
@@ -85,11 +88,15 @@ fn of_maps(text: &str, lines: &[&str]) -> Option<Found> {
         Ok(Some(Node { content: Content::Map(all), .. }))
             if clustershell::is_yaml_of_groups(&all) =>
         {
-            Some(Found::Certain(Format::ClusterShell))
+            Some(DetectedFormat::Certain(InventoryFormat::ClusterShell))
         }
-        Ok(Some(Node { content: Content::Map(_), .. })) => Some(Found::Likely(Format::Yaml)),
+        Ok(Some(Node { content: Content::Map(_), .. })) => {
+            Some(DetectedFormat::Likely(InventoryFormat::Yaml))
+        }
         // A table's title may have a colon, too.
-        _ => Header::find(text).is_none().then_some(Found::Likely(Format::Yaml)),
+        _ => {
+            CsvHeader::find(text).is_none().then_some(DetectedFormat::Likely(InventoryFormat::Yaml))
+        }
     }
 }
 
@@ -99,7 +106,7 @@ fn is_address_line(line: &str) -> bool {
 }
 
 /// Genders and pdsh may have IP addresses as hosts, so one address and one word are no proof.
-fn of_hosts(lines: &[Vec<&str>]) -> Option<Found> {
+fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedFormat> {
     let is_host_line = |words: &Vec<&str>| match &words[..] {
         [address, names @ ..] if !names.is_empty() => {
             is_address_line(address) && names.iter().all(|n| !is_ip(n) && !n.contains(['=', ',']))
@@ -109,15 +116,19 @@ fn of_hosts(lines: &[Vec<&str>]) -> Option<Found> {
     if lines.is_empty() || !lines.iter().all(is_host_line) {
         return None;
     }
-    if lines.iter().any(|words| words.len() > 2 || lists::is_stock_name(words[1])) {
-        return Some(Found::Certain(Format::Hosts));
+    if lines.iter().any(|words| words.len() > 2 || host_lines::is_stock_name(words[1])) {
+        return Some(DetectedFormat::Certain(InventoryFormat::Hosts));
     }
     let names: BTreeSet<&str> = lines.iter().map(|words| words[1]).collect();
-    Some(if 2 * names.len() > lines.len() { Found::Likely(Format::Hosts) } else { Found::Unknown })
+    Some(if 2 * names.len() > lines.len() {
+        DetectedFormat::Likely(InventoryFormat::Hosts)
+    } else {
+        DetectedFormat::Unknown
+    })
 }
 
 /// The cells of several lines that all have the same number of columns.
-fn columns<'a>(lines: &[&'a str]) -> Option<Vec<Vec<&'a str>>> {
+fn split_columns<'a>(lines: &[&'a str]) -> Option<Vec<Vec<&'a str>>> {
     if lines.len() < 2 || lines.iter().any(|line| line.contains('[')) {
         return None;
     }
@@ -135,7 +146,7 @@ fn has_address_column(rows: &[Vec<&str>]) -> bool {
     (0..rows[0].len()).any(is_of_addresses) && !(0..rows[0].len()).all(is_of_addresses)
 }
 
-fn of_lists(lines: &[Vec<&str>]) -> Found {
+fn detect_list_format(lines: &[Vec<&str>]) -> DetectedFormat {
     // `n1 n2` is two hosts rather than a host and its attribute.
     let has_attributes = |words: &Vec<&str>| match words[..] {
         [hosts, attributes] => !hosts.ends_with(',') && stem(hosts) != stem(attributes),
@@ -144,11 +155,11 @@ fn of_lists(lines: &[Vec<&str>]) -> Found {
     let has_labels = |words: &Vec<&str>| words.get(1).is_some_and(|word| word.contains('='));
     let widest = lines.iter().map(Vec::len).max().unwrap_or(0);
     if widest <= 1 {
-        Found::Likely(Format::Pdsh)
+        DetectedFormat::Likely(InventoryFormat::Pdsh)
     } else if lines.iter().any(has_labels) || widest == 2 && lines.iter().any(has_attributes) {
-        Found::Likely(Format::Genders)
+        DetectedFormat::Likely(InventoryFormat::Genders)
     } else {
-        Found::Unknown
+        DetectedFormat::Unknown
     }
 }
 

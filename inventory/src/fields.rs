@@ -1,7 +1,7 @@
 //! A device's own fields: which of them are strings, how two sets are merged, and the format
 //! `yaml`, which spells them out.
 
-use crate::builder::{Builder, Step};
+use crate::builder::{InventoryBuilder, InventoryResult};
 use serde_json::{Value, json};
 use tiebeam_proto::yaml::{self, Content};
 
@@ -57,7 +57,7 @@ pub const STRING_FIELDS: [&str; 20] = [
     "/with/to",
 ];
 
-pub(crate) fn read(text: &str, builder: &mut Builder) -> Step {
+pub(crate) fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
     let Some(document) = yaml::read(text).map_err(|error| error.to_string())? else {
         return Ok(());
     };
@@ -71,13 +71,13 @@ pub(crate) fn read(text: &str, builder: &mut Builder) -> Step {
         if !fields.is_object() && !fields.is_null() {
             return Err(builder.error(format!("{:.63} must have a map of fields", name.text)));
         }
-        builder.set(&name.text, &fields)?;
+        builder.set_fields(&name.text, &fields)?;
     }
     Ok(())
 }
 
 /// Adds to `stored` what only `new` has. Returns the fields in which the two differ; those stay.
-pub fn fill_in(stored: &mut Value, new: &Value) -> Vec<String> {
+pub fn merge_missing(stored: &mut Value, new: &Value) -> Vec<String> {
     if stored.is_null() {
         *stored = json!({});
     }
@@ -85,7 +85,8 @@ pub fn fill_in(stored: &mut Value, new: &Value) -> Vec<String> {
     for (field, new) in new.as_object().into_iter().flatten().filter(|(_, new)| !new.is_null()) {
         match (&mut stored[field], new) {
             (stored @ (Value::Null | Value::Object(_)), Value::Object(_)) => {
-                differing.extend(fill_in(stored, new).iter().map(|key| format!("{field}.{key}")));
+                differing
+                    .extend(merge_missing(stored, new).iter().map(|key| format!("{field}.{key}")));
             }
             (stored @ Value::Null, _) => *stored = new.clone(),
             (Value::Array(stored), Value::Array(new)) => {

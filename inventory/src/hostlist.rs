@@ -8,7 +8,7 @@ pub const NAMES_MAX: usize = 32_768;
 const NAME_BYTES_MAX: usize = 253;
 
 /// The items of a list: commas inside brackets do not separate.
-pub fn items(list: &str) -> impl Iterator<Item = &str> {
+pub fn split_items(list: &str) -> impl Iterator<Item = &str> {
     let mut inside = false;
     let separates = move |c: char| {
         inside = (inside || c == '[') && c != ']';
@@ -23,24 +23,24 @@ pub fn items(list: &str) -> impl Iterator<Item = &str> {
 /// A range is malformed, or the list is too long.
 pub fn expand(list: &str) -> Result<Vec<String>, String> {
     let mut names = Vec::new();
-    for item in items(list) {
+    for item in split_items(list) {
         names.extend(expand_item(item, NAMES_MAX - names.len())?);
     }
     Ok(names)
 }
 
-fn too_many() -> String {
+fn limit_error() -> String {
     format!("a list stands for {NAMES_MAX} names at most, each of {NAME_BYTES_MAX} bytes at most")
 }
 
-fn expand_item(mut rest: &str, room: usize) -> Result<Vec<String>, String> {
+fn expand_item(mut rest: &str, names_max: usize) -> Result<Vec<String>, String> {
     let mut groups: Vec<Vec<String>> = Vec::new();
     let (mut count, mut bytes) = (1, 0);
     while !rest.is_empty() {
         let (parts, after) = match rest.strip_prefix('[') {
             Some(open) => {
                 let (ranges, after) = open.split_once(']').ok_or("a `[` has no `]`")?;
-                (numbers(ranges)?, after)
+                (expand_ranges(ranges)?, after)
             }
             None => {
                 let (text, after) = rest.split_at(rest.find('[').unwrap_or(rest.len()));
@@ -49,8 +49,8 @@ fn expand_item(mut rest: &str, room: usize) -> Result<Vec<String>, String> {
         };
         count *= parts.len();
         bytes += parts[0].len();
-        if count > room || bytes > NAME_BYTES_MAX {
-            return Err(too_many());
+        if count > names_max || bytes > NAME_BYTES_MAX {
+            return Err(limit_error());
         }
         // Each group copies all names once, so constant parts join the group before them.
         match (groups.last_mut(), &parts[..]) {
@@ -66,16 +66,18 @@ fn expand_item(mut rest: &str, room: usize) -> Result<Vec<String>, String> {
 }
 
 /// The numbers of `01-03,7,10-20/5`, each as wide as the first of its range.
-fn numbers(ranges: &str) -> Result<Vec<String>, String> {
+fn expand_ranges(ranges: &str) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     for range in ranges.split(',').map(str::trim) {
         let (range, step) = range.split_once('/').unwrap_or((range, "1"));
-        let step = number(step).filter(|step| *step > 0).ok_or("a step is a number: [1-9/2]")?;
+        let step =
+            parse_number(step).filter(|step| *step > 0).ok_or("a step is a number: [1-9/2]")?;
         let (low, high) = range.split_once('-').unwrap_or((range, range));
-        let bounds = number(low).zip(number(high)).filter(|(first, last)| first <= last);
+        let bounds =
+            parse_number(low).zip(parse_number(high)).filter(|(first, last)| first <= last);
         let (first, last) = bounds.ok_or("a range has rising numbers, such as [01-20,30]")?;
         if all.len() + ((last - first) / step) as usize >= NAMES_MAX {
-            return Err(too_many());
+            return Err(limit_error());
         }
         let numbers = (first..=last).step_by(step as usize);
         all.extend(numbers.map(|number| format!("{number:0width$}", width = low.len())));
@@ -83,50 +85,53 @@ fn numbers(ranges: &str) -> Result<Vec<String>, String> {
     Ok(all)
 }
 
-fn number(digits: &str) -> Option<u32> {
+fn parse_number(digits: &str) -> Option<u32> {
     let fits = digits.len() <= 9 && digits.bytes().all(|byte| byte.is_ascii_digit());
     digits.parse().ok().filter(|_| fits)
 }
 
 /// A name cut around each of its numbers: text before, digits, text behind.
-fn cuts(name: &str) -> impl Iterator<Item = (&str, &str, &str)> {
+fn split_at_numbers(name: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     let runs = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
     let cut = runs.scan(0, move |end, run| {
         let start = std::mem::replace(end, *end + run.len());
         Some((&name[..start], &name[start..*end], &name[*end..]))
     });
     // The brackets of an IPv6 address would be taken for a range.
-    cut.filter(move |(_, digits, _)| number(digits).is_some() && !name.contains('['))
+    cut.filter(move |(_, digits, _)| parse_number(digits).is_some() && !name.contains('['))
 }
 
 /// A short list that stands for these names.
 pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: BTreeSet<&str> = names.into_iter().collect();
-    let mut alike: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-    for (before, _, behind) in names.iter().flat_map(|name| cuts(name)) {
-        *alike.entry((before, behind)).or_default() += 1;
+    let mut pattern_counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+    for (before, _, after) in names.iter().flat_map(|name| split_at_numbers(name)) {
+        *pattern_counts.entry((before, after)).or_default() += 1;
     }
     let mut items = BTreeSet::new();
     let mut families: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
     for name in names {
-        match cuts(name).max_by_key(|(before, _, behind)| alike[&(*before, *behind)]) {
-            Some((before, digits, behind)) => {
-                families.entry((before, behind)).or_default().push(digits);
+        match split_at_numbers(name)
+            .max_by_key(|(before, _, after)| pattern_counts[&(*before, *after)])
+        {
+            Some((before, digits, after)) => {
+                families.entry((before, after)).or_default().push(digits);
             }
             None => drop(items.insert(name.to_owned())),
         }
     }
-    items.extend(families.into_iter().map(|((before, behind), digits)| match digits[..] {
-        [only] => format!("{before}{only}{behind}"),
-        _ => format!("{before}[{}]{behind}", ranges(digits)),
+    items.extend(families.into_iter().map(|((before, after), digits)| match digits[..] {
+        [only] => format!("{before}{only}{after}"),
+        _ => format!("{before}[{}]{after}", format_ranges(digits)),
     }));
     Vec::from_iter(items).join(",")
 }
 
-fn ranges(mut all: Vec<&str>) -> String {
+fn format_ranges(mut all: Vec<&str>) -> String {
     all.sort_by_key(|digits| (digits.len(), *digits));
     let follows = |a: &&str, b: &&str| {
-        number(a).is_some_and(|number| format!("{:0width$}", number + 1, width = a.len()) == *b)
+        parse_number(a)
+            .is_some_and(|number| format!("{:0width$}", number + 1, width = a.len()) == *b)
     };
     let range = |run: &[&str]| match run {
         [first, .., last] => format!("{first}-{last}"),

@@ -8,20 +8,20 @@ mod ansible;
 mod builder;
 mod clustershell;
 mod columns;
+mod csv_reader;
 mod detect;
 pub mod fields;
+mod host_lines;
 pub mod hostlist;
-mod lists;
 pub mod name;
 mod slurm;
-mod table;
 #[cfg(test)]
 mod tests;
 
 pub use columns::may_hold_secret;
 
-use builder::Builder;
-use detect::Found;
+use builder::InventoryBuilder;
+use detect::DetectedFormat;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,7 @@ use tiebeam_proto::RpcError;
 
 /// A kind of inventory file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum InventoryFormat {
     /// Ansible's inventory, as INI, YAML or JSON.
     Ansible,
     /// ClusterShell's groups, flat or as YAML.
@@ -48,27 +48,27 @@ pub enum Format {
     Yaml,
 }
 
-const FORMATS: [(&str, Format); 8] = [
-    ("ansible", Format::Ansible),
-    ("clustershell", Format::ClusterShell),
-    ("csv", Format::Csv),
-    ("genders", Format::Genders),
-    ("hosts", Format::Hosts),
-    ("pdsh", Format::Pdsh),
-    ("slurm", Format::Slurm),
-    ("yaml", Format::Yaml),
+const FORMATS: [(&str, InventoryFormat); 8] = [
+    ("ansible", InventoryFormat::Ansible),
+    ("clustershell", InventoryFormat::ClusterShell),
+    ("csv", InventoryFormat::Csv),
+    ("genders", InventoryFormat::Genders),
+    ("hosts", InventoryFormat::Hosts),
+    ("pdsh", InventoryFormat::Pdsh),
+    ("slurm", InventoryFormat::Slurm),
+    ("yaml", InventoryFormat::Yaml),
 ];
 const CHOICES: &str = "ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml";
 
-impl Format {
-    fn named(name: &str) -> Result<Format, RpcError> {
+impl InventoryFormat {
+    fn from_name(name: &str) -> Result<InventoryFormat, RpcError> {
         let found = FORMATS.iter().find(|(known, _)| *known == name);
         let unknown = || RpcError::invalid("format", format!("give {CHOICES}, or leave it out"));
         found.map(|(_, format)| *format).ok_or_else(unknown)
     }
 }
 
-impl fmt::Display for Format {
+impl fmt::Display for InventoryFormat {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let found = FORMATS.iter().find(|(_, format)| format == self);
         out.write_str(found.map_or("", |(name, _)| name))
@@ -79,22 +79,22 @@ impl fmt::Display for Format {
 #[derive(Clone, Debug)]
 pub struct Inventory {
     /// The format as which the file was read.
-    pub format: Format,
+    pub format: InventoryFormat,
     /// The fields of each device.
     pub devices: BTreeMap<String, Value>,
     /// The line that first names each device.
-    pub lines: Lines,
+    pub lines: DeviceLines,
     /// One sentence for each thing that was left out.
     pub warnings: Vec<String>,
 }
 
 /// Line numbers by device.
 #[derive(Clone, Debug, Default)]
-pub struct Lines(BTreeMap<String, usize>);
+pub struct DeviceLines(BTreeMap<String, usize>);
 
-impl Lines {
+impl DeviceLines {
     /// Puts the line before a message that begins with a device's name, in place of another line.
-    pub fn locate(&self, message: &str) -> String {
+    pub fn add_line_number(&self, message: &str) -> String {
         let numbered = message.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
         let bare = numbered.map_or(message, |(_, rest)| rest);
         // The name may follow that of a field, which stands in backticks.
@@ -140,7 +140,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
 pub fn read(format: Option<&str>, text: &str) -> Result<Inventory, RpcError> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let found = detect::detect(&text);
-    let Some(named) = format.map(Format::named).transpose()? else {
+    let Some(named) = format.map(InventoryFormat::from_name).transpose()? else {
         let unknown = format!(
             "the file's format is not clear; name it: {CHOICES}. A table needs a column `name`"
         );
@@ -151,33 +151,35 @@ pub fn read(format: Option<&str>, text: &str) -> Result<Inventory, RpcError> {
         return read_as(named, &text);
     };
     let advice = format!("give `format: {other}`, or leave `format` out");
-    if found == Found::Certain(other) {
+    if found == DetectedFormat::Certain(other) {
         let why = format!("the file is {other}, not {named}; {advice}");
         return Err(RpcError::invalid("format", why));
     }
     let mut inventory = read_as(named, &text).map_err(|error| match read_as(other, &text) {
-        Ok(_) if other != Format::Pdsh => {
+        Ok(_) if other != InventoryFormat::Pdsh => {
             error.hint(format!("the file looks like {other}; {advice}"))
         }
         _ => error,
     })?;
-    if matches!(other, Format::Hosts | Format::Csv) {
+    if matches!(other, InventoryFormat::Hosts | InventoryFormat::Csv) {
         inventory.warnings.push(format!("the file is read as {named}, and looks like {other}"));
     }
     Ok(inventory)
 }
 
-fn read_as(format: Format, text: &str) -> Result<Inventory, RpcError> {
-    let mut builder = Builder::new(format);
+fn read_as(format: InventoryFormat, text: &str) -> Result<Inventory, RpcError> {
+    let mut builder = InventoryBuilder::new(format);
     let read = match format {
-        Format::Ansible => ansible::read(text, &mut builder),
-        Format::ClusterShell => clustershell::read(text, &mut builder),
-        Format::Csv => table::read(text, &mut builder),
-        Format::Genders => lists::read(text, &mut builder, lists::genders),
-        Format::Hosts => lists::read_hosts(text, &mut builder),
-        Format::Pdsh => lists::read(text, &mut builder, lists::pdsh),
-        Format::Slurm => slurm::read(text, &mut builder),
-        Format::Yaml => fields::read(text, &mut builder),
+        InventoryFormat::Ansible => ansible::read(text, &mut builder),
+        InventoryFormat::ClusterShell => clustershell::read(text, &mut builder),
+        InventoryFormat::Csv => csv_reader::read(text, &mut builder),
+        InventoryFormat::Genders => {
+            host_lines::read(text, &mut builder, host_lines::read_genders_line)
+        }
+        InventoryFormat::Hosts => host_lines::read_hosts(text, &mut builder),
+        InventoryFormat::Pdsh => host_lines::read(text, &mut builder, host_lines::read_pdsh_line),
+        InventoryFormat::Slurm => slurm::read(text, &mut builder),
+        InventoryFormat::Yaml => fields::read(text, &mut builder),
     };
     read.and_then(|()| builder.finish()).map_err(|why| RpcError::invalid("text", why))
 }

@@ -1,6 +1,6 @@
 //! `slurm.conf`: its nodes with their addresses. Features, node sets and partitions become groups.
 
-use crate::builder::{Builder, Step};
+use crate::builder::{InventoryBuilder, InventoryResult};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 type Pairs = BTreeMap<String, String>;
 
 #[derive(Default)]
-struct Reader {
+struct SlurmConfReader {
     node_defaults: Pairs,
     partition_defaults: Pairs,
     nodes: Vec<String>,
@@ -19,13 +19,13 @@ struct Reader {
 }
 
 /// Whether a line defines nodes, partitions or the cluster.
-pub fn is_typical(line: &str) -> bool {
+pub fn is_slurm_line(line: &str) -> bool {
     let key = line.trim_start().split_once('=').map(|(key, _)| key.to_ascii_lowercase());
     key.is_some_and(|key| ["nodename", "partitionname", "clustername"].contains(&key.trim_end()))
 }
 
-pub fn read(text: &str, builder: &mut Builder) -> Step {
-    let mut reader = Reader::default();
+pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+    let mut reader = SlurmConfReader::default();
     let mut joined = String::new();
     for (at, line) in text.lines().enumerate() {
         if joined.is_empty() {
@@ -34,10 +34,10 @@ pub fn read(text: &str, builder: &mut Builder) -> Step {
         let line = line.split('#').next().unwrap_or_default().trim_end();
         joined.push_str(line.trim_end_matches('\\'));
         if !line.ends_with('\\') {
-            reader.line(&std::mem::take(&mut joined), builder)?;
+            reader.read_line(&std::mem::take(&mut joined), builder)?;
         }
     }
-    reader.line(&joined, builder)?;
+    reader.read_line(&joined, builder)?;
     if reader.nodes.is_empty() {
         let why = "the file has no NodeName line; import the file that its Include names";
         return Err(why.to_owned());
@@ -45,8 +45,8 @@ pub fn read(text: &str, builder: &mut Builder) -> Step {
     reader.add_groups(builder)
 }
 
-impl Reader {
-    fn line(&mut self, line: &str, builder: &mut Builder) -> Step {
+impl SlurmConfReader {
+    fn read_line(&mut self, line: &str, builder: &mut InventoryBuilder) -> InventoryResult {
         let first = line.trim_start().split(['=', ' ', '\t']).next().unwrap_or_default();
         let first = first.to_ascii_lowercase();
         if first == "include" {
@@ -62,18 +62,26 @@ impl Reader {
         let mut pairs: Pairs = pairs.map(|(k, v)| (k.to_ascii_lowercase(), v.to_owned())).collect();
         let name = pairs.remove(&first).unwrap_or_default();
         let is_default = name.eq_ignore_ascii_case("default");
-        let over = |defaults: &Pairs| defaults.clone().into_iter().chain(pairs.clone()).collect();
+        let with_defaults =
+            |defaults: &Pairs| defaults.clone().into_iter().chain(pairs.clone()).collect();
         match first.as_str() {
-            "nodename" if is_default => self.node_defaults = over(&self.node_defaults),
-            "nodename" => self.add_nodes(&name, &over(&self.node_defaults), builder)?,
+            "nodename" if is_default => self.node_defaults = with_defaults(&self.node_defaults),
+            "nodename" => self.add_nodes(&name, &with_defaults(&self.node_defaults), builder)?,
             "nodeset" => self.sets.push((builder.line, name, pairs)),
-            _ if is_default => self.partition_defaults = over(&self.partition_defaults),
-            _ => self.partitions.push((builder.line, name, over(&self.partition_defaults))),
+            _ if is_default => self.partition_defaults = with_defaults(&self.partition_defaults),
+            _ => {
+                self.partitions.push((builder.line, name, with_defaults(&self.partition_defaults)))
+            }
         }
         Ok(())
     }
 
-    fn add_nodes(&mut self, list: &str, pairs: &Pairs, builder: &mut Builder) -> Step {
+    fn add_nodes(
+        &mut self,
+        list: &str,
+        pairs: &Pairs,
+        builder: &mut InventoryBuilder,
+    ) -> InventoryResult {
         if pairs.get("state").is_some_and(|state| state.eq_ignore_ascii_case("future")) {
             builder.warn(format!("{list:.63} is left out: its State is FUTURE"));
             return Ok(());
@@ -89,9 +97,9 @@ impl Reader {
         let features = pairs.get("features").or(pairs.get("feature"));
         for (at, name) in names.into_iter().enumerate() {
             let address = addresses.get(at).or(addresses.first()).filter(|found| **found != name);
-            builder.set(&name, &json!({"scheduler": "slurm", "address": address}))?;
+            builder.set_fields(&name, &json!({"scheduler": "slurm", "address": address}))?;
             for feature in features.into_iter().flat_map(|list| list.split(',')) {
-                builder.group(&name, feature)?;
+                builder.add_to_group(&name, feature)?;
                 self.features.entry(feature.to_owned()).or_default().push(name.clone());
             }
             self.nodes.push(name);
@@ -99,7 +107,7 @@ impl Reader {
         Ok(())
     }
 
-    fn add_groups(&self, builder: &mut Builder) -> Step {
+    fn add_groups(&self, builder: &mut InventoryBuilder) -> InventoryResult {
         let known: std::collections::BTreeSet<&String> = self.nodes.iter().collect();
         let mut sets = BTreeMap::<&str, Vec<String>>::new();
         for (line, group, pairs) in self.sets.iter().chain(&self.partitions) {
@@ -112,11 +120,11 @@ impl Reader {
                     Some(set) if !known.contains(&item) => members.extend(set.clone()),
                     _ => members.push(item),
                 }
-                builder.check_room(members.len())?;
+                builder.check_size(members.len())?;
             }
             // Other members are defined in an included file, or are FUTURE.
             members.retain(|member| known.contains(member));
-            members.iter().try_for_each(|member| builder.group(member, group))?;
+            members.iter().try_for_each(|member| builder.add_to_group(member, group))?;
             sets.entry(group).or_insert(members);
         }
         Ok(())

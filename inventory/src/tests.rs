@@ -96,8 +96,8 @@ fn a_file_of_another_format_is_refused_with_its_format() {
             ["genders", "pdsh", "hosts", "yaml", "csv"].into_iter().filter(|n| *n != format)
         {
             let error = read(Some(named), text).expect_err(&format!("{format} as {named}"));
-            let said = format!("{} {:?}", error.message, error.hint);
-            assert!(said.contains(&format!("`format: {format}`")), "{named}: {said}");
+            let error_text = format!("{} {:?}", error.message, error.hint);
+            assert!(error_text.contains(&format!("`format: {format}`")), "{named}: {error_text}");
         }
     }
 }
@@ -144,7 +144,7 @@ fn an_unclear_file_is_not_guessed() {
 }
 
 #[test]
-fn a_line_that_cannot_be_read_is_named() {
+fn parse_errors_include_the_line_number() {
     for (format, text) in [
         ("genders", "n1 a\n\nn2 a, b"),
         ("genders", "n1 rack=1\n\nn1 rack=2"),
@@ -170,7 +170,7 @@ fn a_line_that_cannot_be_read_is_named() {
 }
 
 #[test]
-fn what_cannot_be_stored_is_left_out_with_a_warning() {
+fn unsupported_and_secret_values_are_skipped_with_a_warning() {
     for (text, left_out) in [
         ("n1 model=r750,rack=1", "model"),
         ("n1 ib:hdr,rack=1", "ib:hdr"),
@@ -193,7 +193,7 @@ fn what_cannot_be_stored_is_left_out_with_a_warning() {
 }
 
 #[test]
-fn a_file_that_stands_for_too_much_is_refused() {
+fn a_file_that_expands_beyond_the_limits_is_refused() {
     let labels = Vec::from_iter((0..100).map(|at| format!("label{at}=value"))).join(",");
     for (format, text) in [
         ("genders", format!("n[1-8000] {labels}")),

@@ -31,7 +31,7 @@ pub fn to_vec(value: &Value) -> Vec<u8> {
 /// The value cannot be written as JSON.
 pub fn of_sorted<T: Serialize>(value: &T) -> Vec<u8> {
     let mut out = Vec::with_capacity(2048);
-    let mut writer = serde_json::Serializer::with_formatter(&mut out, Canonical);
+    let mut writer = serde_json::Serializer::with_formatter(&mut out, CanonicalFormatter);
     value.serialize(&mut writer).expect("records have only types that JSON can hold");
     // Keys that a user chose are sorted by code point, which is UTF-16's order but beyond U+FFFF.
     if !out.is_ascii() && out.iter().any(|byte| *byte >= 0xf0) {
@@ -41,9 +41,9 @@ pub fn of_sorted<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 /// Writes floats as the RFC says; everything else is compact JSON already.
-struct Canonical;
+struct CanonicalFormatter;
 
-impl serde_json::ser::Formatter for Canonical {
+impl serde_json::ser::Formatter for CanonicalFormatter {
     fn write_f64<W: ?Sized + io::Write>(&mut self, writer: &mut W, value: f64) -> io::Result<()> {
         writer.write_all(ryu_js::Buffer::new().format(value).as_bytes())
     }
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn hex_goes_both_ways_and_refuses_the_rest() {
+    fn hex_round_trips_and_rejects_invalid_input() {
         assert_eq!(hex(&[0, 0x1f, 0xff]), "001fff");
         assert_eq!(parse_hex("001FfF"), Some(vec![0, 0x1f, 0xff]));
         for wrong in ["0", "0g", "é", "+1", " 1"] {

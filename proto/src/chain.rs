@@ -130,10 +130,10 @@ mod tests {
 
     #[test]
     fn a_hash_covers_the_one_before_it_and_the_record() {
-        let mut whole = b"tiebeam record 1\0".to_vec();
-        whole.extend_from_slice(&[0; 32]);
-        whole.extend_from_slice(b"{}");
-        let expected: Hash = Sha256::digest(&whole).into();
+        let mut input = b"tiebeam record 1\0".to_vec();
+        input.extend_from_slice(&[0; 32]);
+        input.extend_from_slice(b"{}");
+        let expected: Hash = Sha256::digest(&input).into();
         assert_eq!(hash(&GENESIS, b"{}"), expected);
     }
 
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_one_line_and_comes_back() {
+    fn chain_line_round_trips_as_one_line() {
         let line = ChainLine {
             index: 7,
             kind: "audit".into(),

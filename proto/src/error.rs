@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_survives_its_json() {
+    fn error_round_trips_through_json() {
         let error = RpcError::new(ErrorCode::TooBusy, "full").field("jobs").hint("later");
         assert_eq!(RpcError::from_json(&error.to_json()), Some(error));
     }

@@ -44,7 +44,7 @@ pub enum JobFileError {
 /// The section of a record that is being written. It decides the order of keys, and which strings
 /// may be times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum RecordSection {
     Top,
     Request,
     Tls,
@@ -60,30 +60,32 @@ enum Part {
     Foreign,
 }
 
-impl Part {
-    fn child(self, key: &str) -> Part {
+impl RecordSection {
+    fn child(self, key: &str) -> RecordSection {
         match (self, key) {
-            (Part::Top, "request") => Part::Request,
-            (Part::Top, "scheduling") => Part::Scheduling,
-            (Part::Top, "stages") => Part::Stages,
-            (Part::Top, "commands") | (Part::Addenda, "command") => Part::Commands,
-            (Part::Top, "result") => Part::Result,
-            (Part::Top, "change") => Part::Change,
-            (Part::Top, "nodes") => Part::Nodes,
-            (Part::Top, "parameters")
-            | (Part::Request, "headers")
-            | (Part::Result, _)
-            | (Part::Change, "old" | "value")
-            | (Part::Foreign, _) => Part::Foreign,
-            (Part::Request, "tls") => Part::Tls,
+            (RecordSection::Top, "request") => RecordSection::Request,
+            (RecordSection::Top, "scheduling") => RecordSection::Scheduling,
+            (RecordSection::Top, "stages") => RecordSection::Stages,
+            (RecordSection::Top, "commands") | (RecordSection::Addenda, "command") => {
+                RecordSection::Commands
+            }
+            (RecordSection::Top, "result") => RecordSection::Result,
+            (RecordSection::Top, "change") => RecordSection::Change,
+            (RecordSection::Top, "nodes") => RecordSection::Nodes,
+            (RecordSection::Top, "parameters")
+            | (RecordSection::Request, "headers")
+            | (RecordSection::Result, _)
+            | (RecordSection::Change, "old" | "value")
+            | (RecordSection::Foreign, _) => RecordSection::Foreign,
+            (RecordSection::Request, "tls") => RecordSection::Tls,
             (part, _) => part,
         }
     }
 
     /// The keys that come first, in this order; the rest follow by their bytes.
-    const fn order(self) -> &'static [&'static str] {
+    const fn key_order(self) -> &'static [&'static str] {
         match self {
-            Part::Top => &[
+            RecordSection::Top => &[
                 "format",
                 "job",
                 "audit",
@@ -102,26 +104,28 @@ impl Part {
                 "change",
                 "nodes",
             ],
-            Part::Request => {
+            RecordSection::Request => {
                 &["protocol", "path", "peer", "tls", "user_agent", "headers", "request_id", "bytes"]
             }
-            Part::Tls => &["version", "cipher", "client_certificate"],
-            Part::Scheduling => &["master", "term", "locks", "base_revision", "waited_us"],
-            Part::Stages => &["submitted", "scheduled", "executed", "finished", "committed"],
-            Part::Commands => {
+            RecordSection::Tls => &["version", "cipher", "client_certificate"],
+            RecordSection::Scheduling => &["master", "term", "locks", "base_revision", "waited_us"],
+            RecordSection::Stages => {
+                &["submitted", "scheduled", "executed", "finished", "committed"]
+            }
+            RecordSection::Commands => {
                 &["name", "node", "started", "ended", "result", "status", "evidence", "output"]
             }
-            Part::Result => &["result_code", "result_desc", "result_revision"],
-            Part::Change => &["op", "path", "old", "value"],
-            Part::Nodes => &["applied", "pending"],
-            Part::Chain => &["index", "previous", "this"],
-            Part::Addenda => &["format", "addendum", "time", "command", "note"],
-            Part::Foreign => &[],
+            RecordSection::Result => &["result_code", "result_desc", "result_revision"],
+            RecordSection::Change => &["op", "path", "old", "value"],
+            RecordSection::Nodes => &["applied", "pending"],
+            RecordSection::Chain => &["index", "previous", "this"],
+            RecordSection::Addenda => &["format", "addendum", "time", "command", "note"],
+            RecordSection::Foreign => &[],
         }
     }
 
-    fn sorted(self, map: &Map<String, Value>) -> Vec<(&str, &Value)> {
-        let rank = |key: &str| self.order().iter().position(|known| *known == key);
+    fn sorted_entries(self, map: &Map<String, Value>) -> Vec<(&str, &Value)> {
+        let rank = |key: &str| self.key_order().iter().position(|known| *known == key);
         let mut pairs: Vec<_> = map.iter().map(|(key, value)| (key.as_str(), value)).collect();
         pairs.sort_by_cached_key(|(key, _)| (rank(key).unwrap_or(usize::MAX), *key));
         pairs
@@ -133,16 +137,16 @@ impl Part {
 pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> String {
     let mut emitter = Emitter { out: String::with_capacity(4096), columns: COLUMNS };
     if let Value::Object(map) = record {
-        for (key, value) in Part::Top.sorted(map) {
-            emitter.pair(0, key, value, (Part::Top.child(key), SECTIONS.contains(&key)));
+        for (key, value) in RecordSection::Top.sorted_entries(map) {
+            emitter.pair(0, key, value, (RecordSection::Top.child(key), SECTIONS.contains(&key)));
         }
     }
     if !addenda.is_empty() {
-        emitter.pair(0, "addenda", &Value::Array(addenda.to_vec()), (Part::Addenda, true));
+        emitter.pair(0, "addenda", &Value::Array(addenda.to_vec()), (RecordSection::Addenda, true));
     }
     if let Some(link) = link {
         emitter.out.push_str("chain: ");
-        emitter.flow(&link_value(link), Part::Chain, usize::MAX);
+        emitter.flow(&link_value(link), RecordSection::Chain, usize::MAX);
         emitter.out.push('\n');
     }
     emitter.out
@@ -208,8 +212,8 @@ fn to_json(yaml: serde_yaml::Value) -> Result<Value, JobFileError> {
 }
 
 fn to_number(number: &serde_yaml::Number) -> Result<Number, JobFileError> {
-    let whole = number.as_u64().map(Number::from).or_else(|| number.as_i64().map(Number::from));
-    whole
+    let integer = number.as_u64().map(Number::from).or_else(|| number.as_i64().map(Number::from));
+    integer
         .or_else(|| number.as_f64().and_then(Number::from_f64))
         .ok_or(JobFileError::Foreign("a number that is not finite"))
 }
@@ -230,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_and_style_are_the_wire_s() {
+    fn key_order_and_style_match_the_format() {
         let record = json!({
             "result": {"result_revision": 18, "result_code": 0}, "outcome": "ok",
             "change": [{"path": "users/alice", "op": "add", "value": {"id": 1001}}],
@@ -333,7 +337,7 @@ mod tests {
     ];
 
     #[test]
-    fn nasty_text_comes_back_as_it_was() {
+    fn tricky_strings_round_trip() {
         for &text in NASTY {
             round_trip(&json!({
                 text: text, "l": [text, [text, [text]], {text: text}], "m": {"x": {text: [text]}},
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_shows_one_thing_and_hashes_another_is_refused() {
+    fn ambiguous_yaml_is_rejected() {
         for text in ["user: a\nuser: b\n", "a: !t 1\n", "1: a\n", "a: .nan\n", "- 1\n", "a: [", ""]
         {
             assert!(parse(text).is_err(), "{text:?}");

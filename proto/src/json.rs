@@ -97,23 +97,27 @@ pub fn parse(body: &[u8], depth: usize) -> Result<Value, ParseError> {
         .map_err(|error| ParseError { at: error.valid_up_to(), reason: Reason::NotUtf8 })?;
     let skipped = if text.starts_with('\u{feff}') { '\u{feff}'.len_utf8() } else { 0 };
     let text = text.get(skipped..).unwrap_or_default();
-    if let Some((at, reason)) = first_beyond(text.as_bytes(), depth) {
+    if let Some((at, reason)) = find_limit_violation(text.as_bytes(), depth) {
         return Err(ParseError { at: at + skipped, reason });
     }
     let mut reader = serde_json::Deserializer::from_str(text);
-    let value = Plain.deserialize(&mut reader).and_then(|value| reader.end().map(|()| value));
+    let value =
+        LiteralValueVisitor.deserialize(&mut reader).and_then(|value| reader.end().map(|()| value));
     value.map_err(|error| {
-        let at = skipped + offset(text, error.line(), error.column());
-        let reason =
-            if error.is_eof() { Reason::Incomplete } else { Reason::Malformed(words(&error)) };
+        let at = skipped + byte_offset(text, error.line(), error.column());
+        let reason = if error.is_eof() {
+            Reason::Incomplete
+        } else {
+            Reason::Malformed(bare_message(&error))
+        };
         ParseError { at, reason }
     })
 }
 
 /// Reads a value as it stands there: `serde_json`'s own way unfolds JSON in the text of one name.
-struct Plain;
+struct LiteralValueVisitor;
 
-impl<'de> DeserializeSeed<'de> for Plain {
+impl<'de> DeserializeSeed<'de> for LiteralValueVisitor {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Value, D::Error> {
@@ -121,7 +125,7 @@ impl<'de> DeserializeSeed<'de> for Plain {
     }
 }
 
-impl<'de> Visitor<'de> for Plain {
+impl<'de> Visitor<'de> for LiteralValueVisitor {
     type Value = Value;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -154,7 +158,7 @@ impl<'de> Visitor<'de> for Plain {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(Plain)? {
+        while let Some(item) = items.next_element_seed(LiteralValueVisitor)? {
             list.push(item);
         }
         Ok(list.into())
@@ -163,7 +167,7 @@ impl<'de> Visitor<'de> for Plain {
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(name) = members.next_key::<String>()? {
-            map.insert(name, members.next_value_seed(Plain)?);
+            map.insert(name, members.next_value_seed(LiteralValueVisitor)?);
         }
         Ok(map.into())
     }
@@ -173,7 +177,7 @@ impl<'de> Visitor<'de> for Plain {
 ///
 /// One pass, before anything recurses or is kept. Up to the first error of a malformed text this
 /// sees the same brackets as the parser, and the parser does not go beyond it.
-fn first_beyond(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
+fn find_limit_violation(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
     let (mut level, mut in_string, mut escaped) = (0_usize, false, false);
     let (mut weight, mut digits) = (0, 0);
     for (at, &byte) in text.iter().enumerate() {
@@ -188,7 +192,7 @@ fn first_beyond(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
         }
         digits = if byte.is_ascii_digit() { digits + 1 } else { 0 };
         match byte {
-            b'0'..=b'9' if digits == DIGITS_MIN && is_too_long(text, at) => {
+            b'0'..=b'9' if digits == DIGITS_MIN && is_integer_overflow(text, at) => {
                 return Some((at + 1 - DIGITS_MIN, Reason::TooLong));
             }
             b'"' => in_string = true,
@@ -210,7 +214,7 @@ fn first_beyond(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
 const DIGITS_MIN: usize = 19;
 
 /// Whether the number around `at` is a whole one beyond 64 bits.
-fn is_too_long(text: &[u8], at: usize) -> bool {
+fn is_integer_overflow(text: &[u8], at: usize) -> bool {
     let is_part =
         |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'+' | b'-' | b'.' | b'e' | b'E');
     let (before, rest) = text.split_at(at);
@@ -218,19 +222,19 @@ fn is_too_long(text: &[u8], at: usize) -> bool {
     let end = at + rest.iter().position(|byte| !is_part(byte)).unwrap_or(rest.len());
     let number = text.get(begin..end).and_then(|number| std::str::from_utf8(number).ok());
     number.is_some_and(|number| {
-        let is_whole = !number.contains(['.', 'e', 'E']);
-        is_whole && number.parse::<i64>().is_err() && number.parse::<u64>().is_err()
+        let is_integer = !number.contains(['.', 'e', 'E']);
+        is_integer && number.parse::<i64>().is_err() && number.parse::<u64>().is_err()
     })
 }
 
 /// The byte at a line and column as `serde_json` counts them: both from 1, columns in bytes.
-fn offset(text: &str, line: usize, column: usize) -> usize {
+fn byte_offset(text: &str, line: usize, column: usize) -> usize {
     let before: usize = text.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len).sum();
     (before + column.saturating_sub(1)).min(text.len())
 }
 
 /// The parser's message without its place.
-fn words(error: &serde_json::Error) -> String {
+fn bare_message(error: &serde_json::Error) -> String {
     let text = error.to_string();
     text.split(" at line ").next().unwrap_or_default().to_owned()
 }
@@ -256,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_unfolds_to_too_much_is_refused_before_it_is_kept() {
+    fn too_many_values_are_rejected_before_allocation() {
         let list = |count: usize, one: &str| format!("[{}]", vec![one; count].join(","));
         assert!(parse(list(VALUES_MAX, "0").as_bytes(), 64).is_ok());
         assert_eq!(reason(list(VALUES_MAX + 1, "0").as_bytes()).1, Reason::TooMany);
@@ -278,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_place_and_repeats_nothing() {
+    fn error_has_the_offset_and_echoes_no_input() {
         assert_eq!(reason(b"[1, \xff]"), (4, Reason::NotUtf8));
         assert_eq!(reason(b"{\"a\": 1").1, Reason::Incomplete);
         assert_eq!(reason(b"").1, Reason::Incomplete);
@@ -290,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn no_whole_number_loses_digits() {
+    fn integers_never_lose_digits() {
         for (text, at) in [
             ("[89490200001234567890]", Some(1)),
             ("{\"id\": 18446744073709551616}", Some(7)),
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn no_text_is_taken_for_json() {
+    fn raw_value_key_is_not_parsed_as_json() {
         let value = parse(br#"{"$serde_json::private::RawValue":"[1]"}"#, 64).unwrap();
         assert_eq!(value["$serde_json::private::RawValue"], "[1]");
     }

@@ -18,7 +18,7 @@ pub fn key(name: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn numbers_count_by_their_value() {
+    fn numbers_sort_by_value() {
         assert!(["n", "n9", "n10", "n10a", "n011", "o1"].is_sorted_by_key(|name| super::key(name)));
     }
 }

@@ -6,31 +6,31 @@ const CHARS_MAX: usize = 64;
 /// The candidate that the word most likely stands for: one or two letters off, without its
 /// underscores, or with letters left out (`grp` for `group`).
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let typed = letters(word);
-    let far = (typed.len() / 3).min(2);
+    let typed = normalize(word);
+    let distance_max = (typed.len() / 3).min(2);
     let rated = candidates.into_iter().filter_map(|candidate| {
-        let name = letters(candidate);
-        let away = distance(&typed, &name);
+        let name = normalize(candidate);
+        let edits = edit_distance(&typed, &name);
         let is_short_for =
-            typed.len() > 2 && typed.first() == name.first() && within(&typed, &name);
-        (away <= far || is_short_for).then_some((away, candidate))
+            typed.len() > 2 && typed.first() == name.first() && is_subsequence(&typed, &name);
+        (edits <= distance_max || is_short_for).then_some((edits, candidate))
     });
-    rated.min_by_key(|(away, _)| *away).map(|(_, candidate)| candidate)
+    rated.min_by_key(|(edits, _)| *edits).map(|(_, candidate)| candidate)
 }
 
-fn letters(name: &str) -> Vec<char> {
+fn normalize(name: &str) -> Vec<char> {
     let plain = name.chars().filter(|c| !matches!(c, '_' | '-' | ' '));
     plain.take(CHARS_MAX).map(|c| c.to_ascii_lowercase()).collect()
 }
 
 /// Whether `short` is `long` with letters left out.
-fn within(short: &[char], long: &[char]) -> bool {
+fn is_subsequence(short: &[char], long: &[char]) -> bool {
     let mut rest = long.iter();
     short.iter().all(|c| rest.any(|other| other == c))
 }
 
 /// Letters to put in, take out or change (Levenshtein).
-fn distance(one: &[char], other: &[char]) -> usize {
+fn edit_distance(one: &[char], other: &[char]) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (at, c) in one.iter().enumerate() {
         let mut before = at;
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_is_understood_and_a_stranger_is_not() {
+    fn typos_match_and_unrelated_words_do_not() {
         let names = ["node_list", "node_state", "user_create", "group", "nid", "username"];
         for (word, meant) in [
             ("nodelist", Some("node_list")),
@@ -71,8 +71,8 @@ mod tests {
     }
 
     #[test]
-    fn letters_are_counted() {
-        let of = |one: &str, other: &str| distance(&letters(one), &letters(other));
-        assert_eq!((of("kitten", "sitting"), of("", "abc"), of("abc", "")), (3, 3, 3));
+    fn edit_distance_counts_edits() {
+        let edits = |one: &str, other: &str| edit_distance(&normalize(one), &normalize(other));
+        assert_eq!((edits("kitten", "sitting"), edits("", "abc"), edits("abc", "")), (3, 3, 3));
     }
 }

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_move_leads_back_and_committed_absorbs() {
+    fn stages_only_advance_and_committed_is_final() {
         let moves = [
             Move::Accept,
             Move::Refuse,
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_are_the_wire_s() {
+    fn outcome_codes_match_the_wire_format() {
         let codes: Vec<i64> = Outcome::ALL.iter().map(|o| o.code()).collect();
         assert_eq!(codes, [0, 1, 2, 3, 4, 6, 7]);
     }

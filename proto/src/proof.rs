@@ -22,7 +22,7 @@ const DOMAIN: &[u8] = b"tiebeam record 2\0";
 const ERASABLE: [&str; 6] =
     ["output", "output_sha256", "result_desc", "result_output", "result_warnings", "salt"];
 /// The members of a record that hold such parts, beside the list `commands`.
-const PARTS: [&str; 2] = ["command", "result"];
+const ERASABLE_SECTIONS: [&str; 2] = ["command", "result"];
 
 /// The member that stands for what can be erased.
 const SEAL: &str = "erasable";
@@ -45,10 +45,10 @@ fn hashed_form(canonical: &[u8]) -> Option<Vec<u8>> {
     let mut record: Value = serde_json::from_slice(canonical).ok()?;
     let fields = record.as_object_mut()?;
     if let Some(Value::Array(commands)) = fields.get_mut("commands") {
-        commands.iter_mut().for_each(seal);
+        commands.iter_mut().for_each(seal_erasable);
     }
-    for name in PARTS {
-        fields.get_mut(name).into_iter().for_each(seal);
+    for name in ERASABLE_SECTIONS {
+        fields.get_mut(name).into_iter().for_each(seal_erasable);
     }
     Some(canonical::to_vec(&record))
 }
@@ -62,12 +62,14 @@ pub fn is_tombstone(record: &Value) -> bool {
 pub fn is_erased(record: &Value) -> bool {
     let commands = record["commands"].as_array().into_iter().flatten();
     is_tombstone(record)
-        || commands.chain(PARTS.map(|name| &record[name])).any(|part| part.get(SEAL).is_some())
+        || commands
+            .chain(ERASABLE_SECTIONS.map(|name| &record[name]))
+            .any(|part| part.get(SEAL).is_some())
 }
 
 /// Puts the digest of a command's erasable members in their place. One whose members were erased
 /// looks like that already, so it keeps its digest.
-fn seal(command: &mut Value) {
+fn seal_erasable(command: &mut Value) {
     let is_sealed = |fields: &Map<String, Value>| fields.contains_key(SEAL);
     let fields = command.as_object_mut().filter(|fields| fields.contains_key("salt"));
     let Some(fields) = fields.filter(|fields| !is_sealed(fields)) else { return };
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn of(record: &Value) -> Hash {
+    fn record_digest(record: &Value) -> Hash {
         digest(&canonical::to_vec(record))
     }
 
@@ -140,7 +142,7 @@ mod tests {
         let records = vectors["records"].as_array().unwrap();
         assert!(records.len() >= 5);
         for vector in records {
-            let digest = of(&vector["record"]);
+            let digest = record_digest(&vector["record"]);
             assert_eq!(chain::to_text(&digest), text_of(&vector["digest"]), "{vector}");
             previous = link(&previous, &digest);
             assert_eq!(chain::to_text(&previous), text_of(&vector["link"]), "{vector}");
@@ -148,27 +150,27 @@ mod tests {
     }
 
     #[test]
-    fn an_output_can_go_and_nothing_else() {
+    fn only_erasing_the_output_preserves_the_digest() {
         let command = json!({"name": "run", "node": 11, "output": "pass: x", "output_bytes": 7,
             "output_sha256": "ab", "result": "ok", "salt": "00ff"});
         let record = json!({"commands": [command], "job": "11.1"});
-        let whole = of(&record);
+        let original = record_digest(&record);
         let mut erased = record.clone();
-        seal(&mut erased["commands"][0]);
+        seal_erasable(&mut erased["commands"][0]);
         assert_eq!(erased["commands"][0].as_object().unwrap().len(), 5);
-        assert_eq!(of(&erased), whole);
+        assert_eq!(record_digest(&erased), original);
         for (field, value) in [("output", json!("pass: y")), ("salt", json!("00fe"))] {
             let mut other = record.clone();
             other["commands"][0][field] = value;
-            assert_ne!(of(&other), whole, "{field}");
+            assert_ne!(record_digest(&other), original, "{field}");
         }
         // Nobody may add a seal to what is there.
         let mut other = record.clone();
         other["commands"][0][SEAL] = erased["commands"][0][SEAL].clone();
-        assert_ne!(of(&other), whole);
+        assert_ne!(record_digest(&other), original);
         let mut other = erased;
         other["commands"][0]["result"] = json!("failed");
-        assert_ne!(of(&other), whole);
+        assert_ne!(record_digest(&other), original);
     }
 
     #[test]
@@ -179,12 +181,12 @@ mod tests {
             json!({"commands": "none", "salt": "x"}),
         ] {
             let expected: Hash = Sha256::digest(canonical::to_vec(&record)).into();
-            assert_eq!(of(&record), expected, "{record}");
+            assert_eq!(record_digest(&record), expected, "{record}");
         }
     }
 
     #[test]
-    fn a_line_comes_back() {
+    fn proof_line_round_trips() {
         let (previous, digest) = ([1; 32], [2; 32]);
         let line = ProofLine {
             digest: chain::to_text(&digest),

@@ -479,7 +479,7 @@ mod tests {
     }
 
     /// A record in which nothing is left out.
-    fn full() -> JobRecord {
+    fn full_record() -> JobRecord {
         let time = Some(Time(1));
         let tls = Some(TlsFacts { client_certificate: text(), ..TlsFacts::default() });
         let parameters = json!({"b": 1.0, "a": {"\u{1f600}": [1e21, -0.0]}});
@@ -527,9 +527,9 @@ mod tests {
     }
 
     #[test]
-    fn fields_stand_in_their_canonical_order() {
-        assert_sorted(&full());
-        assert_sorted(&JobRecord { parameters: Arc::default(), ..full() });
+    fn fields_are_declared_in_canonical_order() {
+        assert_sorted(&full_record());
+        assert_sorted(&JobRecord { parameters: Arc::default(), ..full_record() });
         assert_sorted(&AddendumRecord {
             format: FORMAT,
             addendum: "11.1".into(),

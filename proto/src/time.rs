@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 /// The offset and the width of each number in a time's text, from year to microseconds.
 const NUMBERS: [(usize, usize); 7] = [(0, 4), (5, 2), (8, 2), (11, 2), (14, 2), (17, 2), (20, 6)];
 /// A written time without its numbers.
-const FORM: [u8; 27] = *b"0000-00-00T00:00:00.000000Z";
+const TEMPLATE: [u8; 27] = *b"0000-00-00T00:00:00.000000Z";
 
 /// A wall-clock time in microseconds since 1970-01-01T00:00:00Z.
 ///
@@ -18,7 +18,7 @@ pub struct Time(pub i64);
 impl Time {
     /// The bytes of the RFC 3339 form. A job has a dozen times, so they are written without the
     /// general formatter.
-    fn to_bytes(self) -> [u8; FORM.len()] {
+    fn to_bytes(self) -> [u8; TEMPLATE.len()] {
         let micros = self.0.clamp(-62_167_219_200_000_000, 253_402_207_199_999_999);
         let stamp = Timestamp::from_microsecond(micros).unwrap_or(Timestamp::UNIX_EPOCH);
         let time = Offset::UTC.to_datetime(stamp);
@@ -31,7 +31,7 @@ impl Time {
             time.second().into(),
             time.subsec_nanosecond() / 1_000,
         ];
-        let mut bytes = FORM;
+        let mut bytes = TEMPLATE;
         for ((from, digits), number) in NUMBERS.into_iter().zip(numbers) {
             let mut rest = number.unsigned_abs();
             for digit in bytes[from..from + digits].iter_mut().rev() {
@@ -43,16 +43,16 @@ impl Time {
     }
 
     /// Reads what [`Time::to_bytes`] writes; `None` for every other form.
-    fn of_bytes(text: &[u8]) -> Option<Time> {
+    fn from_bytes(text: &[u8]) -> Option<Time> {
         let mut numbers = [0_i32; NUMBERS.len()];
-        let mut form: [u8; FORM.len()] = text.try_into().ok()?;
+        let mut form: [u8; TEMPLATE.len()] = text.try_into().ok()?;
         for ((from, digits), number) in NUMBERS.into_iter().zip(&mut numbers) {
             for digit in &mut form[from..from + digits] {
                 *number = *number * 10 + i32::from(digit.checked_sub(b'0').filter(|n| *n < 10)?);
                 *digit = b'0';
             }
         }
-        if form != FORM {
+        if form != TEMPLATE {
             return None;
         }
         let [year, month, day, hour, minute, second, micros] = numbers;
@@ -71,7 +71,7 @@ impl Time {
     /// Reads an RFC 3339 time; `None` if it is not one.
     pub fn parse(text: &str) -> Option<Time> {
         let other = || text.parse::<Timestamp>().ok().map(|stamp| Time(stamp.as_microsecond()));
-        Time::of_bytes(text.as_bytes()).or_else(other)
+        Time::from_bytes(text.as_bytes()).or_else(other)
     }
 
     /// The UTC date, as `(year, month, day)`: the folder of a job file.
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_gone_mad_still_has_a_date() {
+    fn extreme_times_can_be_formatted() {
         assert!(Time(i64::MAX).to_rfc3339().starts_with("9999"));
         assert!(!Time(i64::MIN).to_rfc3339().is_empty());
     }

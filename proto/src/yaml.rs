@@ -76,7 +76,7 @@ pub struct Name {
 
 impl Place {
     /// The place right behind this text.
-    fn behind(text: &str) -> Place {
+    fn after(text: &str) -> Place {
         let line = text.rsplit('\n').next().unwrap_or_default();
         Place { line: text.matches('\n').count() + 1, column: line.chars().count() + 1 }
     }
@@ -144,7 +144,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, YamlError> {
         _ => {
             return std::str::from_utf8(bytes)
                 .map(str::to_owned)
-                .map_err(|error| not_text(bytes, &error));
+                .map_err(|error| utf8_error(bytes, &error));
         }
     };
     let units =
@@ -153,9 +153,9 @@ pub fn decode(bytes: &[u8]) -> Result<String, YamlError> {
     text.map_err(|_| Place { line: 1, column: 1 }.error("it is neither UTF-8 nor UTF-16"))
 }
 
-fn not_text(bytes: &[u8], error: &std::str::Utf8Error) -> YamlError {
+fn utf8_error(bytes: &[u8], error: &std::str::Utf8Error) -> YamlError {
     let before = bytes.get(..error.valid_up_to()).unwrap_or_default();
-    let place = Place::behind(&String::from_utf8_lossy(before));
+    let place = Place::after(&String::from_utf8_lossy(before));
     place.error("a character that is no UTF-8: save the file as UTF-8")
 }
 

@@ -86,17 +86,17 @@ impl Connection {
         let request = format!("{}{}\r\n\r\n{body}", self.head, body.len());
         self.stream.write_all(request.as_bytes()).await?;
         self.stream.flush().await?;
-        self.answer().await
+        self.read_response().await
     }
 
     /// Reads one answer and returns its body.
-    async fn answer(&mut self) -> std::io::Result<&[u8]> {
+    async fn read_response(&mut self) -> std::io::Result<&[u8]> {
         self.buffer.clear();
         loop {
             if self.stream.read_buf(&mut self.buffer).await? == 0 {
                 return Err(std::io::ErrorKind::UnexpectedEof.into());
             }
-            if let Some((start, length)) = frame(&self.buffer)
+            if let Some((start, length)) = body_bounds(&self.buffer)
                 && self.buffer.len() >= start + length
             {
                 if !self.buffer.starts_with(b"HTTP/1.1 200") {
@@ -115,7 +115,7 @@ impl Connection {
         let request = format!("{head}\r\n");
         self.stream.write_all(request.as_bytes()).await?;
         self.stream.flush().await?;
-        Ok(String::from_utf8_lossy(self.answer().await?).into_owned())
+        Ok(String::from_utf8_lossy(self.read_response().await?).into_owned())
     }
 
     /// The text of `/metrics`, for [`metric`].
@@ -175,7 +175,7 @@ pub fn metric(metrics: &str, name: &str) -> f64 {
 }
 
 /// Where the answer's body begins and how long it is.
-fn frame(bytes: &[u8]) -> Option<(usize, usize)> {
+fn body_bounds(bytes: &[u8]) -> Option<(usize, usize)> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?;
     let length = head.lines().find_map(|line| {

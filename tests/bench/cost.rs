@@ -3,26 +3,26 @@
 
 use crate::client::Connector;
 use crate::load::{self, Load};
-use crate::node::Subject;
+use crate::node::BenchNode;
 use std::time::Duration;
 
 /// A node has caught up once it uses less than a twentieth of this time.
-const QUIET: Duration = Duration::from_millis(200);
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The node's CPU time when history and job files are written too.
-async fn settled_cpu(subject: &Subject) -> Duration {
+async fn settled_cpu(subject: &BenchNode) -> Duration {
     loop {
-        let before = subject.cpu();
-        tokio::time::sleep(QUIET).await;
-        if subject.cpu() - before < QUIET / 20 {
-            return subject.cpu();
+        let before = subject.cpu_time();
+        tokio::time::sleep(IDLE_INTERVAL).await;
+        if subject.cpu_time() - before < IDLE_INTERVAL / 20 {
+            return subject.cpu_time();
         }
     }
 }
 
 /// Microseconds of CPU time for each job of one turn.
-pub async fn turn(
-    subject: &Subject,
+pub async fn measure_cpu_per_job(
+    subject: &BenchNode,
     connector: &Connector,
     loads: &[String],
     clients: usize,
@@ -40,12 +40,12 @@ pub async fn turn(
 }
 
 /// Prints the median and the quartiles.
-pub fn print(label: &str, values: impl Iterator<Item = f64>) {
+pub fn print_quartiles(label: &str, values: impl Iterator<Item = f64>) {
     let mut values = Vec::from_iter(values);
     values.sort_by(f64::total_cmp);
     let at = |quarter: usize| {
-        let place = quarter * (values.len() - 1);
-        values[place / 4].midpoint(values[place.div_ceil(4)])
+        let position = quarter * (values.len() - 1);
+        values[position / 4].midpoint(values[position.div_ceil(4)])
     };
     println!("{label:<24} median {:>8.3}, quartiles {:.3} to {:.3}", at(2), at(1), at(3));
 }

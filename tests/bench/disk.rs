@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// What the disk does.
-pub struct Raw {
+pub struct DiskSyncStats {
     /// Writes with sync per second, one after the other.
     pub per_second: f64,
     /// Median of one, in microseconds.
@@ -14,7 +14,7 @@ pub struct Raw {
 }
 
 /// Measures for this long in a file below `folder`.
-pub fn fdatasync(folder: &Path, duration: Duration) -> Raw {
+pub fn fdatasync(folder: &Path, duration: Duration) -> DiskSyncStats {
     let path = folder.join("bench-raw");
     let file = OpenOptions::new().create(true).truncate(true).write(true).open(&path);
     let file = file.expect("the folder is writable");
@@ -31,5 +31,5 @@ pub fn fdatasync(folder: &Path, duration: Duration) -> Raw {
     std::fs::remove_file(&path).expect("it was made here");
     let per_second = times.len() as f64 / begin.elapsed().as_secs_f64();
     times.sort();
-    Raw { per_second, p50_us: times[times.len() / 2].as_secs_f64() * 1e6 }
+    DiskSyncStats { per_second, p50_us: times[times.len() / 2].as_secs_f64() * 1e6 }
 }

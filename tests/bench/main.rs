@@ -61,9 +61,9 @@ async fn main() {
         return compare(&arguments).await;
     }
     let (listen, data) = (&arguments.listen, arguments.data.clone());
-    let subject = node::Subject::start(listen, data, arguments.tiebeamd.clone());
+    let subject = node::BenchNode::start(listen, data, arguments.tiebeamd.clone());
     let connector = client::Connector::new(subject.address, &subject.data, &subject.password);
-    node::fill(&connector, arguments.lines).await;
+    node::fill_config(&connector, arguments.lines).await;
     let rss = subject.rss_kib();
     println!("idle RSS with {} lines: {:.1} MB", arguments.lines, rss as f64 / 1024.0);
     println!(
@@ -86,7 +86,7 @@ async fn main() {
     println!("RSS at the end: {:.1} MB", subject.rss_kib() as f64 / 1024.0);
 }
 
-fn print_row(load: Load, clients: usize, rounds: &mut [(Measurement, disk::Raw, u64)]) {
+fn print_row(load: Load, clients: usize, rounds: &mut [(Measurement, disk::DiskSyncStats, u64)]) {
     rounds.sort_by(|a, b| a.0.per_second.total_cmp(&b.0.per_second));
     let (outcome, raw, _) = &rounds[rounds.len() / 2];
     let lag = rounds.iter().map(|round| round.2).max().unwrap_or(0);
@@ -113,18 +113,23 @@ async fn compare(arguments: &Arguments) {
     for round in 0..arguments.rounds {
         let mut pair = [0.0; 2];
         for which in [round % 2, 1 - round % 2] {
-            let subject = node::Subject::start(&arguments.listen, None, programs[which].clone());
+            let subject = node::BenchNode::start(&arguments.listen, None, programs[which].clone());
             let connector =
                 client::Connector::new(subject.address, &subject.data, &subject.password);
-            node::fill(&connector, arguments.lines).await;
+            node::fill_config(&connector, arguments.lines).await;
             let each = Duration::from_secs(arguments.seconds);
-            pair[which] =
-                cost::turn(&subject, &connector, &arguments.loads, arguments.clients[0], each)
-                    .await;
+            pair[which] = cost::measure_cpu_per_job(
+                &subject,
+                &connector,
+                &arguments.loads,
+                arguments.clients[0],
+                each,
+            )
+            .await;
         }
         pairs.push(pair);
     }
-    cost::print("us per job, the other", pairs.iter().map(|pair| pair[0]));
-    cost::print("us per job, this", pairs.iter().map(|pair| pair[1]));
-    cost::print("ratio within a pair", pairs.iter().map(|pair| pair[1] / pair[0]));
+    cost::print_quartiles("us per job, the other", pairs.iter().map(|pair| pair[0]));
+    cost::print_quartiles("us per job, this", pairs.iter().map(|pair| pair[1]));
+    cost::print_quartiles("ratio within a pair", pairs.iter().map(|pair| pair[1] / pair[0]));
 }

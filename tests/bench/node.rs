@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// A running node; stopped when dropped.
-pub struct Subject {
+pub struct BenchNode {
     /// Its data folder.
     pub data: PathBuf,
     /// Where it listens.
@@ -19,9 +19,9 @@ pub struct Subject {
     temporary: bool,
 }
 
-impl Subject {
+impl BenchNode {
     /// The node's CPU time so far, of user and system.
-    pub fn cpu(&self) -> Duration {
+    pub fn cpu_time(&self) -> Duration {
         let text = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))
             .expect("the node runs");
         let fields = text.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(2);
@@ -31,7 +31,7 @@ impl Subject {
     }
 
     /// Makes and starts a node.
-    pub fn start(listen: &str, data: Option<PathBuf>, program: Option<PathBuf>) -> Subject {
+    pub fn start(listen: &str, data: Option<PathBuf>, program: Option<PathBuf>) -> BenchNode {
         let beside = || std::env::current_exe().expect("a path").with_file_name("tiebeamd");
         let program = program.unwrap_or_else(beside);
         let temporary = data.is_none();
@@ -63,7 +63,7 @@ impl Subject {
             assert!(Instant::now() < until, "the node does not listen");
             std::thread::sleep(Duration::from_millis(10));
         }
-        Subject { data, address, password, child, temporary }
+        BenchNode { data, address, password, child, temporary }
     }
 
     /// Resident memory in KiB.
@@ -89,7 +89,7 @@ impl Subject {
     }
 }
 
-impl Drop for Subject {
+impl Drop for BenchNode {
     fn drop(&mut self) {
         // Stopped by its own child handle; what it has not written is not needed any more.
         let _ = self.child.kill();
@@ -101,7 +101,7 @@ impl Drop for Subject {
 }
 
 /// Fills the configuration with this many lines.
-pub async fn fill(connector: &Connector, lines: usize) {
+pub async fn fill_config(connector: &Connector, lines: usize) {
     let mut connection = connector.connect().await;
     let mut services = serde_json::Map::new();
     for line in 0..lines {

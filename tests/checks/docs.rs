@@ -90,7 +90,7 @@ fn commands(text: &str) -> Vec<String> {
 }
 
 /// What stands in backticks in a line.
-fn quoted(line: &str) -> impl Iterator<Item = &str> {
+fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
 
@@ -104,13 +104,13 @@ fn anchors(text: &str) -> BTreeSet<String> {
     let headings = prose(text).into_iter().filter(|(_, line)| line.starts_with('#'));
     let anchor = |line: &str| -> String {
         let title = line.trim_start_matches('#').trim().to_lowercase();
-        let kept = title.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
-        kept.map(|c| if c == ' ' { '-' } else { c }).collect()
+        let allowed = title.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+        allowed.map(|c| if c == ' ' { '-' } else { c }).collect()
     };
     headings.map(|(_, line)| anchor(line)).collect()
 }
 
-fn leads_somewhere(document: &str, target: &str) -> bool {
+fn is_valid_link(document: &str, target: &str) -> bool {
     let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
     let folder = Path::new(document).parent().unwrap_or(Path::new(""));
     let file = if path.is_empty() { Path::new(document).to_owned() } else { folder.join(path) };
@@ -122,30 +122,30 @@ fn leads_somewhere(document: &str, target: &str) -> bool {
 }
 
 /// The headings that stand in a document before the line, too: a part that is there twice.
-fn repeated(text: &str) -> Vec<(usize, &str)> {
+fn duplicate_headings(text: &str) -> Vec<(usize, &str)> {
     let mut seen = BTreeSet::new();
     let headings = prose(text).into_iter().filter(|(_, line)| line.starts_with('#'));
     headings.filter(|(_, line)| !seen.insert(*line)).collect()
 }
 
 #[test]
-fn no_part_of_a_document_is_there_twice() {
+fn no_document_has_a_duplicate_heading() {
     let twice = DOCUMENTS.iter().flat_map(|document| {
         let text = read(document);
-        let found = repeated(&text).into_iter();
+        let found = duplicate_headings(&text).into_iter();
         found.map(|(at, line)| format!("{document}:{at} {line}")).collect::<Vec<_>>()
     });
     assert_eq!(twice.collect::<Vec<_>>(), Vec::<String>::new());
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn relative_links_resolve() {
     let mut dead = Vec::new();
     for document in DOCUMENTS {
         let text = read(document);
         for (at, line) in prose(&text) {
             let inside = links(line).filter(|target| !target.contains("://"));
-            let lost = inside.filter(|target| !leads_somewhere(document, target));
+            let lost = inside.filter(|target| !is_valid_link(document, target));
             dead.extend(lost.map(|target| format!("{document}:{at} {target}")));
         }
     }
@@ -157,7 +157,7 @@ fn files_that_the_documents_name_exist() {
     let mut missing = Vec::new();
     for document in DOCUMENTS {
         for (at, line) in prose(&read(document)) {
-            for name in quoted(line) {
+            for name in code_spans(line) {
                 let simple = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
                 let ours = name.split('/').next().is_some_and(|first| FOLDERS.contains(&first));
                 let path = name.ends_with(".rs") || (ours && name.contains('/'));
@@ -186,7 +186,7 @@ fn table(text: &str, first_cell: &str) -> Vec<Vec<String>> {
     rows.take_while(|line| line.starts_with('|')).map(cells).collect()
 }
 
-fn bytes(count: usize) -> String {
+fn format_bytes(count: usize) -> String {
     match count {
         _ if count.is_multiple_of(1 << 20) => format!("{} MiB", count >> 20),
         _ if count.is_multiple_of(1 << 10) => format!("{} KiB", count >> 10),
@@ -194,7 +194,7 @@ fn bytes(count: usize) -> String {
     }
 }
 
-fn seconds(time: Duration) -> String {
+fn format_seconds(time: Duration) -> String {
     format!("{} s", time.as_secs())
 }
 
@@ -202,48 +202,48 @@ fn seconds(time: Duration) -> String {
 fn limits() -> BTreeMap<&'static str, String> {
     let (value, tree, depth) = limits::CONFIG_LIMITS;
     let (longest, default) = limits::WAIT_SECONDS;
-    let both = |(user, all)| format!("{}, {}", bytes(user), bytes(all));
+    let both = |(user, all)| format!("{}, {}", format_bytes(user), format_bytes(all));
     BTreeMap::from([
-        ("BODY_BYTES_MAX", bytes(limits::BODY_BYTES_MAX)),
+        ("BODY_BYTES_MAX", format_bytes(limits::BODY_BYTES_MAX)),
         ("NESTING_MAX", limits::NESTING_MAX.to_string()),
         ("VALUES_MAX", limits::VALUES_MAX.to_string()),
         ("BATCH_MAX", limits::BATCH_MAX.to_string()),
-        ("BODY_BYTES_BEFORE_LOGIN", bytes(limits::BODY_BYTES_BEFORE_LOGIN)),
-        ("HEAD_READ", seconds(limits::HEAD_READ)),
-        ("BODY_READ", seconds(limits::BODY_READ)),
-        ("IDLE", seconds(limits::IDLE)),
-        ("HANDSHAKE", seconds(limits::HANDSHAKE)),
+        ("BODY_BYTES_BEFORE_LOGIN", format_bytes(limits::BODY_BYTES_BEFORE_LOGIN)),
+        ("HEAD_READ", format_seconds(limits::HEAD_READ)),
+        ("BODY_READ", format_seconds(limits::BODY_READ)),
+        ("IDLE", format_seconds(limits::IDLE)),
+        ("HANDSHAKE", format_seconds(limits::HANDSHAKE)),
         ("CONNECTIONS_MAX", limits::CONNECTIONS_MAX.to_string()),
         ("HANDSHAKES_MAX", limits::HANDSHAKES_MAX.to_string()),
         ("HANDSHAKES_PER_SOURCE_MAX", limits::HANDSHAKES_PER_SOURCE_MAX.to_string()),
-        ("BODIES_BYTES_MAX", bytes(limits::BODIES_BYTES_MAX)),
+        ("BODIES_BYTES_MAX", format_bytes(limits::BODIES_BYTES_MAX)),
         ("WAITING_PER_USER_MAX", limits::WAITING_PER_USER_MAX.to_string()),
         ("WAITING_PER_NODE_MAX", limits::WAITING_PER_NODE_MAX.to_string()),
         ("WAIT_SECONDS", format!("{longest}, {default}")),
         ("REQUEST_ID_CHARS_MAX", limits::REQUEST_ID_CHARS_MAX.to_string()),
-        ("REASON_BYTES_MAX", bytes(limits::REASON_BYTES_MAX)),
-        ("HOLD_WHY_BYTES_MAX", bytes(limits::HOLD_WHY_BYTES_MAX)),
-        ("HEADER_BYTES_MAX", bytes(limits::HEADER_BYTES_MAX)),
+        ("REASON_BYTES_MAX", format_bytes(limits::REASON_BYTES_MAX)),
+        ("HOLD_WHY_BYTES_MAX", format_bytes(limits::HOLD_WHY_BYTES_MAX)),
+        ("HEADER_BYTES_MAX", format_bytes(limits::HEADER_BYTES_MAX)),
         ("REQUEST_IDS_MAX", limits::REQUEST_IDS_MAX.to_string()),
         ("REQUEST_ID_AGE_US", format!("{} h", limits::REQUEST_ID_AGE_US / 3_600_000_000)),
         ("LIVE_JOBS_MAX", limits::LIVE_JOBS_MAX.to_string()),
         ("REPLANS_MAX", limits::REPLANS_MAX.to_string()),
         ("EVENTS_MAX", limits::EVENTS_MAX.to_string()),
-        ("CONFIG_RESERVE_BYTES", bytes(limits::CONFIG_RESERVE_BYTES)),
-        ("VALUE_PATH_BYTES_MAX", bytes(limits::VALUE_PATH_BYTES_MAX)),
-        ("SMALL_CALL_BYTES", bytes(limits::SMALL_CALL_BYTES)),
+        ("CONFIG_RESERVE_BYTES", format_bytes(limits::CONFIG_RESERVE_BYTES)),
+        ("VALUE_PATH_BYTES_MAX", format_bytes(limits::VALUE_PATH_BYTES_MAX)),
+        ("SMALL_CALL_BYTES", format_bytes(limits::SMALL_CALL_BYTES)),
         ("OPEN_CALLS_BYTES_MAX", both(limits::OPEN_CALLS_BYTES_MAX)),
         ("WAITING_JOBS_BYTES_MAX", both(limits::WAITING_JOBS_BYTES_MAX)),
-        ("READ_PARAMETERS_BYTES_PER_HOUR", bytes(limits::READ_PARAMETERS_BYTES_PER_HOUR)),
-        ("PERMITS_BYTES_MAX", bytes(limits::PERMITS_BYTES_MAX)),
+        ("READ_PARAMETERS_BYTES_PER_HOUR", format_bytes(limits::READ_PARAMETERS_BYTES_PER_HOUR)),
+        ("PERMITS_BYTES_MAX", format_bytes(limits::PERMITS_BYTES_MAX)),
         ("RECORDS_READ_MAX", limits::RECORDS_READ_MAX.to_string()),
         ("CHANGES_SCANNED_MAX", limits::CHANGES_SCANNED_MAX.to_string()),
-        ("CONFIG_LIMITS", format!("{}, {}, {depth}", bytes(value), bytes(tree))),
+        ("CONFIG_LIMITS", format!("{}, {}, {depth}", format_bytes(value), format_bytes(tree))),
     ])
 }
 
 #[test]
-fn the_table_of_limits_is_what_the_code_has() {
+fn the_table_of_limits_matches_the_code() {
     let limits = limits();
     let source = read("proto/src/limits.rs");
     let declared = source.lines().filter_map(|line| line.strip_prefix("pub const "));
@@ -257,7 +257,7 @@ fn the_table_of_limits_is_what_the_code_has() {
 }
 
 #[test]
-fn every_metric_is_explained_and_every_explained_one_exists() {
+fn documented_metrics_match_exported_metrics() {
     let node = TestNode::start(Options::default());
     // A counter with a label is there once it has counted.
     node.output("node_list", serde_json::json!({}));

@@ -49,7 +49,7 @@ const PINNED: &str = "
         f0354c4a0a3e968f86fe7d6ba81d46aa675090c14f76885b15ba9c70fb30c14c
 ";
 
-const WHY: &str = "It stands for data or code that users of a released version still have. \
+const RESTORE_HINT: &str = "It stands for data or code that users of a released version still have. \
                    Restore the file, and make the product accept it.";
 
 fn sha256(bytes: &[u8]) -> String {
@@ -82,8 +82,8 @@ fn files_of_released_versions_are_unchanged() {
         let pinned = words.next().expect("a hash follows each path");
         match hashes.remove(path) {
             Some(hash) if hash == pinned => {}
-            Some(_) => problems.push(format!("tests/{path} was edited. {WHY}")),
-            None => problems.push(format!("tests/{path} is missing. {WHY}")),
+            Some(_) => problems.push(format!("tests/{path} was edited. {RESTORE_HINT}")),
+            None => problems.push(format!("tests/{path} is missing. {RESTORE_HINT}")),
         }
     }
     for (path, hash) in hashes {

@@ -107,10 +107,10 @@ const IMPURE: [&str; 14] = [
 ];
 
 /// Names that say nothing, as a part of a file's or folder's name …
-const EMPTY_WORDS: [&str; 9] =
+const VAGUE_WORDS: [&str; 9] =
     ["common", "helper", "helpers", "manager", "misc", "util", "utils", "utilities", "stuff"];
 /// … and as the whole of one (a job's own name may hold them: `node_info`).
-const EMPTY_NAMES: [&str; 6] = ["base", "data", "info", "server", "task", "thing"];
+const VAGUE_NAMES: [&str; 6] = ["base", "data", "info", "server", "task", "thing"];
 
 /// What a job's file declares, and the file that lists all of them.
 const JOB_DECLARATION: &str = "static JOB:";
@@ -139,7 +139,7 @@ fn functions_and_files_are_short() {
 }
 
 #[test]
-fn lines_fit_the_page() {
+fn lines_fit_the_column_limit() {
     let wide = |file: &SourceFile| -> Vec<String> {
         let lines = file.text.lines().enumerate();
         lines
@@ -151,7 +151,7 @@ fn lines_fit_the_page() {
 }
 
 #[test]
-fn nothing_is_left_for_later() {
+fn sources_have_no_todo_markers() {
     // Written in two parts, so that this file does not find itself.
     let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
     let left = |file: &SourceFile| -> Vec<String> {
@@ -170,7 +170,7 @@ fn has_word(line: &str, word: &str) -> bool {
 
 /// A comment stands alone: nobody has the documents that the first version was designed with.
 #[test]
-fn comments_cite_nothing_that_is_not_here() {
+fn comments_cite_no_external_design_documents() {
     // Written in parts, so that this file does not find itself.
     let marks = [
         concat!("rul", "ing"),
@@ -194,7 +194,7 @@ fn comments_cite_nothing_that_is_not_here() {
 
 /// A file that a comment names is there.
 #[test]
-fn comments_name_files_that_are_there() {
+fn files_named_in_comments_exist() {
     let sources = workspace::sources();
     let is_there = |name: &str| {
         sources.iter().any(|file| file.path == name || file.path.ends_with(&format!("/{name}")))
@@ -215,11 +215,11 @@ fn comments_name_files_that_are_there() {
 }
 
 #[test]
-fn file_names_say_something() {
+fn file_names_have_no_vague_words() {
     let empty = |path: &str| {
         path.trim_end_matches(".rs").trim_end_matches(".py").split('/').any(|name| {
-            EMPTY_NAMES.contains(&name)
-                || name.split(['_', '-']).any(|word| EMPTY_WORDS.contains(&word))
+            VAGUE_NAMES.contains(&name)
+                || name.split(['_', '-']).any(|word| VAGUE_WORDS.contains(&word))
         })
     };
     let paths = workspace::sources().into_iter().map(|file| file.path);
@@ -227,7 +227,7 @@ fn file_names_say_something() {
 }
 
 #[test]
-fn imports_point_one_way() {
+fn crate_dependencies_follow_the_layering() {
     let mut wrong = Vec::new();
     for manifest in workspace::manifests() {
         let Some((_, allowed)) = IMPORTS.iter().find(|(name, _)| *name == manifest.name) else {
@@ -259,7 +259,7 @@ fn wrong_imports(manifest: &Manifest, allowed: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn no_source_file_is_forgotten() {
+fn every_rust_file_is_compiled_by_a_crate() {
     let mut reached = BTreeSet::new();
     let mut roots = Vec::new();
     for manifest in workspace::manifests() {
@@ -282,7 +282,7 @@ fn every_job_is_registered_and_lies_in_the_folder_of_its_group() {
     });
     let misplaced = jobs.filter(|file| {
         let group = file.path.rsplit('/').nth(1).unwrap_or_default();
-        tiebeam_jobs::find_any(file.stem()).map_or_else(
+        tiebeam_jobs::find_job_or_internal(file.stem()).map_or_else(
             || !registry.contains(&format!("{group}::{}::JOB", file.stem())),
             |job| job.declaration.group != group,
         )

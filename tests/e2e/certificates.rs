@@ -24,7 +24,7 @@ impl Authority {
     }
 
     /// The cluster's own, by its key file: what an operator has who makes certificates for users.
-    fn of(node: &TestNode) -> Authority {
+    fn from_node(node: &TestNode) -> Authority {
         let pem = tiebeam_tests::node::read(&node.ca_file);
         let key = tiebeam_tests::node::read(&node.data.join("keys/ca.key"));
         let key = KeyPair::from_pem(&key).expect("a key");
@@ -48,13 +48,17 @@ impl Authority {
     }
 }
 
-fn verify_mode(node: &TestNode, mode: &str) {
+fn set_verify_mode(node: &TestNode, mode: &str) {
     let changes = json!({"changes": {"ssl": {"cert_verify": mode}}});
     assert_eq!(node.exec("general_settings", changes)["result_code"], 0, "{mode}");
 }
 
 /// `user_state` with a client certificate and no other login; `None` if TLS refused.
-fn who(node: &TestNode, certificate: Option<Certificate>, login: &Login) -> Option<(u16, Value)> {
+fn call_user_state(
+    node: &TestNode,
+    certificate: Option<Certificate>,
+    login: &Login,
+) -> Option<(u16, Value)> {
     let mut wire = Wire::tls(node.address, &node.ca_file, certificate).ok()?;
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_state"}).to_string();
     // With TLS 1.3 the refusal of a certificate arrives after the client's handshake.
@@ -140,7 +144,7 @@ fn a_certificate_that_would_lock_clients_out_is_refused() {
 }
 
 #[test]
-fn a_certificate_without_its_issuer_is_taken_and_is_a_problem_until_the_issuer_is_given() {
+fn a_certificate_without_its_ca_is_accepted_but_reported_as_a_problem() {
     let node = TestNode::start(Options::default());
     let authority = Authority::new();
     let (cert, key) = authority.for_node(&node);
@@ -168,10 +172,10 @@ fn a_certificate_without_its_issuer_is_taken_and_is_a_problem_until_the_issuer_i
 #[test]
 fn client_certificates_log_in_are_optional_or_required() {
     let node = TestNode::start(Options::default());
-    node.user("alice", 1201, "exausers");
+    node.create_user("alice", 1201, "exausers");
     allow_socket_login(&node);
     let cluster = node.output("cluster_info", json!({}))["id"].as_str().expect("an id").to_owned();
-    let authority = Authority::of(&node);
+    let authority = Authority::from_node(&node);
     let uri = |text: String| vec![SanType::URI(text.try_into().expect("a URI"))];
     let by_uri = authority.issue("any", uri(format!("tiebeam://{cluster}/user/alice")));
     let by_name = authority.issue("alice", Vec::new());
@@ -180,34 +184,34 @@ fn client_certificates_log_in_are_optional_or_required() {
     let foreign = Authority::new().issue("alice", Vec::new());
     let own = |name: &str| tiebeam_tests::node::read(&node.data.join("keys").join(name));
     let of_node = (own("node.crt"), own("node.key"));
-    let with = |(chain, key): &(String, String), login: &Login| {
-        who(&node, Some(Certificate { chain, key }), login)
+    let call_with = |(chain, key): &(String, String), login: &Login| {
+        call_user_state(&node, Some(Certificate { chain, key }), login)
     };
 
     // none: nobody is asked, so a certificate is no login.
-    assert_eq!(with(&by_uri, &Login::None).map(|(status, _)| status), Some(401));
+    assert_eq!(call_with(&by_uri, &Login::None).map(|(status, _)| status), Some(401));
 
-    verify_mode(&node, "optional");
+    set_verify_mode(&node, "optional");
     let state = eventually("certificates are asked for", || {
-        with(&by_uri, &Login::None).filter(|(status, _)| *status == 200)
+        call_with(&by_uri, &Login::None).filter(|(status, _)| *status == 200)
     });
     assert_eq!((&state.1["user"], &state.1["via"]), (&json!("alice"), &json!("certificate")));
-    assert_eq!(with(&by_name, &Login::None).expect("an answer").1["user"], "alice");
-    assert_eq!(who(&node, None, &node.admin()).expect("an answer").1["user"], "admin");
-    assert_eq!(who(&node, None, &Login::None).expect("an answer").0, 401);
+    assert_eq!(call_with(&by_name, &Login::None).expect("an answer").1["user"], "alice");
+    assert_eq!(call_user_state(&node, None, &node.admin()).expect("an answer").1["user"], "admin");
+    assert_eq!(call_user_state(&node, None, &Login::None).expect("an answer").0, 401);
     for (what, pair) in [("a stranger", &nobody), ("another cluster", &other_cluster)] {
-        assert_eq!(with(pair, &Login::None).map(|(status, _)| status), Some(401), "{what}");
+        assert_eq!(call_with(pair, &Login::None).map(|(status, _)| status), Some(401), "{what}");
     }
-    let status = with(&of_node, &Login::None).map(|(status, _)| status);
+    let status = call_with(&of_node, &Login::None).map(|(status, _)| status);
     assert_eq!(status, Some(401), "a node's certificate logs no user in");
-    assert_eq!(with(&foreign, &node.admin()), None, "of an unknown authority");
+    assert_eq!(call_with(&foreign, &node.admin()), None, "of an unknown authority");
 
-    verify_mode(&node, "required");
+    set_verify_mode(&node, "required");
     eventually("certificates are required", || {
-        who(&node, None, &node.admin()).is_none().then_some(())
+        call_user_state(&node, None, &node.admin()).is_none().then_some(())
     });
-    assert_eq!(with(&by_uri, &Login::None).expect("an answer").1["user"], "alice");
-    let basic = with(&nobody, &node.admin()).expect("an answer");
+    assert_eq!(call_with(&by_uri, &Login::None).expect("an answer").1["user"], "alice");
+    let basic = call_with(&nobody, &node.admin()).expect("an answer");
     assert_eq!(basic.1["user"], "admin", "a certificate beside a login");
 
     let (chain, key) = &by_uri;
@@ -223,7 +227,7 @@ fn client_certificates_log_in_are_optional_or_required() {
     let done = done.expect("a result");
     assert_eq!(done["result_code"], 0, "{done}");
     eventually("nobody is asked", || {
-        who(&node, None, &node.admin()).filter(|(status, _)| *status == 200)
+        call_user_state(&node, None, &node.admin()).filter(|(status, _)| *status == 200)
     });
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_state"}).to_string();
     let reply = older.request("POST", "/", &Login::None, &[], body.as_bytes()).expect("an answer");

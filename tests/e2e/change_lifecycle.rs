@@ -13,7 +13,7 @@ fn job_file(node: &TestNode, result: &Value) -> String {
 }
 
 #[test]
-fn a_user_is_made_shown_rolled_back_and_blamed() {
+fn a_user_creation_can_be_diffed_blamed_and_rolled_back() {
     let node = TestNode::start(Options::default());
     let revision = || node.output("cluster_info", json!({}))["revision"].as_u64().expect("one");
     let before = revision();
@@ -108,7 +108,7 @@ fn a_user_without_a_password_sets_the_first_one_once() {
 
 /// Whoever has been told that a job is committed finds that in its record, however soon they ask.
 #[test]
-fn a_job_that_was_answered_has_its_last_stage() {
+fn a_job_record_has_its_final_stage_once_the_call_returns() {
     let node = TestNode::start(Options::default());
     for value in 0..20 {
         let result = node.exec("config_set", json!({"path": "app/a", "value": value}));

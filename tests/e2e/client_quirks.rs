@@ -12,14 +12,14 @@ fn post(node: &TestNode, login: &Login, headers: &[(&str, &str)], body: &[u8]) -
 }
 
 /// The bytes of a Basic login, whatever the characters of its password are encoded in.
-fn basic(user: &str, password: &[u8]) -> String {
+fn basic_auth_header(user: &str, password: &[u8]) -> String {
     use base64::Engine;
     let login = [user.as_bytes(), b":", password].concat();
     format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(login))
 }
 
 #[test]
-fn a_password_is_right_in_both_encodings() {
+fn passwords_are_accepted_in_utf8_and_latin1() {
     let node = TestNode::start(Options::default());
     for (userid, (user, password, latin_1)) in (1201..).zip([
         ("grüße", "Grüße-an-alle", b"Gr\xfc\xdfe-an-alle".as_slice()),
@@ -35,18 +35,18 @@ fn a_password_is_right_in_both_encodings() {
         for (bytes, right) in
             [(password.as_bytes(), 200), (latin_1, if user == "pair" { 401 } else { 200 })]
         {
-            let head = basic(&name, bytes);
+            let head = basic_auth_header(&name, bytes);
             let reply = post(&node, &Login::None, &[("Authorization", &head)], CALL.as_bytes());
             assert_eq!(reply.status, right, "{user}: {bytes:?}");
         }
-        let wrong = basic(&name, b"Gr\xfc\xdfe-an-keinen");
+        let wrong = basic_auth_header(&name, b"Gr\xfc\xdfe-an-keinen");
         let reply = post(&node, &Login::None, &[("Authorization", &wrong)], CALL.as_bytes());
         assert_eq!(reply.status, 401, "{user}");
     }
 }
 
 #[test]
-fn a_compressed_body_and_a_redirected_call_are_told_the_way_out() {
+fn compressed_bodies_and_redirected_gets_are_rejected_with_a_hint() {
     let node = TestNode::start(Options::default());
     for encoding in ["gzip", "deflate", "br", "zstd"] {
         let reply = post(&node, &node.admin(), &[("Content-Encoding", encoding)], b"\x1f\x8b\x08");
@@ -67,7 +67,7 @@ fn a_compressed_body_and_a_redirected_call_are_told_the_way_out() {
 }
 
 #[test]
-fn a_library_that_names_the_address_it_calls_as_its_origin_is_no_page() {
+fn an_origin_header_equal_to_the_node_url_is_accepted() {
     let node = TestNode::start(Options::default());
     let send = |host: &str, origin: &str| {
         let headers = [("Host", host), ("Origin", origin)];
@@ -83,7 +83,7 @@ fn a_library_that_names_the_address_it_calls_as_its_origin_is_no_page() {
 }
 
 #[test]
-fn xml_of_two_bytes_a_character_is_a_call_in_xml() {
+fn a_utf16_xml_call_gets_an_xml_response() {
     let node = TestNode::start(Options::default());
     let call = "<?xml version=\"1.0\" encoding=\"UTF-16\"?><methodCall><methodName>user_state\
                 </methodName></methodCall>";
@@ -98,7 +98,7 @@ fn xml_of_two_bytes_a_character_is_a_call_in_xml() {
 }
 
 #[test]
-fn a_client_without_nil_gets_none() {
+fn nil_is_omitted_for_clients_that_do_not_support_it() {
     let node = TestNode::start(Options::default());
     node.output("config_set", json!({"path": "app/a", "value": {"no": null, "list": [null, 1]}}));
     let call = "<methodCall><methodName>job_exec</methodName><params><param><value>config_get\
@@ -139,7 +139,7 @@ fn numbers_that_lose_digits_are_refused_at_every_endpoint() {
     for number in ["9223372036854775807", "-9223372036854775808", "0.1"] {
         let reply = post(&node, &node.admin(), &[], set(number).as_bytes());
         assert_eq!(reply.json()["result"]["result_code"], 0, "{number}: {}", reply.text());
-        let kept = node.output("config_get", json!({"path": "app/n"}));
-        assert_eq!(kept.to_string(), number);
+        let stored = node.output("config_get", json!({"path": "app/n"}));
+        assert_eq!(stored.to_string(), number);
     }
 }

@@ -21,7 +21,7 @@ fn run_script(interpreter: &str, script: &str) -> String {
 }
 
 #[test]
-fn python_has_everything_it_needs_in_its_own_library() {
+fn python_stdlib_xmlrpc_client_works() {
     if need("stock xmlrpc.client", &["python3", "-c", "import ssl, xmlrpc.client"]) {
         let out = run_script("python3", "stock_xmlrpc.py");
         assert_eq!(out.lines().count(), 4, "one line for each path");
@@ -29,21 +29,21 @@ fn python_has_everything_it_needs_in_its_own_library() {
 }
 
 #[test]
-fn perl_calls_by_rpc_xml() {
+fn perl_rpc_xml_client_works() {
     if need("perl RPC::XML", &["perl", "-MRPC::XML::Client", "-MLWP::Protocol::https", "-e1"]) {
         run_script("perl", "stock_perl.pl");
     }
 }
 
 #[test]
-fn ruby_calls_by_its_xmlrpc() {
+fn ruby_xmlrpc_client_works() {
     if need("ruby XMLRPC", &["ruby", "-rxmlrpc/client", "-e", "1"]) {
         run_script("ruby", "stock_ruby.rb");
     }
 }
 
 #[test]
-fn php_calls_by_its_xmlrpc() {
+fn php_xmlrpc_client_works() {
     let probe = "exit(function_exists('xmlrpc_encode_request') ? 0 : 1);";
     if need("php xmlrpc", &["php", "-r", probe]) {
         run_script("php", "stock_php.php");

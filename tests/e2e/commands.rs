@@ -7,7 +7,7 @@ pub mod process_tree;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Uid;
-use process_tree::{FAMILY, FAMILY_SIZE, Mark};
+use process_tree::{ProcessTag, TREE_SCRIPT, TREE_SIZE};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ fn start() -> TestNode {
 }
 
 /// A folder of the test in which commands may write.
-fn shared(node: &TestNode) -> PathBuf {
+fn shared_dir(node: &TestNode) -> PathBuf {
     let folder = node.folder.join("shared");
     std::fs::create_dir_all(&folder).expect("a new folder");
     std::fs::set_permissions(&folder, PermissionsExt::from_mode(0o777)).expect("it is ours");
@@ -46,13 +46,13 @@ fn sh(node: &TestNode, params: Value) -> (Value, Value) {
     (result, of_node)
 }
 
-fn begin(node: &TestNode, params: Value) -> String {
+fn start_command(node: &TestNode, params: Value) -> String {
     let id = node.call(&node.admin(), "job_start", json!(["command_run", {"params": params}]));
     id.expect("a job").as_str().expect("an id is text").to_owned()
 }
 
 /// Waits for a job's end: its result object.
-fn end(node: &TestNode, id: &str) -> Value {
+fn wait_for_result(node: &TestNode, id: &str) -> Value {
     eventually("the job ends", || {
         let ended = node.call(&node.admin(), "job_wait", json!([id, 30])).expect("it is known");
         (ended == true).then_some(())
@@ -61,7 +61,7 @@ fn end(node: &TestNode, id: &str) -> Value {
 }
 
 #[test]
-fn a_program_gets_what_it_was_given_and_no_more() {
+fn a_program_gets_its_arguments_stdin_cwd_and_a_clean_environment() {
     let node = start();
     let text = "pwd; echo \"$#:$1\"; tr a-z A-Z; echo; env | sort; id -un; echo to stderr >&2";
     let params = json!({
@@ -98,7 +98,7 @@ fn a_program_gets_what_it_was_given_and_no_more() {
 
 /// `stdin` is declared secret: no record and no file holds what a program prints of it.
 #[test]
-fn what_a_program_prints_of_its_input_is_withheld() {
+fn stdin_echoed_by_a_program_is_redacted() {
     let node = start();
     let input = "user: admin\ncanary-in-a-line\n";
     let text = "read user; echo \"$user\"; read word; echo \"got $word.\"";
@@ -113,9 +113,9 @@ fn what_a_program_prints_of_its_input_is_withheld() {
 }
 
 #[test]
-fn how_a_program_ended_is_told() {
+fn exit_status_signal_and_spawn_failure_are_reported() {
     let node = start();
-    for (text, status, told) in [
+    for (text, status, reason) in [
         ("echo no; exit 7", json!(7), "exit status 7"),
         ("kill -KILL $$", json!(-9), "ended by signal 9"),
     ] {
@@ -123,7 +123,7 @@ fn how_a_program_ended_is_told() {
         let desc = result["result_desc"].as_str().unwrap_or_default();
         assert_eq!((&result["result_code"], &of_node["result"]), (&json!(1), &json!("failed")));
         assert_eq!(of_node["status"], status, "{result}");
-        assert_eq!(desc, format!("1 of 1 nodes did not succeed: node 11: {told}"));
+        assert_eq!(desc, format!("1 of 1 nodes did not succeed: node 11: {reason}"));
     }
     let nowhere = json!({"argv": ["/bin/sh", "-c", "echo here"], "cwd": "/no/such/folder"});
     let (result, of_node) = sh(&node, nowhere);
@@ -146,8 +146,8 @@ fn output_is_kept_up_to_its_limits() {
             (&json!(300_011), &json!(true))
         );
         // A limit below what a record shows holds for the record, too.
-        let kept = most.as_u64().map_or(64 * 1024, |most| most as usize);
-        assert!(output.len() <= kept + 1024, "{most}: {}", output.len());
+        let limit = most.as_u64().map_or(64 * 1024, |most| most as usize);
+        assert!(output.len() <= limit + 1024, "{most}: {}", output.len());
         assert_eq!(output.ends_with("x\nend\n"), most.is_null(), "{most}");
         assert!(output.contains(" bytes not shown]"), "{most}");
         assert_eq!(output.starts_with("begin\nx"), most != 0, "{most}");
@@ -163,9 +163,9 @@ fn output_is_kept_up_to_its_limits() {
 }
 
 #[test]
-fn only_what_the_node_allows_is_run() {
+fn only_allowed_programs_and_users_can_run() {
     let node = start();
-    let oper = node.user("oper", 2001, "exaadm");
+    let oper = node.create_user("oper", 2001, "exaadm");
     let refused = |params: Value| {
         let result = node.exec_as(&oper, "command_run", params);
         assert_eq!(
@@ -195,14 +195,14 @@ fn only_what_the_node_allows_is_run() {
         (&error["data"]["name"], &error["data"]["field"]),
         (&json!("invalid_parameter"), &json!("own"))
     );
-    let guest = node.user("guest", 2002, "exausers");
+    let guest = node.create_user("guest", 2002, "exausers");
     let params = json!(["command_run", {"params": {"argv": ["/bin/sh"]}}]);
     let error = node.call(&guest, "job_start", params).expect_err("guests run nothing");
     assert_eq!(error["data"]["name"], "forbidden", "{error}");
 }
 
 #[test]
-fn a_node_that_names_root_runs_commands_as_root() {
+fn commands_run_as_root_if_exec_users_lists_root() {
     if !Uid::effective().is_root() {
         return tiebeam_tests::prerequisites::not_run("commands as root", "it takes root");
     }
@@ -222,11 +222,11 @@ fn a_node_that_names_root_runs_commands_as_root() {
 fn sighup_reads_the_allowed_programs_again() {
     let mut node = TestNode::init(Options::default());
     let settings = node.data.join("tiebeamd.yaml");
-    let kept = tiebeam_tests::node::read(&settings);
+    let original = tiebeam_tests::node::read(&settings);
     let allow = |programs: &str| {
         let user = command_user();
         let exec = format!("exec: {{enabled: true, allow: [{programs}], users: [{user}]}}\n");
-        std::fs::write(&settings, format!("{kept}{exec}")).expect("it can be written");
+        std::fs::write(&settings, format!("{original}{exec}")).expect("it can be written");
     };
     allow("/bin/sh");
     node.run();
@@ -246,21 +246,21 @@ fn sighup_reads_the_allowed_programs_again() {
     assert!(runs("/bin/true"));
 }
 
-fn family(mark: &Mark) -> Value {
-    let mut params = script(FAMILY);
+fn tree_params(mark: &ProcessTag) -> Value {
+    let mut params = script(TREE_SCRIPT);
     params["env"] = mark.env();
     params
 }
 
 #[test]
-fn a_timeout_ends_the_whole_family() {
-    let (node, mark) = (start(), Mark::new());
-    let mut params = family(&mark);
+fn a_timeout_kills_the_process_tree() {
+    let (node, mark) = (start(), ProcessTag::new());
+    let mut params = tree_params(&mark);
     // Longer than a busy machine takes to start all of them.
     params["timeout_s"] = json!(8);
-    let id = begin(&node, params);
-    mark.await_processes(FAMILY_SIZE);
-    let result = end(&node, &id);
+    let id = start_command(&node, params);
+    mark.await_processes(TREE_SIZE);
+    let result = wait_for_result(&node, &id);
     let of_node = &result["result_output"]["11"];
     assert_eq!((&result["result_name"], &of_node["result"]), (&json!("FAILED"), &json!("timeout")));
     assert_eq!(of_node["output"], "ready\n", "{result}");
@@ -269,13 +269,13 @@ fn a_timeout_ends_the_whole_family() {
 }
 
 #[test]
-fn a_cancelled_job_ends_the_whole_family() {
-    let (node, mark) = (start(), Mark::new());
-    let id = begin(&node, family(&mark));
-    mark.await_processes(FAMILY_SIZE);
+fn cancelling_a_job_kills_the_process_tree() {
+    let (node, mark) = (start(), ProcessTag::new());
+    let id = start_command(&node, tree_params(&mark));
+    mark.await_processes(TREE_SIZE);
     let cancelled = node.call(&node.admin(), "job_cancel", json!([id]));
     assert_eq!(cancelled, Ok(json!("stopping")));
-    let result = end(&node, &id);
+    let result = wait_for_result(&node, &id);
     assert_eq!(result["result_name"], "CANCELLED", "{result}");
     assert_eq!(result["result_output"]["11"]["result"], "cancelled", "{result}");
     assert_eq!(mark.processes(), [0; 0]);
@@ -284,8 +284,8 @@ fn a_cancelled_job_ends_the_whole_family() {
 }
 
 #[test]
-fn a_program_that_takes_no_notice_is_killed_after_the_grace() {
-    let (node, mark) = (start(), Mark::new());
+fn a_program_that_ignores_sigterm_is_killed_after_the_grace_period() {
+    let (node, mark) = (start(), ProcessTag::new());
     let mut params = script("trap '' TERM; echo ready; sleep 600; sleep 600; sleep 600");
     params["env"] = mark.env();
     params["timeout_s"] = json!(4);
@@ -296,8 +296,8 @@ fn a_program_that_takes_no_notice_is_killed_after_the_grace() {
 
 #[test]
 fn a_deadline_ends_the_job_and_its_command() {
-    let (node, mark) = (start(), Mark::new());
-    let kwargs = json!({"params": family(&mark), "deadline_s": 3});
+    let (node, mark) = (start(), ProcessTag::new());
+    let kwargs = json!({"params": tree_params(&mark), "deadline_s": 3});
     let result = node.call(&node.admin(), "job_exec", json!(["command_run", kwargs]));
     let result = result.expect("a result object");
     assert_eq!(result["result_name"], "TIMEOUT", "{result}");
@@ -306,8 +306,8 @@ fn a_deadline_ends_the_job_and_its_command() {
 
 /// Begins a command that counts its starts in a file and runs until it is let go; gives the job
 /// and the file.
-fn begin_counted(node: &TestNode, mark: &Mark) -> (String, PathBuf) {
-    let count = shared(node).join("count");
+fn start_counted(node: &TestNode, mark: &ProcessTag) -> (String, PathBuf) {
+    let count = shared_dir(node).join("count");
     let text = format!(
         "echo started >> {}; while [ ! -e {} ]; do sleep 0.1; done; echo done",
         count.display(),
@@ -315,7 +315,7 @@ fn begin_counted(node: &TestNode, mark: &Mark) -> (String, PathBuf) {
     );
     let mut params = script(&text);
     params["env"] = mark.env();
-    let id = begin(node, params);
+    let id = start_command(node, params);
     mark.await_processes(2);
     (id, count)
 }
@@ -325,12 +325,12 @@ fn gate(count: &Path) -> PathBuf {
     count.with_extension("gate")
 }
 
-fn let_go(count: &Path) {
+fn open_gate(count: &Path) {
     std::fs::write(gate(count), "").expect("the folder is ours");
 }
 
 fn assert_done_once(node: &TestNode, id: &str, count: &Path) {
-    let result = end(node, id);
+    let result = wait_for_result(node, id);
     assert_eq!(result["result_name"], "OK", "{result}");
     assert_eq!(result["result_output"]["11"]["output"], "done\n", "{result}");
     assert_eq!(tiebeam_tests::node::read(count), "started\n", "it ran once");
@@ -340,28 +340,28 @@ fn assert_done_once(node: &TestNode, id: &str, count: &Path) {
 }
 
 #[test]
-fn a_command_goes_on_while_the_daemon_crashes_and_starts_again() {
-    let (mut node, mark) = (start(), Mark::new());
-    let (id, count) = begin_counted(&node, &mark);
+fn a_command_survives_daemon_crashes_and_restarts() {
+    let (mut node, mark) = (start(), ProcessTag::new());
+    let (id, count) = start_counted(&node, &mark);
     for _ in 0..2 {
         node.kill9();
         assert!(!mark.processes().is_empty(), "the command goes on");
         node.run();
     }
-    let_go(&count);
+    open_gate(&count);
     assert_done_once(&node, &id, &count);
 }
 
 /// The crash comes while some have ended, some run, some are being started and some wait.
 #[test]
-fn of_many_commands_each_runs_once_over_a_crash() {
+fn concurrent_commands_each_run_once_across_a_crash() {
     let mut node = start();
-    let folder = shared(&node);
+    let folder = shared_dir(&node);
     let commands: Vec<(String, PathBuf)> = (0..COMMANDS)
         .map(|number| {
             let count = folder.join(number.to_string());
             let text = format!("echo started >> {}; sleep 0.{number}; echo done", count.display());
-            (begin(&node, script(&text)), count)
+            (start_command(&node, script(&text)), count)
         })
         .collect();
     node.kill9();
@@ -373,10 +373,10 @@ fn of_many_commands_each_runs_once_over_a_crash() {
 
 #[test]
 fn a_command_that_ended_while_no_daemon_ran_is_reported() {
-    let (mut node, mark) = (start(), Mark::new());
-    let (id, count) = begin_counted(&node, &mark);
+    let (mut node, mark) = (start(), ProcessTag::new());
+    let (id, count) = start_counted(&node, &mark);
     node.kill9();
-    let_go(&count);
+    open_gate(&count);
     mark.await_processes(0);
     node.run();
     assert_done_once(&node, &id, &count);
@@ -384,44 +384,47 @@ fn a_command_that_ended_while_no_daemon_ran_is_reported() {
 
 #[test]
 fn a_cancel_reaches_a_command_that_an_earlier_daemon_started() {
-    let (mut node, mark) = (start(), Mark::new());
-    let id = begin(&node, family(&mark));
-    mark.await_processes(FAMILY_SIZE);
+    let (mut node, mark) = (start(), ProcessTag::new());
+    let id = start_command(&node, tree_params(&mark));
+    mark.await_processes(TREE_SIZE);
     node.kill9();
     node.run();
     assert_eq!(node.call(&node.admin(), "job_cancel", json!([id])), Ok(json!("stopping")));
-    assert_eq!(end(&node, &id)["result_name"], "CANCELLED");
+    assert_eq!(wait_for_result(&node, &id)["result_name"], "CANCELLED");
     assert_eq!(mark.processes(), [0; 0]);
 }
 
 #[test]
 fn a_command_whose_shim_was_killed_is_in_doubt_and_never_run_again() {
-    let (mut node, mark) = (start(), Mark::new());
-    let (id, count) = begin_counted(&node, &mark);
+    let (mut node, mark) = (start(), ProcessTag::new());
+    let (id, count) = start_counted(&node, &mark);
     let found = node.shims();
     assert_eq!(found.len(), 1, "{found:?}");
     node.kill9();
     kill(found[0], Signal::SIGKILL).expect("the shim runs");
     node.run();
-    let result = end(&node, &id);
+    let result = wait_for_result(&node, &id);
     assert_eq!(result["result_name"], "INDETERMINATE", "{result}");
     assert_eq!(tiebeam_tests::node::read(&count), "started\n", "it ran once");
-    let told = result["result_desc"].to_string();
-    assert!(told.contains("shim process") && told.contains("ended without a result"), "{told}");
+    let message = result["result_desc"].to_string();
+    assert!(
+        message.contains("shim process") && message.contains("ended without a result"),
+        "{message}"
+    );
     assert_eq!(mark.processes(), [0; 0], "nothing of it is left");
 }
 
 /// A job that ended in doubt learns of its command's end, whichever daemon hears of it.
 #[test]
-fn the_late_end_of_a_command_ends_the_doubt() {
-    let (mut node, mark) = (start(), Mark::new());
-    let (id, _) = begin_counted(&node, &mark);
+fn a_late_command_result_is_added_to_an_indeterminate_job() {
+    let (mut node, mark) = (start(), ProcessTag::new());
+    let (id, _) = start_counted(&node, &mark);
     let shim = node.shims()[0];
     // A shim that stands still is what a machine without memory or disk looks like.
     kill(shim, Signal::SIGSTOP).expect("the shim runs");
     let cancelled = node.call(&node.admin(), "job_cancel", json!([id]));
     assert_eq!(cancelled, Ok(json!("stopping")));
-    let result = end(&node, &id);
+    let result = wait_for_result(&node, &id);
     assert_eq!(result["result_name"], "INDETERMINATE", "{result}");
     assert_eq!(node.output("lock_list", json!({})), json!([]), "the job never held one");
     node.kill9();

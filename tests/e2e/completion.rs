@@ -33,7 +33,7 @@ complete -C (string join ' ' -- $argv[2..])
 "#;
 
 /// The words that a shell offers in the last word's place.
-fn offered(node: &TestNode, shell: &str, words: &[&str]) -> Vec<String> {
+fn completions(node: &TestNode, shell: &str, words: &[&str]) -> Vec<String> {
     let program = client_program();
     let script = node.folder.join(format!("script.{shell}"));
     if !script.exists() {
@@ -79,9 +79,9 @@ fn jobs_and_parameters_are_completed_in_every_shell() {
             (&["confd_client", "db_l"], &["db_list"]),
             (&["confd_client", "user_create", "userid:", "5", "user"], &["username:"]),
         ] {
-            assert_eq!(offered(&node, shell, words), expected, "{shell}: {words:?}");
+            assert_eq!(completions(&node, shell, words), expected, "{shell}: {words:?}");
         }
-        let commands = offered(&node, shell, &["tiebeam", ""]);
+        let commands = completions(&node, shell, &["tiebeam", ""]);
         assert!(!commands.is_empty(), "{shell}");
         assert!(!commands.iter().any(|word| word.contains("__complete")), "{shell}: {commands:?}");
     }

@@ -1,17 +1,17 @@
 //! `tiebeamd`'s commands as scripts use them.
 
 use serde_json::Value;
-use tiebeam_tests::node::{own_place, read};
+use tiebeam_tests::node::{allocate_address_and_dir, read};
 use tiebeam_tests::program::tiebeamd_command;
-use tiebeam_tests::{Ended, Options, TestNode, run};
+use tiebeam_tests::{Options, ProgramOutput, TestNode, run};
 
-fn tiebeamd(arguments: &[&str]) -> Ended {
+fn tiebeamd(arguments: &[&str]) -> ProgramOutput {
     run(tiebeamd_command().args(arguments), "")
 }
 
 #[test]
 fn dev_runs_a_command_against_a_cluster_and_ends_with_its_status() {
-    let (address, folder) = own_place();
+    let (address, folder) = allocate_address_and_dir();
     let data = folder.join("dev").display().to_string();
     let exec = r#"cat "$TIEBEAM_DEV" && test -s "$TIEBEAM_CA" && test -s "$TIEBEAM_PASSWORD_FILE" \
         && echo "$TIEBEAM_URL $TIEBEAM_USER" >&2 && exit 7"#;
@@ -40,7 +40,7 @@ fn dev_brings_three_nodes_up_and_starts_them_again() {
     if !tiebeam_tests::need("dev with three nodes", &["curl", "--version"]) {
         return;
     }
-    let (address, folder) = own_place();
+    let (address, folder) = allocate_address_and_dir();
     // A port of its own: the addresses behind this one may be those of other tests.
     let listen = format!("{}:20009", address.ip());
     let data = folder.join("dev").display().to_string();
@@ -83,7 +83,7 @@ fn dev_brings_three_nodes_up_and_starts_them_again() {
 }
 
 #[test]
-fn dev_has_as_many_nodes_as_may_vote() {
+fn dev_accepts_only_one_to_seven_nodes() {
     for nodes in ["0", "8"] {
         let ended = tiebeamd(&["dev", "--nodes", nodes]);
         assert!(ended.code != 0 && ended.err.contains("from 1 to 7"), "{}", ended.err);
@@ -91,37 +91,37 @@ fn dev_has_as_many_nodes_as_may_vote() {
 }
 
 #[test]
-fn init_destroys_nothing() {
-    let (address, folder) = own_place();
-    let kept = folder.join("kept");
-    std::fs::write(&kept, "kept").expect("a file");
+fn init_refuses_a_non_empty_directory() {
+    let (address, folder) = allocate_address_and_dir();
+    let existing = folder.join("kept");
+    std::fs::write(&existing, "kept").expect("a file");
     let (data, listen) = (folder.display().to_string(), address.to_string());
     let arguments = ["init", "--node-id", "11", "--name", "n11", "--cluster", "c"];
-    let place = ["--data", data.as_str(), "--listen", listen.as_str()];
-    let refused = tiebeamd(&[&arguments[..], &place[..]].concat());
+    let location = ["--data", data.as_str(), "--listen", listen.as_str()];
+    let refused = tiebeamd(&[&arguments[..], &location[..]].concat());
     assert_ne!(refused.code, 0);
     assert!(refused.err.contains("not empty"), "{}", refused.err);
-    assert_eq!(read(&kept), "kept");
+    assert_eq!(read(&existing), "kept");
     assert_eq!(std::fs::read_dir(&folder).expect("a folder").count(), 1, "nothing was added");
-    std::fs::remove_file(&kept).expect("the test's own file");
-    let made = tiebeamd(&[&arguments[..], &place[..]].concat()).ok();
+    std::fs::remove_file(&existing).expect("the test's own file");
+    let made = tiebeamd(&[&arguments[..], &location[..]].concat()).ok();
     let password = made.lines().find_map(|line| line.strip_prefix("password: "));
     assert!(password.is_some_and(|text| text.contains("shown this once")), "{made}");
     std::fs::remove_dir_all(&folder).expect("the test's own folder");
 }
 
 #[test]
-fn init_wants_names_that_fit() {
-    let (address, folder) = own_place();
+fn init_rejects_invalid_ids_and_names() {
+    let (address, folder) = allocate_address_and_dir();
     let (data, listen) = (folder.join("d").display().to_string(), address.to_string());
-    let place = ["init", "--data", &data, "--listen", &listen];
+    let base_args = ["init", "--data", &data, "--listen", &listen];
     for wrong in [
         ["--node-id", "0", "--name", "n11", "--cluster", "c"],
         ["--node-id", "65536", "--name", "n11", "--cluster", "c"],
         ["--node-id", "11", "--name", "no name", "--cluster", "c"],
         ["--node-id", "11", "--name", "n11", "--cluster", ""],
     ] {
-        let refused = tiebeamd(&[&place[..], &wrong[..]].concat());
+        let refused = tiebeamd(&[&base_args[..], &wrong[..]].concat());
         assert_ne!(refused.code, 0, "{wrong:?}");
         assert!(!folder.join("d").exists(), "{wrong:?}");
     }
@@ -129,7 +129,7 @@ fn init_wants_names_that_fit() {
 }
 
 #[test]
-fn an_unknown_setting_is_an_error_with_its_place() {
+fn an_invalid_setting_is_reported_with_its_source() {
     let node = TestNode::init(Options::default());
     let file = node.data.join("tiebeamd.yaml");
     let before = read(&file);

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 use tiebeam_tests::crash::damage::CASES;
-use tiebeam_tests::node::own_place;
+use tiebeam_tests::node::allocate_address_and_dir;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Login, Options, TestNode, Wire, run};
 
 /// A node with some records, stopped, damaged, and started again.
-fn damaged(options: Options, damage: impl FnOnce(&TestNode)) -> TestNode {
+fn start_damaged(options: Options, damage: impl FnOnce(&TestNode)) -> TestNode {
     let mut node = TestNode::start(options);
     for number in 0..12 {
         node.output("config_set", json!({"path": "app/n", "value": number}));
@@ -19,7 +19,7 @@ fn damaged(options: Options, damage: impl FnOnce(&TestNode)) -> TestNode {
 }
 
 /// One of the ways of the crash rounds.
-fn as_in_rounds(what: &'static str) -> impl FnOnce(&TestNode) {
+fn damage_case(what: &'static str) -> impl FnOnce(&TestNode) {
     move |node| {
         let case = CASES.iter().find(|case| case.what == what).expect("a case of damage");
         (case.damage)(&node.data).expect("a folder that can be damaged");
@@ -27,7 +27,7 @@ fn as_in_rounds(what: &'static str) -> impl FnOnce(&TestNode) {
 }
 
 /// The log as it was when the node was new: no byte of it is wrong.
-fn with_the_first_log(node: &TestNode) {
+fn reset_log(node: &TestNode) {
     let new = TestNode::init(Options::default());
     let log = |node: &TestNode| node.data.join("log");
     std::fs::remove_dir_all(log(node)).expect("the log of a stopped node");
@@ -36,40 +36,40 @@ fn with_the_first_log(node: &TestNode) {
 
 /// What the node says of itself at both doors: alive, not ready, and why.
 #[track_caller]
-fn health(node: &TestNode, names: &str) -> Value {
+fn assert_damage_report(node: &TestNode, names: &str) -> Value {
     let unix = || Wire::unix(&node.socket()).expect("a connection");
-    let mut said = Vec::new();
+    let mut reports = Vec::new();
     for mut wire in [node.connect(), unix()] {
         for (path, status) in [("/health/live", 200), ("/health/ready", 503)] {
             let reply = wire.request("GET", path, &Login::None, &[], b"").expect("an answer");
             assert_eq!(reply.status, status, "{path}: {}", reply.text());
             let about = reply.json();
             assert_eq!((&about["live"], &about["ready"]), (&json!(true), &json!(false)));
-            said.push(about);
+            reports.push(about);
         }
     }
-    assert!(said.iter().all(|about| *about == said[0]), "{said:?}");
-    let found = said[0]["damage"].as_str().expect("what was found");
+    assert!(reports.iter().all(|about| *about == reports[0]), "{reports:?}");
+    let found = reports[0]["damage"].as_str().expect("what was found");
     assert!(found.contains(names), "{found}");
-    assert!(said[0]["hint"].as_str().is_some_and(|hint| hint.contains("tiebeamd check")));
-    said.remove(0)
+    assert!(reports[0]["hint"].as_str().is_some_and(|hint| hint.contains("tiebeamd check")));
+    reports.remove(0)
 }
 
 /// What is done to a stopped node.
-type Harm = Box<dyn FnOnce(&TestNode)>;
+type DamageFn = Box<dyn FnOnce(&TestNode)>;
 
 #[test]
 fn damage_of_the_log_or_the_history_is_reported_on_both_listeners() {
-    let ways: [(&str, &str, Harm); 3] = [
-        ("log", "log/seg-", Box::new(as_in_rounds("log: bit in a middle record"))),
-        ("log", "the log is gone", Box::new(as_in_rounds("log: newest segment deleted"))),
-        ("log", "the history has records up to", Box::new(with_the_first_log)),
+    let ways: [(&str, &str, DamageFn); 3] = [
+        ("log", "log/seg-", Box::new(damage_case("log: bit in a middle record"))),
+        ("log", "the log is gone", Box::new(damage_case("log: newest segment deleted"))),
+        ("log", "the history has records up to", Box::new(reset_log)),
     ];
     for (what, names, damage) in ways {
-        let mut node = damaged(Options::default(), damage);
-        let about = health(&node, names);
+        let mut node = start_damaged(Options::default(), damage);
+        let about = assert_damage_report(&node, names);
         if nix::unistd::Uid::effective().is_root() {
-            status_at_the_socket(&node, about);
+            assert_socket_access(&node, about);
         } else {
             tiebeam_tests::prerequisites::not_run("damage at the socket", "it takes root");
         }
@@ -82,7 +82,7 @@ fn damage_of_the_log_or_the_history_is_reported_on_both_listeners() {
 
 /// Root at the socket may ask what was found and read the metrics, and nothing else.
 #[track_caller]
-fn status_at_the_socket(node: &TestNode, about: Value) {
+fn assert_socket_access(node: &TestNode, about: Value) {
     let mut wire = Wire::unix(&node.socket()).expect("a connection");
     assert_eq!(wire.call(&Login::None, "node_damage", json!([])), Ok(about));
     let metrics = wire.request("GET", "/metrics", &Login::None, &[], b"").expect("an answer");
@@ -94,11 +94,11 @@ fn status_at_the_socket(node: &TestNode, about: Value) {
 }
 
 #[test]
-fn everything_else_is_refused_and_the_node_still_stops_well() {
-    let (plain, unused) = own_place();
+fn a_damaged_node_refuses_calls_and_stops_cleanly() {
+    let (plain, unused) = allocate_address_and_dir();
     std::fs::remove_dir(unused).expect("the test's own folder");
     let options = Options::default().set("metrics.listen", &plain.to_string());
-    let mut node = damaged(options, as_in_rounds("log: bit in a middle record"));
+    let mut node = start_damaged(options, damage_case("log: bit in a middle record"));
     let mut metrics = Wire::plain(plain).expect("a connection");
     let metrics = metrics.request("GET", "/metrics", &Login::None, &[], b"").expect("an answer");
     assert!(metrics.text().contains("\ntiebeam_damaged 1\n"), "{}", metrics.text());

@@ -3,26 +3,27 @@
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::program::command;
-use tiebeam_tests::{TestNode, gauge, may_sleep, need, run};
+use tiebeam_tests::{TestNode, gauge, need, options_allowing_sleep, run};
 
 /// The records of `command_run` that the node knows.
-fn sleeps(node: &TestNode) -> Vec<Value> {
+fn command_records(node: &TestNode) -> Vec<Value> {
     let page = node.call(&node.admin(), "job_history", json!([{"name": "command_run"}]));
     page.expect("a page")["records"].as_array().expect("records").clone()
 }
 
 #[test]
-fn sigterm_during_calls_answers_them_and_the_job_is_there_once() {
+fn sigterm_answers_waiting_calls_and_the_job_runs_once() {
     if !need("drain under stock xmlrpc.client", &["python3", "-c", "import xmlrpc.client"]) {
         return;
     }
-    let mut node = TestNode::start(may_sleep());
+    let mut node = TestNode::start(options_allowing_sleep());
     let script = format!("{}/e2e/stock_waiting.py", env!("CARGO_MANIFEST_DIR"));
     let mut python = command("python3", &[script, node.address.to_string()]);
     python.arg(&node.ca_file).arg(&node.password).arg("4");
     let python = std::thread::spawn(move || run(&mut python, "").ok());
-    let id =
-        eventually("the job is there", || Some(sleeps(&node).first()?["job"].as_str()?.to_owned()));
+    let id = eventually("the job is there", || {
+        Some(command_records(&node).first()?["job"].as_str()?.to_owned())
+    });
     let mut waiting = node.connect();
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "job_wait", "params": [id, 300]});
     let body = body.to_string();
@@ -44,12 +45,12 @@ fn sigterm_during_calls_answers_them_and_the_job_is_there_once() {
     });
     println!("answered at SIGTERM: {answered}\nafter the restart:   {ended}");
     assert_eq!(ended["result_code"], 0, "the command went on while the daemon was away: {ended}");
-    assert_eq!(sleeps(&node).len(), 1, "there is one job");
+    assert_eq!(command_records(&node).len(), 1, "there is one job");
 }
 
 #[test]
 fn a_draining_node_takes_no_new_connection_and_finishes_open_ones() {
-    let mut node = TestNode::start(may_sleep());
+    let mut node = TestNode::start(options_allowing_sleep());
     let mut open = node.connect();
     let wait = json!(["command_run", {"params": {"argv": ["/bin/sleep", "10"]}}]);
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": wait});

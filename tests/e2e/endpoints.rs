@@ -26,10 +26,10 @@ fn probes_need_no_login() {
 }
 
 #[test]
-fn metrics_are_for_those_who_watch() {
+fn metrics_require_a_monitor_or_admin_login() {
     let node = TestNode::start(Options::default());
-    let watcher = node.user("watcher", 1101, "monitor");
-    let other = node.user("other", 1102, "exausers");
+    let watcher = node.create_user("watcher", 1101, "monitor");
+    let other = node.create_user("other", 1102, "exausers");
     assert_eq!(node.get(&Login::None, "/metrics").status, 401);
     assert_eq!(node.get(&Login::basic("watcher", "wrong"), "/metrics").status, 401);
     assert_eq!(node.get(&other, "/metrics").status, 403);
@@ -48,9 +48,12 @@ fn metrics_are_for_those_who_watch() {
             let heads = if accept.is_empty() { &heads[..0] } else { &heads };
             let metrics = node.connect().request("GET", "/metrics", login, heads, b"");
             let metrics = metrics.expect("an answer");
-            let told = metrics.headers.iter().find(|(name, _)| name == "content-type");
+            let header = metrics.headers.iter().find(|(name, _)| name == "content-type");
             assert_eq!(metrics.status, 200);
-            assert!(told.is_some_and(|(_, told)| told.starts_with(label)), "{accept}: {told:?}");
+            assert!(
+                header.is_some_and(|(_, value)| value.starts_with(label)),
+                "{accept}: {header:?}"
+            );
             let text = metrics.text();
             assert!(text.contains(counter), "{accept}: {text}");
             assert!(text.contains("\ntiebeam_jobs_total{outcome=\"ok\"} "), "{accept}: {text}");
@@ -59,8 +62,8 @@ fn metrics_are_for_those_who_watch() {
 }
 
 #[test]
-fn metrics_without_login_are_on_loopback_only_if_asked_for() {
-    let (address, unused) = tiebeam_tests::node::own_place();
+fn the_metrics_listener_serves_only_metrics_and_needs_no_login() {
+    let (address, unused) = tiebeam_tests::node::allocate_address_and_dir();
     std::fs::remove_dir(unused).expect("the test's own folder");
     let node = TestNode::start(Options::default().set("metrics.listen", &address.to_string()));
     let mut plain = Wire::plain(address).expect("a connection");
@@ -73,7 +76,7 @@ fn metrics_without_login_are_on_loopback_only_if_asked_for() {
 }
 
 #[test]
-fn wrong_paths_methods_and_protocols_are_told_so() {
+fn wrong_paths_methods_and_protocols_get_specific_errors() {
     let node = TestNode::start(Options::default());
     assert_eq!(request(&node, "GET", "/nope", &[]).status, 404);
     assert_eq!(request(&node, "POST", "/rpc3", &[]).status, 404);
@@ -95,7 +98,7 @@ fn wrong_paths_methods_and_protocols_are_told_so() {
 }
 
 #[test]
-fn a_login_is_asked_for_by_both_schemes() {
+fn a_401_offers_basic_and_bearer_authentication() {
     let node = TestNode::start(Options::default());
     for login in [Login::None, Login::basic("admin", "wrong"), Login::Bearer("tb1.x".into())] {
         let refused = node.connect().request("POST", "/RPC2", &login, &[], b"<methodCall/>");
@@ -121,7 +124,7 @@ fn a_login_is_asked_for_by_both_schemes() {
 }
 
 #[test]
-fn pages_in_a_browser_are_refused() {
+fn cross_site_browser_requests_are_refused() {
     let node = TestNode::start(Options::default());
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_list"}).to_string();
     let send = |headers: &[(&str, &str)]| {
@@ -138,7 +141,7 @@ fn pages_in_a_browser_are_refused() {
 }
 
 #[test]
-fn tls_is_as_old_as_1_2_and_no_older() {
+fn the_minimum_tls_version_is_1_2() {
     if !tiebeam_tests::need("tls versions", &["curl", "--version"]) {
         return;
     }

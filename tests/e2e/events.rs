@@ -6,9 +6,9 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
 
 #[test]
-fn progress_is_told_to_who_asks_for_it() {
+fn progress_events_reach_only_authorized_subscribers() {
     let node = TestNode::start(Options::default());
-    let (admin, dave) = (node.admin(), node.user("dave", 1005, "exausers"));
+    let (admin, dave) = (node.admin(), node.create_user("dave", 1005, "exausers"));
     let follow = |jobs: &str| json!([{"jobs": jobs, "kinds": ["progress"]}]);
     let id = node.call(&admin, "subscribe", follow("mine")).expect("an id");
     let his = node.call(&dave, "subscribe", follow("all")).expect("an id");
@@ -24,11 +24,11 @@ fn progress_is_told_to_who_asks_for_it() {
 }
 
 #[test]
-fn a_new_master_is_told_of() {
+fn a_master_change_emits_an_event() {
     let cluster = TestCluster::start(3, &Options::default());
     let (was, admin) = (cluster.master(), cluster.admin());
     cluster.output("master_change", json!({}));
-    let told = eventually("the new master tells of itself", || {
+    let found = eventually("the new master tells of itself", || {
         let led = cluster.master();
         let node = (led != was).then(|| &cluster.nodes[led])?;
         let follow = json!([{"kinds": ["master"], "since": "0.0"}]);
@@ -37,6 +37,9 @@ fn a_new_master_is_told_of() {
         let of_led = |event: &&Value| event["node"] == 11 + led;
         events.as_array()?.iter().find(of_led).cloned()
     });
-    assert_eq!(told["kind"], "master", "{told}");
-    assert!(told["cursor"].is_string() && told["term"].as_u64().is_some_and(|t| t > 1), "{told}");
+    assert_eq!(found["kind"], "master", "{found}");
+    assert!(
+        found["cursor"].is_string() && found["term"].as_u64().is_some_and(|t| t > 1),
+        "{found}"
+    );
 }

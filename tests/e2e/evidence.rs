@@ -4,8 +4,8 @@
 
 mod changes;
 
-use crate::full::incidents::{Scene, Seed, id_of, options};
-use changes::{CHANGES, Folder};
+use crate::full::incidents::{IncidentRng, KillOnDropCluster, job_id, options};
+use changes::{CHANGES, JobsDirCopy};
 use serde_json::{Value, json};
 use std::path::Path;
 use tiebeam_testkit::eventually;
@@ -26,29 +26,30 @@ pub fn verify(folder: &Path) -> Value {
 }
 
 /// Stops a node once its job files have all these texts, and gives its folder.
-fn stop_with(node: &mut TestNode, texts: &[&str]) -> Folder {
+fn stop_when_written(node: &mut TestNode, texts: &[&str]) -> JobsDirCopy {
     let jobs = node.data.join("jobs");
     eventually("the job files are written", || {
-        let folder = Folder::read(&jobs);
-        (texts.iter().all(|text| !folder.files_with(text).is_empty()) && folder.is_settled())
-            .then_some(())
+        let folder = JobsDirCopy::read(&jobs);
+        (texts.iter().all(|text| !folder.files_with(text).is_empty())
+            && folder.has_current_bounds())
+        .then_some(())
     });
     assert_eq!(node.terminate(), 0);
-    Folder::read(&jobs)
+    JobsDirCopy::read(&jobs)
 }
 
 #[test]
-fn a_change_that_is_ascribed_to_somebody_else_is_found_without_the_next_file() {
+fn a_forged_user_is_detected_even_without_the_next_job_file() {
     let mut node = TestNode::start(options());
     let ids = ["the first", "the second", "the third"]
-        .map(|value| id_of(&node.exec("config_set", json!({"path": "app/a", "value": value}))));
-    let mut folder = stop_with(&mut node, &["the third"]);
-    let whole = verify(&node.data.join("jobs"));
-    assert_eq!(whole["verified"], true, "{whole}");
+        .map(|value| job_id(&node.exec("config_set", json!({"path": "app/a", "value": value}))));
+    let mut folder = stop_when_written(&mut node, &["the third"]);
+    let intact = verify(&node.data.join("jobs"));
+    assert_eq!(intact["verified"], true, "{intact}");
     let file = folder.files_with(&format!("job: \"{}\"", ids[1])).remove(0);
     folder.forge(&file, |record| record["user"] = json!("mallory"));
     let forged = verify(&folder.write(&node.folder.join("forged")));
-    assert_eq!(forged["head"], whole["head"], "the first chain ends as before");
+    assert_eq!(forged["head"], intact["head"], "the first chain ends as before");
     assert_eq!(forged["problems"], 1, "{forged}");
     let problem = forged["first_problems"][0].to_string();
     assert!(problem.contains(&format!("/{}.yaml", ids[1])), "{problem}");
@@ -56,13 +57,13 @@ fn a_change_that_is_ascribed_to_somebody_else_is_found_without_the_next_file() {
 }
 
 /// Changes, reads, failures, outputs, events, and a command whose end becomes known late.
-fn live(cluster: &mut TestCluster) {
+fn generate_history(cluster: &mut TestCluster) {
     let shell = |text: &str, node: u32| json!({"argv": ["/bin/sh", "-c", text], "nodes": [node]});
     cluster.output("node_demote", json!({"nid": 12}));
     cluster.nodes[1].kill9();
     let late = json!(["command_run", {"params": shell("echo late", 12), "deadline_s": 2}]);
     let late = cluster.call(&cluster.admin(), "job_start", late).expect("a job");
-    cluster.nodes[0].user("alice", 2001, "exaadm");
+    cluster.nodes[0].create_user("alice", 2001, "exaadm");
     for value in [
         json!([1.0, -0.5, 1e21, 1e-7, 123_456.789, i64::MAX, true, {}, []]),
         json!(["yes", "null", "~", "", "1.0", "0x1f", "1e3", "12:30", "2026-12-23", "a: b", "#"]),
@@ -83,17 +84,18 @@ fn two_verifiers_agree_on_200_random_changes() {
         return;
     }
     run(&mut command("ruby", &[VERIFIER, "--vectors", PAGE]), "").ok();
-    let (mut seed, mut cluster) = (Seed::new(200), Scene(TestCluster::start(2, &options())));
-    live(&mut cluster);
-    let whole = stop_with(&mut cluster.nodes[0], &["no room", "\naddenda:"]);
+    let (mut seed, mut cluster) =
+        (IncidentRng::new(200), KillOnDropCluster(TestCluster::start(2, &options())));
+    generate_history(&mut cluster);
+    let intact = stop_when_written(&mut cluster.nodes[0], &["no room", "\naddenda:"]);
     let node = &cluster.nodes[0];
     let head = verify(&node.data.join("jobs"))["computed_head"].clone();
     let cases: Vec<_> = CHANGES.iter().cycle().take(200).collect();
     let mut copies = Vec::new();
     for (what, _, change) in &cases {
-        let mut folder = whole.clone();
+        let mut folder = intact.clone();
         change(&mut folder, &mut seed);
-        assert!(folder != whole, "{what}: nothing is changed");
+        assert!(folder != intact, "{what}: nothing is changed");
         copies.push(folder.write(&node.folder.join(format!("copy-{}", copies.len()))));
     }
     let theirs = run(command("ruby", &[VERIFIER]).args(&copies), "");

@@ -5,7 +5,7 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::{Options, TestNode};
 
 #[test]
-fn a_job_that_waits_ends_by_itself_when_it_is_cancelled() {
+fn a_waiting_job_returns_its_output_when_cancelled() {
     let node = TestNode::start(Options::default());
     let admin = node.admin();
     for (job, params, output) in [
@@ -25,8 +25,8 @@ fn a_job_that_waits_ends_by_itself_when_it_is_cancelled() {
             let info = node.call(&admin, "job_info", json!([id])).expect("the record so far");
             info["stages"]["scheduled"].is_string().then_some(())
         });
-        let word = node.call(&admin, "job_cancel", json!([id])).expect("a word");
-        assert_eq!(word, "stopping");
+        let response = node.call(&admin, "job_cancel", json!([id])).expect("a word");
+        assert_eq!(response, "stopping");
         assert_eq!(node.call(&admin, "job_wait", json!([id, 60])), Ok(json!(true)));
         let end = node.call(&admin, "job_result", json!([id])).expect("a result");
         assert_eq!(end["result_name"], "CANCELLED", "{end}");

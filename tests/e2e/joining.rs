@@ -3,18 +3,18 @@
 use serde_json::{Value, json};
 use std::path::Path;
 use tiebeam_tests::program::tiebeamd_command;
-use tiebeam_tests::{Ended, Login, Options, TestNode, run};
+use tiebeam_tests::{Login, Options, ProgramOutput, TestNode, run};
 
 /// A machine that is to join the cluster of `master`.
-struct Newcomer<'a> {
+struct JoinCandidate<'a> {
     master: &'a TestNode,
     folder: &'a Path,
     listen: String,
 }
 
-impl Newcomer<'_> {
+impl JoinCandidate<'_> {
     /// `tiebeamd join` in a folder of this name, with the token on standard input.
-    fn join(&self, data: &str, name: &str, token: &str) -> Ended {
+    fn join(&self, data: &str, name: &str, token: &str) -> ProgramOutput {
         let mut join = tiebeamd_command();
         join.arg("join").arg("--data").arg(self.folder.join(data));
         join.args(["--node-id", "12", "--name", name, "--listen", &self.listen]);
@@ -23,7 +23,7 @@ impl Newcomer<'_> {
     }
 
     #[track_caller]
-    fn is_refused(&self, name: &str, token: &str, why: &str) {
+    fn assert_refused(&self, name: &str, token: &str, why: &str) {
         let ended = self.join("data", name, token);
         assert_ne!(ended.code, 0, "{}", ended.out);
         assert!(ended.err.contains(why), "{why}: {}", ended.err);
@@ -40,7 +40,7 @@ fn token(master: &TestNode) -> String {
 }
 
 /// The token with one of its parts changed.
-fn changed(token: &str, part: usize) -> String {
+fn corrupt_token(token: &str, part: usize) -> String {
     let mut parts: Vec<String> = token.split('.').map(str::to_owned).collect();
     let first = if parts[part].starts_with('0') { "1" } else { "0" };
     parts[part].replace_range(..1, first);
@@ -56,16 +56,21 @@ fn history_of(master: &TestNode, name: &str) -> Vec<Value> {
 #[test]
 fn a_node_joins_with_its_own_token_and_key() {
     let master = TestNode::start(Options::default());
-    let place = TestNode::init(Options::default());
-    let folder = place.folder.clone();
-    let new = Newcomer { master: &master, folder: &folder, listen: place.address.to_string() };
-    std::fs::remove_dir_all(&place.data).expect("the test's own folder");
+    let new_node = TestNode::init(Options::default());
+    let folder = new_node.folder.clone();
+    let new =
+        JoinCandidate { master: &master, folder: &folder, listen: new_node.address.to_string() };
+    std::fs::remove_dir_all(&new_node.data).expect("the test's own folder");
     let good = token(&master);
-    new.is_refused("n12", "nonsense", "the token is none");
-    new.is_refused("n12", &changed(&good, 1), "the token is wrong");
-    new.is_refused("n12", &changed(&good, 2), "the token is wrong");
-    new.is_refused("n12", &changed(&good, 3), "did not prove to be a node of the cluster");
-    new.is_refused("n11", &good, "the name n11 belongs to node 11");
+    new.assert_refused("n12", "nonsense", "the token is none");
+    new.assert_refused("n12", &corrupt_token(&good, 1), "the token is wrong");
+    new.assert_refused("n12", &corrupt_token(&good, 2), "the token is wrong");
+    new.assert_refused(
+        "n12",
+        &corrupt_token(&good, 3),
+        "did not prove to be a node of the cluster",
+    );
+    new.assert_refused("n11", &good, "the name n11 belongs to node 11");
     let key = std::fs::read(folder.join("data/keys/node.key")).expect("the key");
     let joined = new.join("data", "n12", &good);
     assert_eq!(joined.code, 0, "{}", joined.err);
@@ -89,7 +94,7 @@ fn a_node_joins_with_its_own_token_and_key() {
     assert!(file.contains("protocol: join") && file.contains("user: admin"), "{file}");
     assert!(!file.contains(secret), "{file}");
 
-    let mut node = place;
+    let mut node = new_node;
     node.run();
     master.output("node_wait_ready", json!({"nids": [12], "timeout": 60}));
     // Whoever is no master says who is.
@@ -101,7 +106,7 @@ fn a_node_joins_with_its_own_token_and_key() {
     master.output("node_remove", json!({"nid": "n12"}));
     assert_eq!(node.terminate(), 0);
     std::fs::remove_dir_all(&node.data).expect("the test's own folder");
-    new.is_refused("n12", &good, "was used");
+    new.assert_refused("n12", &good, "was used");
     assert_eq!(new.join("data", "n12", &token(&master)).code, 0);
     let identity = std::fs::read_to_string(folder.join("data/identity")).expect("its identity");
     assert!(identity.contains("incarnation: 2"), "{identity}");
@@ -110,7 +115,7 @@ fn a_node_joins_with_its_own_token_and_key() {
 }
 
 #[test]
-fn what_is_no_request_to_join_is_told_so() {
+fn invalid_join_requests_are_rejected() {
     let master = TestNode::start(Options::default());
     let ask = |body: &[u8]| {
         let reply = master.connect().request("POST", "/join", &Login::None, &[], body);

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_testkit::eventually;
-use tiebeam_tests::{Options, TestNode, may_sleep};
+use tiebeam_tests::{Options, TestNode, options_allowing_sleep};
 
 fn start(node: &TestNode, job: &str, kwargs: Value) -> Result<Value, Value> {
     node.call(&node.admin(), "job_start", json!([job, kwargs]))
@@ -14,13 +14,13 @@ fn exec(node: &TestNode, job: &str, kwargs: Value) -> Result<Value, Value> {
 }
 
 /// The ids of the recorded jobs of this name.
-fn recorded(node: &TestNode, job: &str) -> Vec<Value> {
+fn history_records(node: &TestNode, job: &str) -> Vec<Value> {
     let page = node.call(&node.admin(), "job_history", json!([{"name": job}])).expect("a page");
     page["records"].as_array().expect("records").clone()
 }
 
 #[test]
-fn a_request_id_makes_one_job() {
+fn repeated_request_id_creates_only_one_job() {
     let node = TestNode::start(Options::default());
     let call = |value: i64, key: &str| {
         let params = json!({"path": "app/once", "value": value});
@@ -35,7 +35,7 @@ fn a_request_id_makes_one_job() {
     let other = start(&node, "db_list", json!({"request_id": "key-1"})).expect_err("a conflict");
     assert_eq!(other["code"], -32007, "another job with the same key: {other}");
     // The key is the user's own.
-    let eve = node.user("eve", 1003, "exaadm");
+    let eve = node.create_user("eve", 1003, "exaadm");
     let params = json!({"path": "app/once", "value": 1});
     let kwargs = json!(["config_set", {"params": params, "request_id": "key-1"}]);
     assert_ne!(node.call(&eve, "job_start", kwargs).expect("a job of its own"), first);
@@ -45,7 +45,7 @@ fn a_request_id_makes_one_job() {
 }
 
 #[test]
-fn the_same_key_from_many_threads_makes_one_job() {
+fn concurrent_calls_with_one_request_id_create_one_job() {
     let node = TestNode::start(Options::default());
     let ids: BTreeSet<String> = std::thread::scope(|scope| {
         let calls: Vec<_> = (0..16)
@@ -67,7 +67,7 @@ fn the_same_key_from_many_threads_makes_one_job() {
     });
     assert_eq!(ids.len(), 1, "{ids:?}");
     let found = eventually("it is recorded", || {
-        Some(recorded(&node, "config_set")).filter(|found| !found.is_empty())
+        Some(history_records(&node, "config_set")).filter(|found| !found.is_empty())
     });
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(node.output("cluster_info", json!({}))["revision"], 2);
@@ -84,8 +84,8 @@ fn a_request_id_outlives_a_crash() {
 }
 
 #[test]
-fn wait_s_answers_before_the_end_and_a_cancel_ends_it() {
-    let node = TestNode::start(may_sleep());
+fn wait_s_returns_an_unfinished_job_that_can_be_cancelled() {
+    let node = TestNode::start(options_allowing_sleep());
     let params = json!({"argv": ["/bin/sleep", "600"]});
     let early = exec(&node, "command_run", json!({"params": params, "wait_s": 0.3}));
     let early = early.expect("a result");
@@ -99,8 +99,8 @@ fn wait_s_answers_before_the_end_and_a_cancel_ends_it() {
     assert_eq!((&info["ended"], &info["result"]["result_code"]), (&json!(false), &json!(5)));
     let file = node.call(&admin, "job_file", json!([id])).expect("the file so far");
     assert!(file.as_str().expect("text").contains("result_code: 5"), "{file}");
-    let word = node.call(&admin, "job_cancel", json!([id])).expect("a word");
-    assert!(["cancelled", "stopping"].contains(&word.as_str().expect("text")), "{word}");
+    let status = node.call(&admin, "job_cancel", json!([id])).expect("a word");
+    assert!(["cancelled", "stopping"].contains(&status.as_str().expect("text")), "{status}");
     assert_eq!(node.call(&admin, "job_wait", json!([id, 60])), Ok(json!(true)));
     let end = node.call(&admin, "job_result", json!([id])).expect("a result");
     assert_eq!(end["result_name"], "CANCELLED", "{end}");
@@ -111,7 +111,7 @@ fn wait_s_answers_before_the_end_and_a_cancel_ends_it() {
 
 #[test]
 fn a_deadline_stops_the_job() {
-    let node = TestNode::start(may_sleep());
+    let node = TestNode::start(options_allowing_sleep());
     let params = json!({"argv": ["/bin/sleep", "600"]});
     let end = exec(&node, "command_run", json!({"params": params, "deadline_s": 1}));
     let end = end.expect("a result");
@@ -144,7 +144,7 @@ fn a_dry_run_shows_the_plan_and_changes_nothing() {
 #[test]
 fn a_volatile_read_leaves_no_record() {
     let node = TestNode::start(Options::default());
-    let (admin, eve) = (node.admin(), node.user("eve", 1003, "exaadm"));
+    let (admin, eve) = (node.admin(), node.create_user("eve", 1003, "exaadm"));
     let done = exec(&node, "node_list", json!({"volatile": true})).expect("a result");
     let id = done["result_jobid"].as_str().expect("an id").to_owned();
     let number = id.strip_prefix("11.v").expect("the form 11.v7");
@@ -155,7 +155,7 @@ fn a_volatile_read_leaves_no_record() {
         let hidden = node.call(&eve, method, json!([id])).expect_err("not hers");
         assert_eq!(hidden["code"], -32004, "{method}: {hidden}");
     }
-    assert_eq!(recorded(&node, "node_list"), Vec::<Value>::new());
+    assert_eq!(history_records(&node, "node_list"), Vec::<Value>::new());
     let params = json!({"username": "x", "userid": 1009, "group": "exausers"});
     for (job, params) in [("user_create", params), ("log_collect", json!({"services": ["x"]}))] {
         let error = exec(&node, job, json!({"params": params, "volatile": true}));
@@ -164,7 +164,7 @@ fn a_volatile_read_leaves_no_record() {
 }
 
 #[test]
-fn a_reason_is_kept_word_for_word() {
+fn job_reason_is_recorded_verbatim() {
     let node = TestNode::start(Options::default());
     let reason = "new operator, ticket 4711: \"quoted\" – ümlaut\n\tsecond: line";
     let kwargs = json!({"params": {"path": "app/a", "value": 1}, "reason": reason});
@@ -179,7 +179,7 @@ fn a_reason_is_kept_word_for_word() {
 }
 
 #[test]
-fn what_comes_later_is_refused_by_name() {
+fn unimplemented_features_are_rejected_by_name() {
     let node = TestNode::start(Options::default());
     for (key, value) in [("confirm_within_s", json!(60)), ("plan", json!("token"))] {
         let error = exec(&node, "db_list", json!({key: value})).expect_err("later");
@@ -212,7 +212,7 @@ fn what_comes_later_is_refused_by_name() {
 }
 
 #[test]
-fn whatever_is_unknown_is_named_and_its_value_is_not_shown() {
+fn validation_errors_name_the_field_but_not_its_value() {
     let node = TestNode::start(Options::default());
     let admin = node.admin();
     for (job, kwargs, field) in [
@@ -248,10 +248,10 @@ fn whatever_is_unknown_is_named_and_its_value_is_not_shown() {
 }
 
 #[test]
-fn one_sees_ones_own_jobs_and_those_who_may_see_all() {
+fn users_see_only_their_own_jobs_and_auditors_see_all() {
     let node = TestNode::start(Options::default());
-    let [dave, auditor] =
-        [("dave", 1005, "exausers"), ("aud", 1006, "auditor")].map(|(n, i, g)| node.user(n, i, g));
+    let [dave, auditor] = [("dave", 1005, "exausers"), ("aud", 1006, "auditor")]
+        .map(|(n, i, g)| node.create_user(n, i, g));
     let of_admin = node.exec("db_list", json!({}))["result_jobid"].clone();
     let own = node.exec_as(&dave, "node_list", json!({}));
     let own = match own["result_code"].as_i64() {

@@ -7,7 +7,7 @@ use tiebeam_tests::{Login, Options, TestNode};
 const ROUNDS: u32 = 12;
 
 #[test]
-fn of_two_administrators_who_delete_each_other_one_survives() {
+fn one_admin_survives_concurrent_mutual_deletion() {
     let node = TestNode::start(Options::default());
     let mut survivor = ("admin".to_owned(), node.admin());
     for round in 0..ROUNDS {

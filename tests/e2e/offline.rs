@@ -2,7 +2,7 @@
 //! for good, a backup under load and its restore into three new nodes.
 
 use super::evidence::verify;
-use crate::full::incidents::{happened, id_of};
+use crate::full::incidents::{job_id, what_happened};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,18 +10,18 @@ use tiebeam_testkit::{StopOnDrop, eventually};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
-use tiebeam_tests::{Ended, Options, TestNode, run};
+use tiebeam_tests::{Options, ProgramOutput, TestNode, run};
 
 /// What ids and revisions of a new incarnation are a multiple of.
-const GAP: u64 = 1_000_000_000;
+const INCARNATION_STEP: u64 = 1_000_000_000;
 
-fn offline(command: &str, data: &Path, more: &[&str]) -> Ended {
+fn run_offline(command: &str, data: &Path, more: &[&str]) -> ProgramOutput {
     run(tiebeamd_command().arg(command).arg("--data").arg(data).args(more), "")
 }
 
 fn digest(node: &TestNode, at: Option<&str>) -> String {
     let at: Vec<&str> = at.into_iter().flat_map(|index| ["--at", index]).collect();
-    offline("check", &node.data, &[&["--digest"], &at[..]].concat()).ok()
+    run_offline("check", &node.data, &[&["--digest"], &at[..]].concat()).ok()
 }
 
 /// The newest index that every one of these stopped nodes can prove.
@@ -34,12 +34,12 @@ fn common_index(nodes: &[TestNode]) -> String {
     applied.min().expect("there are nodes").to_string()
 }
 
-fn set(node: &TestNode, path: &str, value: u64) -> u64 {
+fn set_config(node: &TestNode, path: &str, value: u64) -> u64 {
     revision(&node.exec("config_set", json!({"path": path, "value": value})))
 }
 
 /// The same on whoever is the master.
-fn set_in(cluster: &TestCluster, path: &str, value: u64) -> u64 {
+fn set_on_master(cluster: &TestCluster, path: &str, value: u64) -> u64 {
     revision(&cluster.exec("config_set", json!({"path": path, "value": value})))
 }
 
@@ -51,8 +51,8 @@ fn revision(result: &Value) -> u64 {
 }
 
 /// Every revision that was seen is still read, and the history verifies.
-fn assert_whole(node: &TestNode, seen: &[(u64, u64)]) {
-    for (revision, value) in seen {
+fn assert_history_intact(node: &TestNode, written: &[(u64, u64)]) {
+    for (revision, value) in written {
         let params = json!({"path": "app/n", "revision": revision});
         assert_eq!(node.output("config_get", params), json!(value), "revision {revision}");
     }
@@ -65,35 +65,39 @@ fn newest_change(node: &TestNode) -> Value {
 }
 
 #[test]
-fn a_quorum_that_is_lost_for_good_is_left_behind() {
+fn recover_restores_service_after_permanent_quorum_loss() {
     let mut cluster = TestCluster::start(3, &Options::default());
-    let seen: Vec<(u64, u64)> = (0..20).map(|n| (set_in(&cluster, "app/n", n), n)).collect();
+    let written: Vec<(u64, u64)> =
+        (0..20).map(|n| (set_on_master(&cluster, "app/n", n), n)).collect();
     // A change does not wait long for a member that lags, and the survivor may be one.
-    consistency::same_index(&cluster.nodes).expect("they come to the same index");
+    consistency::wait_for_same_index(&cluster.nodes).expect("they come to the same index");
     cluster.nodes.iter_mut().for_each(TestNode::kill9);
     let index = common_index(&cluster.nodes);
     let digests: Vec<String> =
         cluster.nodes.iter().map(|node| digest(node, Some(&index))).collect();
     assert_eq!(digests[0], digests[1]);
     assert_eq!(digests[0], digests[2]);
-    let beyond = offline("check", &cluster.nodes[0].data, &["--digest", "--at", "99999"]);
+    let beyond = run_offline("check", &cluster.nodes[0].data, &["--digest", "--at", "99999"]);
     assert_ne!(beyond.code, 0);
     assert!(beyond.err.contains("is not known to be committed"), "{}", beyond.err);
 
     let mut survivor = cluster.nodes.swap_remove(1);
-    let refused = offline("recover", &survivor.data, &["--only-voter", "--cluster", "other"]);
+    let refused = run_offline("recover", &survivor.data, &["--only-voter", "--cluster", "other"]);
     assert!(refused.code != 0 && refused.err.contains("nothing was changed"), "{}", refused.err);
-    let done = offline("recover", &survivor.data, &["--only-voter", "--cluster", "test"]).ok();
+    let done = run_offline("recover", &survivor.data, &["--only-voter", "--cluster", "test"]).ok();
     assert!(done.contains("only member of cluster test, incarnation 2"), "{done}");
     survivor.run();
-    assert_whole(&survivor, &seen);
+    assert_history_intact(&survivor, &written);
     let change = newest_change(&survivor);
-    assert_eq!((&change["name"], &change["revision"]), (&json!("cluster_recover"), &json!(GAP)));
-    assert_eq!(set(&survivor, "app/n", 100), GAP + 1);
+    assert_eq!(
+        (&change["name"], &change["revision"]),
+        (&json!("cluster_recover"), &json!(INCARNATION_STEP))
+    );
+    assert_eq!(set_config(&survivor, "app/n", 100), INCARNATION_STEP + 1);
 
     // A member of before is nobody any more, and comes back only by joining anew.
     let mut old = cluster.nodes.swap_remove(0);
-    old.begin();
+    old.start_without_wait();
     eventually("it is turned away", || {
         let text = std::fs::read_to_string(survivor.log_file()).unwrap_or_default();
         text.contains("a peer connection is refused").then_some(())
@@ -103,20 +107,28 @@ fn a_quorum_that_is_lost_for_good_is_left_behind() {
     old.kill9();
     let mut again = TestNode::join(&survivor, 11, Options::default());
     again.run();
-    assert_eq!(set(&survivor, "app/n", 101), GAP + 3, "node_add was a revision, too");
+    assert_eq!(
+        set_config(&survivor, "app/n", 101),
+        INCARNATION_STEP + 3,
+        "node_add was a revision, too"
+    );
 }
 
 /// The restore stands between the changes of both, and every member's second chain goes through it.
-fn tells_two_incarnations_apart(restored: &TestCluster) {
-    let id = id_of(&restored.exec("config_set", json!({"path": "app/n", "value": 200})));
-    happened(restored, json!({"limit": 1000})).has(&[
+fn assert_restore_in_history(restored: &TestCluster) {
+    let id = job_id(&restored.exec("config_set", json!({"path": "app/n", "value": 200})));
+    what_happened(restored, json!({"limit": 1000})).assert_in_order(&[
         &["admin", "config_set", "app/n: 8 → 9"],
         &["root", "cluster_restore"],
         &["n31", "started"],
         &["n33", "joined"],
         &["admin", "config_set", &id, "app/n: 9 → 200"],
     ]);
-    happened(restored, json!({"about": "app/n"})).answers(&["200 since", &id, "Before that 9"]);
+    what_happened(restored, json!({"about": "app/n"})).assert_first_line(&[
+        "200 since",
+        &id,
+        "Before that 9",
+    ]);
     eventually("all folders verify, with the same last link", || {
         let reports = [0, 1, 2].map(|at| verify(&restored.nodes[at].data.join("jobs")));
         let holds = |one: &Value| one["verified"] == true && one["computed_from"] == 1;
@@ -129,7 +141,8 @@ fn tells_two_incarnations_apart(restored: &TestCluster) {
 fn a_backup_under_load_is_restored_into_three_new_nodes() {
     let cluster = TestCluster::start(3, &Options::default());
     let node = &cluster.nodes[cluster.master()];
-    let seen: Vec<(u64, u64)> = (0..10).map(|n| (set_in(&cluster, "app/n", n), n)).collect();
+    let written: Vec<(u64, u64)> =
+        (0..10).map(|n| (set_on_master(&cluster, "app/n", n), n)).collect();
     let words = node.folder.join("words");
     std::fs::write(&words, "a passphrase of some length\n").expect("a file");
     let words = words.to_str().expect("a path in UTF-8");
@@ -140,13 +153,14 @@ fn a_backup_under_load_is_restored_into_three_new_nodes() {
         let writer = scope.spawn(|| {
             let mut newest = 0;
             while !stop.load(Ordering::Relaxed) {
-                newest = set_in(&cluster, "app/load", newest);
+                newest = set_on_master(&cluster, "app/load", newest);
             }
             newest
         });
-        let before = set_in(&cluster, "app/before", 1);
+        let before = set_on_master(&cluster, "app/before", 1);
         let to = file.to_str().expect("a path in UTF-8");
-        let made = offline("backup", &node.data, &["--to", to, "--passphrase-file", words]).ok();
+        let made =
+            run_offline("backup", &node.data, &["--to", to, "--passphrase-file", words]).ok();
         stop.store(true, Ordering::Relaxed);
         let newest = writer.join().expect("the writer ends");
         assert!(made.contains("the keys are in it"), "{made}");
@@ -158,11 +172,14 @@ fn a_backup_under_load_is_restored_into_three_new_nodes() {
 
     let mut first = TestNode::restore(node, &file, 31, &["--passphrase-file", words]);
     first.run();
-    assert_whole(&first, &seen);
+    assert_history_intact(&first, &written);
     assert_eq!(first.output("config_get", json!({"path": "app/before"})), json!(1));
     let change = newest_change(&first);
-    assert_eq!((&change["name"], &change["revision"]), (&json!("cluster_restore"), &json!(GAP)));
-    assert!(newest < GAP, "no revision is given twice");
+    assert_eq!(
+        (&change["name"], &change["revision"]),
+        (&json!("cluster_restore"), &json!(INCARNATION_STEP))
+    );
+    assert!(newest < INCARNATION_STEP, "no revision is given twice");
     let mut restored = TestCluster { nodes: vec![first] };
     for id in [32, 33] {
         let mut next = TestNode::join(&restored.nodes[0], id, Options::default());
@@ -171,7 +188,7 @@ fn a_backup_under_load_is_restored_into_three_new_nodes() {
         let voters = restored.nodes.len();
         restored.wait_for("a voter more", |cluster| cluster.voters().len() == voters);
     }
-    tells_two_incarnations_apart(&restored);
+    assert_restore_in_history(&restored);
     restored.nodes.iter_mut().for_each(TestNode::kill9);
     let index = common_index(&restored.nodes);
     let digests: Vec<String> =
@@ -180,18 +197,18 @@ fn a_backup_under_load_is_restored_into_three_new_nodes() {
 }
 
 #[test]
-fn without_the_passphrase_there_is_a_new_authority_and_no_secret() {
+fn restore_without_secrets_creates_a_new_ca() {
     let node = TestNode::start(Options::default());
-    let value = set(&node, "app/n", 1);
+    let value = set_config(&node, "app/n", 1);
     let file = node.folder.join("backup.tar");
     let to = file.to_str().expect("a path in UTF-8");
-    let made = offline("backup", &node.data, &["--to", to]).ok();
+    let made = run_offline("backup", &node.data, &["--to", to]).ok();
     assert!(made.contains("no key is in it"), "{made}");
-    let again = offline("backup", &node.data, &["--to", to]);
+    let again = run_offline("backup", &node.data, &["--to", to]);
     assert!(again.code != 0 && again.err.contains("never overwrites"), "{}", again.err);
     let mut restored = TestNode::restore(&node, &file, 31, &["--without-secrets"]);
     restored.run();
-    assert_whole(&restored, &[(value, 1)]);
+    assert_history_intact(&restored, &[(value, 1)]);
     let ca = |node: &TestNode| std::fs::read_to_string(&node.ca_file).expect("a certificate");
     assert_ne!(ca(&restored), ca(&node));
 }

@@ -31,7 +31,7 @@ fn logins() -> [(&'static str, String); 13] {
 
 /// Makes the users on a node of the script's own; each must get in.
 #[track_caller]
-fn all_log_in(interpreter: &[&str], script: &str) {
+fn assert_logins(interpreter: &[&str], script: &str) {
     let node = TestNode::start(Options::default());
     let logins = logins();
     for (userid, (user, password)) in (1001..).zip(&logins) {
@@ -52,78 +52,78 @@ fn all_log_in(interpreter: &[&str], script: &str) {
 
 /// For a client from PyPI: a virtual environment in the target folder, made once.
 #[track_caller]
-fn all_log_in_from_pypi(group: &str, script: &str) {
+fn assert_pypi_logins(group: &str, script: &str) {
     let target = profile_folder().parent().expect("a profile has a target folder").to_owned();
     let folder = target.join("python-clients").display().to_string();
     let maker = format!("{}/e2e/passwords/python-packages", env!("CARGO_MANIFEST_DIR"));
     if need(group, &[&maker, &folder]) {
-        all_log_in(&[&format!("{folder}/bin/python")], script);
+        assert_logins(&[&format!("{folder}/bin/python")], script);
     }
 }
 
 #[test]
-fn python_xmlrpc_client() {
+fn python_xmlrpc_client_logs_in_with_special_characters() {
     if need("stock xmlrpc.client", &["python3", "-c", "import ssl, xmlrpc.client"]) {
-        all_log_in(&["python3"], "xmlrpc_client.py");
+        assert_logins(&["python3"], "xmlrpc_client.py");
     }
 }
 
 #[test]
-fn python_requests() {
-    all_log_in_from_pypi("python requests", "requests_auth.py");
+fn python_requests_logs_in_with_special_characters() {
+    assert_pypi_logins("python requests", "requests_auth.py");
 }
 
 #[test]
-fn python_httpx() {
-    all_log_in_from_pypi("python httpx", "httpx_auth.py");
+fn python_httpx_logs_in_with_special_characters() {
+    assert_pypi_logins("python httpx", "httpx_auth.py");
 }
 
 #[test]
-fn ruby_net_http() {
+fn ruby_net_http_logs_in_with_special_characters() {
     if need("ruby Net::HTTP", &["ruby", "-rjson", "-rnet/https", "-e", "1"]) {
-        all_log_in(&["ruby"], "net_http.rb");
+        assert_logins(&["ruby"], "net_http.rb");
     }
 }
 
 #[test]
-fn perl_lwp() {
+fn perl_lwp_logs_in_with_special_characters() {
     if need("perl LWP", &["perl", "-MJSON::PP", "-MLWP::Protocol::https", "-e1"]) {
-        all_log_in(&["perl"], "lwp.pl");
+        assert_logins(&["perl"], "lwp.pl");
     }
 }
 
 #[test]
-fn php_streams() {
+fn php_streams_log_in_with_special_characters() {
     if need("php openssl", &["php", "-r", "exit(extension_loaded('openssl') ? 0 : 1);"]) {
-        all_log_in(&["php"], "streams.php");
+        assert_logins(&["php"], "streams.php");
     }
 }
 
 #[test]
-fn go_net_http() {
+fn go_net_http_logs_in_with_special_characters() {
     if need("go", &["go", "version"]) {
-        all_log_in(&["go", "run"], "net_http.go");
+        assert_logins(&["go", "run"], "net_http.go");
     }
 }
 
 #[test]
-fn java_http_client() {
+fn java_http_client_logs_in_with_special_characters() {
     // A single source file is run by the compiler, which a runtime alone does not have.
     if need("java", &["javac", "-version"]) {
-        all_log_in(&["java"], "HttpClientLogin.java");
+        assert_logins(&["java"], "HttpClientLogin.java");
     }
 }
 
 #[test]
-fn node_https() {
+fn nodejs_https_logs_in_with_special_characters() {
     if need("node", &["node", "--version"]) {
-        all_log_in(&["node"], "https_request.js");
+        assert_logins(&["node"], "https_request.js");
     }
 }
 
 #[test]
-fn curl() {
+fn curl_logs_in_with_special_characters() {
     if need("curl", &["curl", "--version"]) {
-        all_log_in(&["bash"], "curl.sh");
+        assert_logins(&["bash"], "curl.sh");
     }
 }

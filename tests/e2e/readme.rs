@@ -5,7 +5,7 @@
 
 use std::path::Path;
 use std::process::Command;
-use tiebeam_tests::program::{self, Ended, profile_folder};
+use tiebeam_tests::program::{self, ProgramOutput, profile_folder};
 use tiebeam_tests::{Options, TestNode};
 
 fn readme() -> String {
@@ -13,7 +13,7 @@ fn readme() -> String {
 }
 
 /// The fenced blocks of the README, with their language; indentation is taken off.
-fn blocks() -> Vec<(String, String)> {
+fn code_blocks() -> Vec<(String, String)> {
     let mut blocks: Vec<(String, String)> = Vec::new();
     let mut open = false;
     for line in readme().lines() {
@@ -35,12 +35,12 @@ fn blocks() -> Vec<(String, String)> {
 }
 
 /// The block of this language that holds `part`.
-fn block(language: &str, part: &str) -> String {
-    let found = blocks().into_iter().find(|(l, text)| l == language && text.contains(part));
+fn find_code_block(language: &str, part: &str) -> String {
+    let found = code_blocks().into_iter().find(|(l, text)| l == language && text.contains(part));
     found.unwrap_or_else(|| panic!("README.md has no {language} block with {part}")).1
 }
 
-fn shell(script: &str, node: Option<&TestNode>) -> Ended {
+fn run_shell(script: &str, node: Option<&TestNode>) -> ProgramOutput {
     let folder = profile_folder();
     let script = script.replace("target/debug/", &format!("{}/", folder.display()));
     let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap_or_default());
@@ -58,24 +58,24 @@ fn shell(script: &str, node: Option<&TestNode>) -> Ended {
 }
 
 #[test]
-fn the_first_command_shows_a_cluster_that_loses_its_master() {
-    let text = block("sh", "tiebeamd dev");
+fn readme_dev_command_demonstrates_a_failover() {
+    let text = find_code_block("sh", "tiebeamd dev");
     let (build, run) = text.split_once("&&").expect("it builds, then runs");
     assert_eq!(build.trim(), "cargo build --bin tiebeamd --bin tiebeam");
     let run = run.replace("tiebeamd dev", "tiebeamd dev --listen 127.0.0.221:20003");
-    let out = shell(&run, None).ok();
+    let out = run_shell(&run, None).ok();
     // On a busy machine another node than 11 may be the master by then. That it is back is what
     // `node_wait_ready` says, with nobody pending; later it may be silent again for a moment.
-    let told =
+    let fragments =
         ["node 13: https", "~ app/colour: blue → green", "\": offline", "pending: []", "ok: true"];
-    for expected in told {
+    for expected in fragments {
         assert!(out.contains(expected), "{expected} is missing in:\n{out}");
     }
 }
 
 #[test]
-fn the_second_command_is_there() {
-    let command = block("sh", "tests/run");
+fn readme_test_script_exists_and_is_executable() {
+    let command = find_code_block("sh", "tests/run");
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(command.trim());
     use std::os::unix::fs::PermissionsExt;
     let mode = std::fs::metadata(&path).expect("the script is there").permissions().mode();
@@ -83,39 +83,39 @@ fn the_second_command_is_there() {
 }
 
 #[test]
-fn the_session_goes_as_it_is_written() {
+fn readme_example_session_runs_as_written() {
     let node = TestNode::start(Options::default());
-    let session = block("", "$ tiebeam exec user_create");
-    let mut seen = String::new();
+    let session = find_code_block("", "$ tiebeam exec user_create");
+    let mut output = String::new();
     for line in session.lines().filter_map(|line| line.strip_prefix("$ ")) {
-        let ended = shell(line, Some(&node));
+        let ended = run_shell(line, Some(&node));
         assert_eq!(ended.code, 0, "{line}\n{}{}", ended.out, ended.err);
-        seen.push_str(&ended.out);
+        output.push_str(&ended.out);
     }
     for expected in ["+ app/greeting: hello", "hello since ", "first try"] {
-        assert!(seen.contains(expected), "{expected} is missing in:\n{seen}");
+        assert!(output.contains(expected), "{expected} is missing in:\n{output}");
     }
 }
 
 #[test]
-fn a_node_by_hand_answers_stock_python() {
+fn readme_manual_setup_serves_the_python_example() {
     let folder = std::env::temp_dir().join(format!("tiebeam-readme-{}", std::process::id()));
     let place = folder.display().to_string();
     let own = |text: &str| {
         text.replace("/tmp/tiebeam-n11", &place).replace("127.0.0.11:20003", "127.0.0.213:20003")
     };
-    let commands = own(&block("sh", "tiebeamd init"));
+    let commands = own(&find_code_block("sh", "tiebeamd init"));
     let (init, run) = commands.trim_end().split_once('\n').expect("two commands");
-    let made = shell(init, None).ok();
+    let made = run_shell(init, None).ok();
     let password = made.lines().find_map(|line| line.strip_prefix("password: "));
     let password = password.and_then(|rest| rest.split(' ').next()).expect("it is printed once");
-    let python = own(&block("python", "xmlrpc.client")).replace("PASSWORD", password);
+    let python = own(&find_code_block("python", "xmlrpc.client")).replace("PASSWORD", password);
     let script = format!(
         "{run} 2>/dev/null & node=$!\ntrap 'kill $node; wait $node || true' EXIT\n\
          for n in $(seq 600); do [ -S {place}/tiebeam.sock ] && break; sleep 0.1; done\n\
          python3 -c '{python}'"
     );
-    let out = shell(&script, None).ok();
+    let out = run_shell(&script, None).ok();
     std::fs::remove_dir_all(&folder).expect("it was made here");
     assert!(out.contains("'role': 'voter'"), "{out}");
 }

@@ -1,7 +1,7 @@
 //! Records of reads: kept for a while, then unknown on the wire, gone from the disk, and still
 //! links of the chain.
 
-use super::retention::noise;
+use super::retention::incompressible_text;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use tiebeam_testkit::eventually;
@@ -14,10 +14,13 @@ const VALUES: u64 = 12;
 /// that segment is at least.
 fn fill_a_segment(node: &TestNode) -> (Vec<String>, u64) {
     for nth in 0..VALUES {
-        node.output("config_set", json!({"path": format!("app/n{nth}"), "value": noise(nth)}));
+        node.output(
+            "config_set",
+            json!({"path": format!("app/n{nth}"), "value": incompressible_text(nth)}),
+        );
     }
     let (mut wire, mut ids) = (node.connect(), Vec::new());
-    while sealed(&node.data).is_empty() {
+    while index_files(&node.data).is_empty() {
         let params = json!({"path": format!("app/n{}", ids.len() as u64 % VALUES)});
         let read = wire.call(&node.admin(), "job_exec", json!(["config_get", {"params": params}]));
         let id = read.expect("a result")["result_jobid"].as_str().expect("an id").to_owned();
@@ -25,13 +28,13 @@ fn fill_a_segment(node: &TestNode) -> (Vec<String>, u64) {
         assert!(ids.len() < 10_000, "the segment is never full");
     }
     // Reads go on while it is sealed: what it holds ends where the next one begins.
-    let next = segments(&node.data).into_iter().max().expect("a segment");
+    let next = segment_starts(&node.data).into_iter().max().expect("a segment");
     assert!(next > 1, "the one that is filled now");
     (ids, next - 1)
 }
 
 /// The first index of each segment of the history.
-fn segments(data: &Path) -> Vec<u64> {
+fn segment_starts(data: &Path) -> Vec<u64> {
     let entries = std::fs::read_dir(data.join("history")).expect("a history");
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let segments = paths.filter(|path| path.extension().is_some_and(|kind| kind == "seg"));
@@ -39,14 +42,14 @@ fn segments(data: &Path) -> Vec<u64> {
 }
 
 /// The index files of the history.
-fn sealed(data: &Path) -> Vec<PathBuf> {
+fn index_files(data: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(data.join("history")).expect("a history");
     let paths = entries.map(|entry| entry.expect("an entry").path());
     paths.filter(|path| path.extension().is_some_and(|kind| kind == "idx")).collect()
 }
 
 /// Small reads, enough for a snapshot before its time.
-fn many_reads(node: &TestNode) {
+fn run_many_reads(node: &TestNode) {
     let call = |nth: u64| {
         json!({"jsonrpc": "2.0", "id": nth, "method": "job_exec",
                                  "params": ["node_list"]})
@@ -81,7 +84,7 @@ fn job_file(data: &Path, id: &str) -> Option<PathBuf> {
 }
 
 #[test]
-fn old_reads_are_unknown_and_gone_and_the_chain_is_whole() {
+fn old_read_records_are_pruned_and_the_chain_stays_intact() {
     let mut node = TestNode::start(Options::default());
     let change = node.exec("config_set", json!({"path": "app/first", "value": 1}));
     let change = change["result_jobid"].as_str().expect("an id").to_owned();
@@ -105,14 +108,14 @@ fn old_reads_are_unknown_and_gone_and_the_chain_is_whole() {
     assert_eq!(page.expect("a page")["records"], json!([]));
 
     // Gone, when a snapshot says so and the segment lies below as a whole.
-    many_reads(&node);
+    run_many_reads(&node);
     eventually("all reads of the segment are pruned", || {
         (gauge(&node, "tiebeam_history_reads_from") > last_index).then_some(())
     });
     eventually("the bytes are gone", || {
         // After a snapshot that took long the next one comes later. The lines of the job files come
         // first, and give way to jobs: so there is a pause, a long one on a busy machine.
-        many_reads(&node);
+        run_many_reads(&node);
         (0..250).find_map(|_| {
             std::thread::sleep(std::time::Duration::from_millis(100));
             (gauge(&node, "tiebeam_history_bytes") < full / 4).then_some(())
@@ -121,10 +124,10 @@ fn old_reads_are_unknown_and_gone_and_the_chain_is_whole() {
     println!("{full} bytes, then {}", gauge(&node, "tiebeam_history_bytes"));
     // All of it but the changes, and a few records that no job made.
     let reads = in_segment - 2 * VALUES;
-    still_sound(&node, &ids, &change, reads);
+    assert_pruned_history(&node, &ids, &change, reads);
     node.kill9();
     node.run();
-    still_sound(&node, &ids, &change, reads);
+    assert_pruned_history(&node, &ids, &change, reads);
     assert_eq!(node.terminate(), 0);
     let checked = node.check().ok();
     assert!(checked.contains("records of reads are pruned"), "{checked}");
@@ -134,7 +137,7 @@ fn old_reads_are_unknown_and_gone_and_the_chain_is_whole() {
     println!("{verified}");
 }
 
-fn still_sound(node: &TestNode, ids: &[String], change: &str, reads: u64) {
+fn assert_pruned_history(node: &TestNode, ids: &[String], change: &str, reads: u64) {
     let verified = node.output("history_verify", json!({}));
     assert_eq!(verified["ok"], true, "{verified}");
     let pruned = verified["pruned"].as_u64().expect("a number");

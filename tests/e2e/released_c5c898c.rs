@@ -69,12 +69,12 @@ fn a_data_directory_of_c5c898c_opens_and_works() {
         node.output("cluster_info", json!({}))["feature_level"] == FEATURE_LEVEL
     });
 
-    answers_are_unchanged(&node);
-    images_are_intact(&node);
-    the_hold_declines_acts(&node);
-    permits_work(&node);
-    the_deferred_job_waits_until_it_is_cancelled(&node);
-    feeds_report_the_cancelled_job(&node, &posts);
+    assert_responses_unchanged(&node);
+    assert_images_intact(&node);
+    assert_hold_declines_acts(&node);
+    assert_permits_work(&node);
+    cancel_deferred_job(&node);
+    assert_feeds_report_cancel(&node, &posts);
 
     let report = node.output("history_verify", json!({}));
     assert_eq!(report["ok"], true, "{report}");
@@ -106,7 +106,7 @@ fn assert_contains(actual: &Value, expected: &Value, path: &str) {
     }
 }
 
-fn answers_are_unchanged(node: &TestNode) {
+fn assert_responses_unchanged(node: &TestNode) {
     for call in fixture("answers.json").as_array().expect("calls") {
         let method = call["method"].as_str().expect("a method");
         let answer = node.call(&node.admin(), method, call["params"].clone());
@@ -117,7 +117,7 @@ fn answers_are_unchanged(node: &TestNode) {
 }
 
 /// A plan is ready only if a member has the image's file.
-fn images_are_intact(node: &TestNode) {
+fn assert_images_intact(node: &TestNode) {
     let plan = node.output("firmware_update", json!({"snapshot": "before", "devices": "m1"}));
     let rows = plan["rows"].as_array().expect("rows");
     let row = rows.iter().find(|row| row["target"] == "PSU").expect("a row of the PSU");
@@ -125,7 +125,7 @@ fn images_are_intact(node: &TestNode) {
     assert_contains(row, &back, "the plan");
 }
 
-fn the_hold_declines_acts(node: &TestNode) {
+fn assert_hold_declines_acts(node: &TestNode) {
     let result = node.exec("device_power", json!({"devices": "m2", "to": "off"}));
     assert_eq!(result["result_name"], "DECLINED", "{result}");
     assert!(result["result_desc"].to_string().contains("on loan"), "{result}");
@@ -135,7 +135,7 @@ fn the_hold_declines_acts(node: &TestNode) {
 }
 
 /// The act also needs the pinned key and the decrypted password of the BMC.
-fn permits_work(node: &TestNode) {
+fn assert_permits_work(node: &TestNode) {
     let bob = Login::basic("bob", "bob-has-a-password");
     let call = json!(["device_power", {"params": {"devices": "m2", "to": "off"}}]);
     let error = node.call(&bob, "job_exec", call).expect_err("m2 is in another rack");
@@ -148,7 +148,7 @@ fn permits_work(node: &TestNode) {
     assert_contains(&node.output("permit_list", json!({})), &permits, "permit_list");
 }
 
-fn the_deferred_job_waits_until_it_is_cancelled(node: &TestNode) {
+fn cancel_deferred_job(node: &TestNode) {
     let call = |method| node.call(&node.admin(), method, json!([DEFERRED_JOB])).expect("the job");
     assert_eq!(call("job_finished"), false);
     assert_eq!(call("job_info")["scheduling"]["not_before"], "2099-01-01T00:00:00.000000Z");
@@ -158,7 +158,7 @@ fn the_deferred_job_waits_until_it_is_cancelled(node: &TestNode) {
 }
 
 /// The webhook's path and key are stored encrypted.
-fn feeds_report_the_cancelled_job(node: &TestNode, posts: &Mutex<Vec<Request<Bytes>>>) {
+fn assert_feeds_report_cancel(node: &TestNode, posts: &Mutex<Vec<Request<Bytes>>>) {
     let post = eventually("the webhook gets a message", || posts.lock().expect("a lock").pop());
     assert_eq!(post.uri(), HOOK_PATH);
     let body = std::str::from_utf8(post.body()).expect("text");

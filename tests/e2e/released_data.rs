@@ -12,7 +12,9 @@
 //! and never changes an old one. The keys in it belong to nobody.
 
 use super::evidence::verify;
-use crate::full::incidents::{Scene, Seed, happened, id_of, name, options, told};
+use crate::full::incidents::{
+    IncidentRng, KillOnDropCluster, job_id, node_name, options, wait_for_facts, what_happened,
+};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -28,32 +30,32 @@ use tiebeamd::local::identity::Identity;
 use tiebeamd::program::offline_state::OfflineState;
 
 /// State is compared at every so many entries.
-const EVERY: usize = 10;
+const DIGEST_INTERVAL: usize = 10;
 /// What a folder may have, compressed.
 const BYTES_MAX: u64 = 300 << 10;
 /// Parts that are made again from the others.
 const PROJECTIONS: [&str; 5] = ["index", "jobs", "config", "tiebeam.sock", "reserve"];
 
 /// State at every tenth index that the folder reaches, and at the last one.
-fn states(data: &Path) -> Value {
-    let kept = OfflineState::read(data).expect("snapshots and log");
+fn state_digests(data: &Path) -> Value {
+    let stored = OfflineState::read(data).expect("snapshots and log");
     let own = Identity::read(data).expect("an identity").raft_id();
-    let last = kept.newest_committed(own).expect("a State").state.applied;
-    let indices = (1..last).step_by(EVERY).chain([last]);
+    let last = stored.newest_committed(own).expect("a State").state.applied;
+    let indices = (1..last).step_by(DIGEST_INTERVAL).chain([last]);
     let at = |index| {
-        let state = kept.committed_at(index, own).ok()?.state;
+        let state = stored.committed_at(index, own).ok()?.state;
         Some((index.to_string(), json!(chain::to_text(&state.digest()))))
     };
     indices.filter_map(at).collect::<serde_json::Map<_, _>>().into()
 }
 
 /// Unpacks a recorded folder; `place` is removed with its node.
-fn unpack(packed: &Path, place: &TestNode, name: &str) -> PathBuf {
-    let data = place.folder.join(name);
+fn unpack(packed: &Path, owner: &TestNode, name: &str) -> PathBuf {
+    let data = owner.folder.join(name);
     std::fs::create_dir(&data).expect("a new folder");
     std::fs::set_permissions(&data, PermissionsExt::from_mode(0o700)).expect("it is ours");
     let tar = zstd::decode_all(std::fs::File::open(packed).expect("a recorded folder"));
-    let file = place.folder.join("recorded.tar");
+    let file = owner.folder.join("recorded.tar");
     std::fs::write(&file, tar.expect("it is zstd")).expect("a file of the test");
     let mut tar = Command::new("tar");
     tar.args(["-x", "-p", "--no-same-owner", "-f"]).arg(&file).arg("-C").arg(&data);
@@ -65,7 +67,7 @@ fn unpack(packed: &Path, place: &TestNode, name: &str) -> PathBuf {
 fn every_recorded_folder_replays_to_the_same_states() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let versions = std::fs::read_dir(fixtures).expect("fixtures").map(|one| one.expect("one"));
-    let place = TestNode::init(Options::default());
+    let owner = TestNode::init(Options::default());
     let mut folders = 0;
     for version in versions.filter(|one| one.path().join("states.json").exists()) {
         let expected = std::fs::read_to_string(version.path().join("states.json"));
@@ -74,7 +76,7 @@ fn every_recorded_folder_replays_to_the_same_states() {
             let packed = version.path().join(format!("{node}.tar.zst"));
             let name = format!("{}-{node}", version.file_name().display());
             assert!(std::fs::metadata(&packed).expect("a file").len() < BYTES_MAX, "{name}");
-            replays(&unpack(&packed, &place, &name), then, &name);
+            assert_replay_matches(&unpack(&packed, &owner, &name), then, &name);
             folders += 1;
         }
     }
@@ -82,8 +84,8 @@ fn every_recorded_folder_replays_to_the_same_states() {
 }
 
 #[track_caller]
-fn replays(data: &Path, then: &Value, name: &str) {
-    let (now, then) = (states(data), then.as_object().expect("states"));
+fn assert_replay_matches(data: &Path, then: &Value, name: &str) {
+    let (now, then) = (state_digests(data), then.as_object().expect("states"));
     assert!(then.len() > 2, "{name}: only {} states", then.len());
     for (index, digest) in then {
         assert_eq!(now.get(index), Some(digest), "{name}: State at {index}");
@@ -106,23 +108,27 @@ pub fn recorded_node(name: &str, options: Options) -> TestNode {
 }
 
 #[test]
-fn released_data_opens_and_says_from_where_on_links_are_computed() {
+fn upgraded_data_opens_and_reports_where_the_second_chain_starts() {
     // Since the upgrade, one node does not run the program that it ran before.
-    let (place, mut allowed) = (Seed::new(18).below(2), ["/bin/echo"; 2]);
+    let (place, mut allowed) = (IncidentRng::new(18).below(2), ["/bin/echo"; 2]);
     allowed[place] = "/bin/false";
     let nodes = [0, 1].map(|at| {
-        recorded_node(&format!("v1/{}", name(at)), options().set("exec.allow", allowed[at]))
+        recorded_node(&format!("v1/{}", node_name(at)), options().set("exec.allow", allowed[at]))
     });
-    let mut cluster = Scene(TestCluster { nodes: nodes.into() });
-    cluster.nodes.iter_mut().for_each(TestNode::begin);
+    let mut cluster = KillOnDropCluster(TestCluster { nodes: nodes.into() });
+    cluster.nodes.iter_mut().for_each(TestNode::start_without_wait);
     cluster.wait_for("the level rises", |cluster| {
         cluster.output("cluster_info", json!({}))["feature_level"] == FEATURE_LEVEL
     });
     assert_eq!(cluster.output("config_get", json!({"path": "app/late/n"})), 14);
     let (ever, step) = (json!({"since": "2020-01-01T00:00:00Z"}), ["cluster", "feature_level"]);
-    let answer = told(&cluster, ever.clone(), &[&step]);
-    answer.has(&[&["admin", "user_create", "alice"], &["admin", "user_delete", "alice"], &step]);
-    let first = &answer.once(&step)["record"];
+    let answer = wait_for_facts(&cluster, ever.clone(), &[&step]);
+    answer.assert_in_order(&[
+        &["admin", "user_create", "alice"],
+        &["admin", "user_delete", "alice"],
+        &step,
+    ]);
+    let first = &answer.single_row(&step)["record"];
     let report = cluster.output("history_verify", json!({}));
     assert_eq!((&report["ok"], &report["computed_from"]), (&json!(true), first), "{report}");
     for node in &cluster.nodes {
@@ -134,17 +140,18 @@ fn released_data_opens_and_says_from_where_on_links_are_computed() {
     }
     println!("links are computed from record {first} on");
 
-    let worked = answer.once(&["admin", "command_run", "both"])["job"].as_str().expect("an id");
+    let worked =
+        answer.single_row(&["admin", "command_run", "both"])["job"].as_str().expect("an id");
     let failed =
         cluster.exec("command_run", json!({"argv": ["/bin/echo", "both"], "nodes": "all"}));
-    let about = || happened(&cluster, json!({"about": id_of(&failed)}));
-    about().answers(&["command_run", name(place), "It worked last", worked]);
-    told(&cluster, ever, &[&[name(place), "started"]]);
-    about().mentions(&["Different since", name(place), "version"]);
+    let about = || what_happened(&cluster, json!({"about": job_id(&failed)}));
+    about().assert_first_line(&["command_run", node_name(place), "It worked last", worked]);
+    wait_for_facts(&cluster, ever, &[&[node_name(place), "started"]]);
+    about().assert_any_line(&["Different since", node_name(place), "version"]);
 }
 
 /// What a cluster of one leaves behind: users, secrets, commands, rollbacks, failures.
-fn live(cluster: &TestCluster) {
+fn run_single_node_jobs(cluster: &TestCluster) {
     let set = |path: &str, value: Value| {
         cluster.exec("config_set", json!({"path": path, "value": value}));
     };
@@ -168,7 +175,7 @@ fn live(cluster: &TestCluster) {
 }
 
 /// With a second member, whose folder begins with the State in which it joined.
-fn live_on(cluster: &TestCluster) {
+fn run_two_node_jobs(cluster: &TestCluster) {
     cluster.output("command_run", json!({"argv": ["/bin/echo", "both"], "nodes": "all"}));
     cluster.output("node_label", json!({"nid": 12, "set": {"rack": "r1"}}));
     cluster.output("general_settings", json!({"changes": {"jobs": {"commit_wait_ms": 900}}}));
@@ -203,19 +210,19 @@ fn record_a_data_folder() {
         .set("exec.allow", "/bin/echo,/bin/false")
         .set("exec.users", "nobody");
     let mut cluster = TestCluster::start(1, &options);
-    live(&cluster);
-    cluster.grow(&options);
-    live_on(&cluster);
-    consistency::same_index(&cluster.nodes).expect("they come to the same index");
+    run_single_node_jobs(&cluster);
+    cluster.add_node(&options);
+    run_two_node_jobs(&cluster);
+    consistency::wait_for_same_index(&cluster.nodes).expect("they come to the same index");
     let mut of_nodes = serde_json::Map::new();
     for (node, name) in cluster.nodes.iter_mut().zip(["n11", "n12"]) {
         assert_eq!(node.terminate(), 0);
         std::fs::write(target.join(format!("{name}.tar.zst")), pack(&node.data)).expect("written");
-        of_nodes.insert(name.to_owned(), states(&node.data));
+        of_nodes.insert(name.to_owned(), state_digests(&node.data));
     }
     let version = tiebeamd_command().arg("--version").output().expect("it says its version").stdout;
     let version = String::from_utf8_lossy(&version).trim().to_owned();
-    let told = json!({"written_by": version, "states": of_nodes});
-    let text = serde_json::to_string_pretty(&told).expect("JSON") + "\n";
+    let manifest = json!({"written_by": version, "states": of_nodes});
+    let text = serde_json::to_string_pretty(&manifest).expect("JSON") + "\n";
     std::fs::write(target.join("states.json"), text).expect("it is written");
 }

@@ -10,11 +10,11 @@ use tiebeam_tests::{Options, TestNode, gauge, need, node, run};
 const MIB: u64 = 1 << 20;
 
 /// A small file system, unmounted when it is dropped.
-pub struct Small(PathBuf);
+pub struct SmallTmpfs(PathBuf);
 
-impl Small {
+impl SmallTmpfs {
     /// Mounts one at the node's data folder, with what is in that.
-    pub fn under(node: &TestNode, mib: u64) -> Small {
+    pub fn mount(node: &TestNode, mib: u64) -> SmallTmpfs {
         let aside = node.folder.join("aside");
         std::fs::rename(&node.data, &aside).expect("a folder is renamed");
         std::fs::create_dir(&node.data).expect("a folder is made");
@@ -24,14 +24,14 @@ impl Small {
             "",
         )
         .ok();
-        let small = Small(node.data.clone());
+        let small = SmallTmpfs(node.data.clone());
         let _ = std::fs::remove_file(aside.join("reserve"));
         run(Command::new("cp").arg("-aT").arg(&aside).arg(&node.data), "").ok();
         small
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallTmpfs {
     fn drop(&mut self) {
         let unmounted = Command::new("umount").arg("-l").arg(&self.0).status();
         assert!(unmounted.is_ok_and(|status| status.success()), "{} stays", self.0.display());
@@ -40,7 +40,7 @@ impl Drop for Small {
 
 /// Fills the node's file system but for so many bytes with the file `filler`.
 #[track_caller]
-pub fn leave(node: &TestNode, left: u64) {
+pub fn fill_disk(node: &TestNode, left: u64) {
     let filler = node.data.join("filler");
     let _ = std::fs::remove_file(&filler);
     let free = nix::sys::statvfs::statvfs(&node.data).expect("a file system");
@@ -50,44 +50,44 @@ pub fn leave(node: &TestNode, left: u64) {
 }
 
 /// A folder in whose place there is a file, until it is dropped.
-struct Blocked(PathBuf);
+struct BlockedDirectory(PathBuf);
 
-impl Blocked {
-    fn at(folder: PathBuf) -> Blocked {
+impl BlockedDirectory {
+    fn new(folder: PathBuf) -> BlockedDirectory {
         std::fs::rename(&folder, folder.with_extension("aside")).expect("a folder is renamed");
         std::fs::write(&folder, "").expect("a file is written");
-        Blocked(folder)
+        BlockedDirectory(folder)
     }
 }
 
-impl Drop for Blocked {
+impl Drop for BlockedDirectory {
     fn drop(&mut self) {
         std::fs::remove_file(&self.0).expect("the file is removed");
         std::fs::rename(self.0.with_extension("aside"), &self.0).expect("the folder is back");
     }
 }
 
-fn refused(answer: Result<Value, Value>) -> bool {
+fn is_too_busy(answer: Result<Value, Value>) -> bool {
     answer.is_err_and(|error| error["data"]["name"] == "too_busy")
 }
 
-fn held(data: &Path) -> Option<u64> {
+fn reserved_bytes(data: &Path) -> Option<u64> {
     let facts = std::fs::metadata(data.join("reserve")).ok()?;
     // For a moment it is a file without bytes.
     (facts.len() > 0 && facts.blocks() * 512 >= facts.len()).then_some(facts.len())
 }
 
 #[test]
-fn the_reserve_is_given_back_when_the_disk_is_full_and_comes_back_with_room() {
+fn disk_reserve_is_released_when_full_and_restored_when_space_returns() {
     let mounts = "test $(id -u) = 0 && d=$(mktemp -d) && mount -t tmpfs none $d && umount $d";
     if !need("a full disk", &["sh", "-c", mounts]) {
         return;
     }
     // Before the node, so that it is dropped after it.
-    let small: Small;
+    let small: SmallTmpfs;
     let options = Options::default().set("disk.free_bytes_min", "24MiB");
     let mut node = TestNode::init(options.set("disk.reserve_bytes", "16MiB"));
-    small = Small::under(&node, 300);
+    small = SmallTmpfs::mount(&node, 300);
     node.run();
     let call = |node: &TestNode, job: &str, kwargs: Value| {
         node.call(&node.admin(), "job_exec", json!([job, kwargs]))
@@ -95,7 +95,7 @@ fn the_reserve_is_given_back_when_the_disk_is_full_and_comes_back_with_room() {
     let set = |node: &TestNode| {
         call(node, "config_set", json!({"params": {"path": "app/a", "value": 1}}))
     };
-    assert_eq!(eventually("room is reserved", || held(&node.data)), 16 * MIB);
+    assert_eq!(eventually("room is reserved", || reserved_bytes(&node.data)), 16 * MIB);
     assert!(set(&node).is_ok());
     // The log fills a spare segment now; later it would take what is to be left.
     let log = || std::fs::read_dir(node.data.join("log")).expect("a log").flatten();
@@ -104,35 +104,35 @@ fn the_reserve_is_given_back_when_the_disk_is_full_and_comes_back_with_room() {
 
     // Little room: changes are refused, reads go on.
     let filler = node.data.join("filler");
-    let leave = |left: u64| leave(&node, left);
+    let leave = |left: u64| fill_disk(&node, left);
     leave(20 * MIB);
-    eventually("changes are refused", || refused(set(&node)).then_some(()));
+    eventually("changes are refused", || is_too_busy(set(&node)).then_some(()));
     assert!(call(&node, "node_list", json!({})).is_ok());
-    assert_eq!(held(&node.data), Some(16 * MIB));
+    assert_eq!(reserved_bytes(&node.data), Some(16 * MIB));
 
     // None: the reserve goes, and a snapshot comes; not before there is a folder for it.
     let snapshots = gauge(&node, "tiebeam_snapshots_total");
-    let blocked = Blocked::at(node.data.join("snapshots"));
+    let blocked = BlockedDirectory::new(node.data.join("snapshots"));
     leave(6 * MIB);
-    eventually("the reserve is given back", || held(&node.data).is_none().then_some(()));
+    eventually("the reserve is given back", || reserved_bytes(&node.data).is_none().then_some(()));
     let health = || node.get(&node.admin(), "/health/ready").text();
-    let tells = || health().contains("no snapshot can be written");
-    eventually("it says that there is no snapshot", || tells().then_some(()));
+    let has_warning = || health().contains("no snapshot can be written");
+    eventually("it says that there is no snapshot", || has_warning().then_some(()));
     assert!(gauge(&node, "tiebeam_snapshots_failed_total") > 0);
     drop(blocked);
     eventually("a snapshot", || {
         (gauge(&node, "tiebeam_snapshots_total") > snapshots).then_some(())
     });
-    eventually("it says so no more", || (!tells()).then_some(()));
+    eventually("it says so no more", || (!has_warning()).then_some(()));
     assert_eq!(gauge(&node, "tiebeam_disk_reserve_bytes"), 0);
-    assert!(refused(set(&node)) && refused(call(&node, "node_list", json!({}))));
+    assert!(is_too_busy(set(&node)) && is_too_busy(call(&node, "node_list", json!({}))));
     assert!(call(&node, "node_list", json!({"volatile": true})).is_ok());
     assert!(health().contains("the reserve is given back"), "{}", health());
     assert!(node::read(&node.log_file()).contains("the reserve is given back"));
 
     // Room again: everything goes on without a restart.
     std::fs::remove_file(&filler).expect("the filler is removed");
-    assert_eq!(eventually("room is reserved", || held(&node.data)), 16 * MIB);
+    assert_eq!(eventually("room is reserved", || reserved_bytes(&node.data)), 16 * MIB);
     eventually("changes are taken", || set(&node).is_ok().then_some(()));
     assert_eq!(node.terminate(), 0);
     drop(small);

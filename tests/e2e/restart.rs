@@ -31,7 +31,7 @@ fn write_until_the_crash(node: &TestNode, writer: usize, acknowledged: &Acknowle
 }
 
 #[test]
-fn what_was_acknowledged_is_there_after_a_crash() {
+fn acknowledged_jobs_survive_a_crash() {
     let mut node = TestNode::start(Options::default());
     let acknowledged = Acknowledged::default();
     std::thread::scope(|scope| {
@@ -44,7 +44,7 @@ fn what_was_acknowledged_is_there_after_a_crash() {
         });
         node.signal(nix::sys::signal::Signal::SIGKILL);
     });
-    node.wait_for_end();
+    node.wait_for_exit();
     assert!(node.socket().exists(), "a crash leaves the socket file");
     assert!(node.check().ok().contains("everything is sound"));
     node.run();
@@ -53,8 +53,8 @@ fn what_was_acknowledged_is_there_after_a_crash() {
     let mut wire = node.connect();
     let mut newest = 0;
     for (id, result) in &acknowledged {
-        let kept = wire.call(&node.admin(), "job_result", json!([id]));
-        assert_eq!(kept.as_ref(), Ok(result), "{id}");
+        let stored = wire.call(&node.admin(), "job_result", json!([id]));
+        assert_eq!(stored.as_ref(), Ok(result), "{id}");
         newest = newest.max(result["result_revision"].as_u64().expect("a revision"));
     }
     println!("{} jobs were acknowledged, revision {newest}", acknowledged.len());
@@ -89,7 +89,7 @@ fn the_published_file_is_the_newest_revision_after_a_crash() {
 }
 
 #[test]
-fn a_folder_has_one_daemon() {
+fn second_daemon_cannot_use_the_same_data_directory() {
     let node = TestNode::start(Options::default());
     let second = run(&mut node.run_command(), "");
     assert_ne!(second.code, 0);
@@ -101,7 +101,7 @@ fn a_folder_has_one_daemon() {
 }
 
 #[test]
-fn files_are_the_owners_alone() {
+fn data_files_are_accessible_only_to_their_owner() {
     use std::os::unix::fs::PermissionsExt;
     let node = TestNode::start(Options::default());
     node.output("config_set", json!({"path": "app/a", "value": 1}));

@@ -30,7 +30,7 @@ fn write_until(node: &TestNode, revision: u64) -> BTreeMap<u64, (String, u64)> {
 }
 
 #[test]
-fn any_old_revision_is_read_over_a_full_tree() {
+fn old_revisions_are_readable_across_full_tree_records() {
     let mut node = TestNode::start(Options::default());
     node.output("config_merge", json!({"path": "app", "value": {"first": {"of": "all"}}}));
     let written = write_until(&node, 2_250);
@@ -65,7 +65,7 @@ fn any_old_revision_is_read_over_a_full_tree() {
 }
 
 /// 60 KB that do not compress to much less.
-pub fn noise(mut seed: u64) -> String {
+pub fn incompressible_text(mut seed: u64) -> String {
     let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+-";
     let letter = |_| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -75,16 +75,16 @@ pub fn noise(mut seed: u64) -> String {
 }
 
 #[test]
-fn the_bound_that_metrics_tell_is_the_one_that_holds() {
+fn metrics_report_the_effective_history_size_limit() {
     let node = TestNode::start(Options::default());
     node.output("job_retention", json!({"keep_bytes": 100 << 20}));
     assert_eq!(gauge(&node, "tiebeam_history_bytes_max"), 100 << 20);
-    let told = node.output("node_info", json!({"nid": 11}));
-    assert_eq!(told["history"]["bytes_max"], json!(100 << 20));
+    let info = node.output("node_info", json!({"nid": 11}));
+    assert_eq!(info["history"]["bytes_max"], json!(100 << 20));
 }
 
 #[test]
-fn a_history_over_its_bound_loses_its_oldest_records_and_says_so() {
+fn oversized_history_warns_and_drops_its_oldest_records() {
     let mut node = TestNode::start(Options::default().set("history.bytes_max", "64MiB"));
     let first = node.exec("config_set", json!({"path": "app/first", "value": 1}));
     let first = first["result_jobid"].as_str().expect("an id").to_owned();
@@ -92,7 +92,7 @@ fn a_history_over_its_bound_loses_its_oldest_records_and_says_so() {
     let mut wire = node.connect();
     // It is cut some seconds after it has its bound, which takes about 1,500 jobs.
     for seed in 1..10_000 {
-        let params = json!({"path": "app/noise", "value": noise(seed)});
+        let params = json!({"path": "app/noise", "value": incompressible_text(seed)});
         let set = wire.call(&node.admin(), "job_exec", json!(["config_set", {"params": params}]));
         assert_eq!(set.expect("a result")["result_code"], 0);
         if seed % 25 == 0 {

@@ -6,7 +6,7 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::{Options, TestNode, node};
 
 #[test]
-fn a_hangup_changes_the_level_of_the_log() {
+fn sighup_reloads_the_log_level() {
     let mut node = TestNode::init(Options::default());
     let file = node.data.join("tiebeamd.yaml");
     let text = node::read(&file);

@@ -6,12 +6,12 @@ use std::io::Write;
 use std::time::Duration;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::program::command;
-use tiebeam_tests::{Ended, TestNode, client_program, may_sleep, need, run};
+use tiebeam_tests::{ProgramOutput, TestNode, client_program, need, options_allowing_sleep, run};
 
 /// Runs a program on a pseudo terminal of so many columns and prints the bytes that it sent there.
 /// A question is answered with yes, after the call in `MEANWHILE` was made; Ctrl-C is typed when
 /// the text in `INTERRUPT_AT` was shown.
-const ON_A_TERMINAL: &str = r#"
+const PTY_SCRIPT: &str = r#"
 import fcntl, os, pty, struct, subprocess, sys, termios
 columns, arguments = int(sys.argv[1]), sys.argv[2:]
 own, its = pty.openpty()
@@ -51,7 +51,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn after(bytes: &str) -> Terminal {
+    fn render(bytes: &str) -> Terminal {
         let mut terminal = Terminal { lines: vec![String::new()], ..Terminal::default() };
         let mut rest = bytes.chars().peekable();
         while let Some(sign) = rest.next() {
@@ -65,7 +65,7 @@ impl Terminal {
                             break;
                         }
                     }
-                    terminal.obey(&sequence);
+                    terminal.apply_escape(&sequence);
                 }
                 '\r' => terminal.column = 0,
                 '\n' => {
@@ -78,7 +78,7 @@ impl Terminal {
         terminal
     }
 
-    fn obey(&mut self, sequence: &str) {
+    fn apply_escape(&mut self, sequence: &str) {
         match sequence {
             "2K" => {
                 let line = self.lines.last_mut().expect("there is always a line");
@@ -99,8 +99,8 @@ impl Terminal {
     }
 }
 
-fn on_terminal(node: &TestNode, columns: usize, term: &str, arguments: &[&str]) -> Ended {
-    let mut python = command("python3", &["-c", ON_A_TERMINAL, &columns.to_string()]);
+fn on_terminal(node: &TestNode, columns: usize, term: &str, arguments: &[&str]) -> ProgramOutput {
+    let mut python = command("python3", &["-c", PTY_SCRIPT, &columns.to_string()]);
     python.env_clear().env("TERM", term).arg(client_program()).args(arguments);
     run(Shell::new(node).prepare(&mut python), "")
 }
@@ -108,7 +108,7 @@ fn on_terminal(node: &TestNode, columns: usize, term: &str, arguments: &[&str]) 
 /// The lines that a successful call leaves on a wide terminal.
 #[track_caller]
 pub fn screen(node: &TestNode, arguments: &[&str]) -> Vec<String> {
-    Terminal::after(&on_terminal(node, 120, "xterm", arguments).ok()).lines
+    Terminal::render(&on_terminal(node, 120, "xterm", arguments).ok()).lines
 }
 
 /// Starts a job; it runs and says what it is at.
@@ -123,32 +123,36 @@ fn start_sleep(node: &TestNode) -> String {
 }
 
 #[test]
-fn a_job_is_followed_with_a_bar_that_leaves_no_trace() {
+fn follow_shows_a_progress_bar_and_erases_it_at_the_end() {
     if !need("a terminal", &["python3", "-c", "import os, pty; os.login_tty"]) {
         return;
     }
-    let node = TestNode::start(may_sleep());
-    for (columns, whole) in [(80, true), (40, false)] {
+    let node = TestNode::start(options_allowing_sleep());
+    for (columns, fits) in [(80, true), (40, false)] {
         let id = start_sleep(&node);
         let ended = on_terminal(&node, columns, "xterm", &["follow", &id]);
         assert_eq!(ended.code, 0, "{ended:?}");
-        let seen = Terminal::after(&ended.out);
+        let rendered = Terminal::render(&ended.out);
         // A look may fall between the command's end and the job's.
         let runs = |line: &&String| line.contains(&id) && !line.contains("1 done");
-        let bars: Vec<&String> = seen.drawn.iter().filter(runs).collect();
-        assert!(!bars.is_empty(), "{:?}", seen.drawn);
+        let bars: Vec<&String> = rendered.drawn.iter().filter(runs).collect();
+        assert!(!bars.is_empty(), "{:?}", rendered.drawn);
         let text = format!("{id} command_run · executed · node 11");
         for bar in &bars {
             assert!(bar.chars().count() <= columns, "{bar:?} wraps");
             assert!(bar.contains("0%"), "{bar:?}");
             assert_eq!(bar.contains('…'), !bar.contains(&text), "{bar:?} is cut and says so");
         }
-        assert_eq!(bars.iter().any(|bar| bar.contains(&text)), whole, "{bars:?}");
+        assert_eq!(bars.iter().any(|bar| bar.contains(&text)), fits, "{bars:?}");
         let nothing = |line: &&String| !line.is_empty() && !line.contains(&id);
-        assert_eq!(seen.drawn.iter().find(nothing), None, "a bar before there is anything to show");
-        let told: Vec<&str> = seen.lines.iter().filter_map(|line| line.get(20..)).collect();
         assert_eq!(
-            told,
+            rendered.drawn.iter().find(nothing),
+            None,
+            "a bar before there is anything to show"
+        );
+        let messages: Vec<&str> = rendered.lines.iter().filter_map(|line| line.get(20..)).collect();
+        assert_eq!(
+            messages,
             [
                 "submitted",
                 "scheduled",
@@ -158,10 +162,10 @@ fn a_job_is_followed_with_a_bar_that_leaves_no_trace() {
                 "finished: ok",
             ],
             "{:?}",
-            seen.lines
+            rendered.lines
         );
-        assert_eq!(seen.lines[6], "\"11\":", "the output follows, and no bar is left");
-        assert_eq!(seen.lines.last().map(String::as_str), Some(""));
+        assert_eq!(rendered.lines[6], "\"11\":", "the output follows, and no bar is left");
+        assert_eq!(rendered.lines.last().map(String::as_str), Some(""));
     }
 }
 
@@ -170,7 +174,7 @@ fn a_terminal_without_a_cursor_gets_lines_only() {
     if !need("a terminal", &["python3", "-c", "import os, pty; os.login_tty"]) {
         return;
     }
-    let node = TestNode::start(may_sleep());
+    let node = TestNode::start(options_allowing_sleep());
     let id = start_sleep(&node);
     let ended = on_terminal(&node, 80, "dumb", &["follow", &id]);
     assert_eq!(ended.code, 0, "{ended:?}");
@@ -179,31 +183,31 @@ fn a_terminal_without_a_cursor_gets_lines_only() {
 }
 
 #[test]
-fn who_interrupts_a_wait_hears_that_the_job_goes_on() {
+fn ctrl_c_while_waiting_reports_that_the_job_continues() {
     if !need("a terminal", &["python3", "-c", "import os, pty; os.login_tty"]) {
         return;
     }
-    let node = TestNode::start(may_sleep());
-    let mut python = command("python3", &["-c", ON_A_TERMINAL, "80"]);
+    let node = TestNode::start(options_allowing_sleep());
+    let mut python = command("python3", &["-c", PTY_SCRIPT, "80"]);
     python.env_clear().env("TERM", "xterm").env("INTERRUPT_AT", "executed").arg(client_program());
     python.args(["exec", "command_run", "argv:", "[/bin/sleep, '600']"]);
     let ended = run(Shell::new(&node).prepare(&mut python), "");
     assert_eq!(ended.code, 130, "{ended:?}");
-    let told = ended.out.split("job ").last().and_then(|rest| rest.split_once(" goes on: "));
-    let (id, ways) = told.unwrap_or_else(|| panic!("{ended:?}"));
+    let hint = ended.out.split("job ").last().and_then(|rest| rest.split_once(" goes on: "));
+    let (id, ways) = hint.unwrap_or_else(|| panic!("{ended:?}"));
     assert!(ways.contains(&format!("`tiebeam cancel {id}` stops it")), "{ended:?}");
     let info = node.call(&node.admin(), "job_info", json!([id])).expect("it is known");
     assert_eq!(info["ended"], false, "{info}");
-    let word = node.call(&node.admin(), "job_cancel", json!([id])).expect("a word");
-    assert_eq!(word, "stopping");
+    let status = node.call(&node.admin(), "job_cancel", json!([id])).expect("a word");
+    assert_eq!(status, "stopping");
 }
 
 #[test]
-fn who_interrupts_the_output_is_not_told_that_the_job_goes_on() {
+fn ctrl_c_during_output_does_not_report_a_running_job() {
     if !need("a terminal", &["python3", "-c", "import os, pty; os.login_tty"]) {
         return;
     }
-    let node = TestNode::start(may_sleep());
+    let node = TestNode::start(options_allowing_sleep());
     let pipe = node.folder.join("pipe");
     let path = pipe.to_str().expect("a path in UTF-8");
     run(&mut command("mkfifo", &["-m", "666", path]), "").ok();
@@ -216,7 +220,7 @@ fn who_interrupts_the_output_is_not_told_that_the_job_goes_on() {
             pipe.write_all("a line of the output\n".repeat(2_500).as_bytes()).expect("a reader");
         }
     });
-    let mut python = command("python3", &["-c", ON_A_TERMINAL, "80"]);
+    let mut python = command("python3", &["-c", PTY_SCRIPT, "80"]);
     python.env_clear().env("TERM", "xterm").env("INTERRUPT_AT", "a line of").arg(client_program());
     python.args(["exec", "command_run", "argv:", &format!("[/bin/cat, {path}]")]);
     let ended = run(Shell::new(&node).prepare(&mut python), "");
@@ -226,17 +230,17 @@ fn who_interrupts_the_output_is_not_told_that_the_job_goes_on() {
 }
 
 #[test]
-fn a_rollback_does_what_it_showed_or_nothing() {
+fn rollback_aborts_if_the_config_changed_after_the_preview() {
     if !need("a terminal", &["python3", "-c", "import os, pty; os.login_tty"]) {
         return;
     }
-    let node = TestNode::start(may_sleep());
+    let node = TestNode::start(options_allowing_sleep());
     Shell::new(&node).run(&["config", "set", "app/colour", "green"], "").ok();
     let blue = json!({"colour": "blue"});
     for (meanwhile, code, left) in
         [("config set app/colour blue", 1, blue), ("config get app", 0, json!({}))]
     {
-        let mut python = command("python3", &["-c", ON_A_TERMINAL, "80"]);
+        let mut python = command("python3", &["-c", PTY_SCRIPT, "80"]);
         python.env_clear().env("TERM", "dumb").env("MEANWHILE", meanwhile).arg(client_program());
         python.args(["config", "rollback", "1"]);
         let ended = run(Shell::new(&node).prepare(&mut python), "");

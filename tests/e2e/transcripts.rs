@@ -21,17 +21,17 @@ fn replay(name: &str, text: &str) {
 }
 
 #[test]
-fn json_rpc() {
+fn json_rpc_transcript_replays() {
     replay("json_rpc.md", include_str!("transcripts/json_rpc.md"));
 }
 
 #[test]
-fn rest() {
+fn rest_transcript_replays() {
     replay("rest.md", include_str!("transcripts/rest.md"));
 }
 
 /// What somebody writes a client by.
 #[test]
-fn the_manual_of_the_api() {
+fn api_manual_examples_replay() {
     replay("api.md", include_str!("../../daemon/docs/api.md"));
 }

@@ -32,7 +32,7 @@ fn is_root() -> bool {
 }
 
 #[test]
-fn the_callers_of_the_socket_are_who_the_kernel_says() {
+fn unix_socket_authenticates_by_peer_credentials() {
     if !need("unix socket", &["python3", "-c", "import socket"]) {
         return;
     }
@@ -60,10 +60,10 @@ fn the_callers_of_the_socket_are_who_the_kernel_says() {
     let stranger = call_as(&node, 65534, ask);
     assert!(stranger.starts_with("403 "), "{stranger}");
     // A cluster user with that id but another name is a stranger too; with the name it is he.
-    node.user("somebody_else", 65534, "exausers");
+    node.create_user("somebody_else", 65534, "exausers");
     assert!(call_as(&node, 65534, ask).starts_with("403 "));
     node.output("user_delete", json!({"username": "somebody_else"}));
-    node.user("nobody", 65534, "exausers");
+    node.create_user("nobody", 65534, "exausers");
     let nobody = call_as(&node, 65534, ask);
     assert!(nobody.starts_with("200 ") && nobody.contains(r#""user":"nobody""#), "{nobody}");
     node.output("user_modify", json!({"username": "nobody", "login_enabled": false}));
@@ -71,7 +71,7 @@ fn the_callers_of_the_socket_are_who_the_kernel_says() {
 }
 
 #[test]
-fn jobs_by_the_socket_name_their_process() {
+fn unix_socket_jobs_record_the_callers_uid_and_pid() {
     let node = TestNode::start(Options::default());
     if !is_root() {
         tiebeam_tests::prerequisites::not_run(

@@ -15,8 +15,8 @@ fn nothing_acknowledged_is_lost_or_done_twice_when_the_daemon_is_killed() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_with_the_power() {
-    if let Some(reason) = power::missing() {
+fn acknowledged_jobs_survive_power_loss() {
+    if let Some(reason) = power::missing_prerequisite() {
         return not_run("power", &reason);
     }
     let report = power_rounds(&Options { rounds: 2, number: 12, ..Options::default() });
@@ -26,7 +26,7 @@ fn nothing_acknowledged_is_lost_with_the_power() {
 }
 
 #[test]
-fn damage_is_named_and_never_becomes_a_wrong_answer() {
+fn bit_flips_are_reported_and_never_yield_wrong_data() {
     let report = bit_flips(&Options { number: 13, ..Options::default() });
     let report = report.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(report.findings(), Vec::<String>::new());

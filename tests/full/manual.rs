@@ -10,30 +10,30 @@
 //! `workstation` is this machine, with a folder and a home of its own; `checkout` is this
 //! repository. Every command must end with 0.
 
+use crate::full::systemd::lock_machines;
 use crate::full::systemd::machine::{DATA, Machine};
-use crate::full::systemd::turn;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tiebeam_tests::net::Net;
+use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::prerequisites::not_run;
 use tiebeam_tests::program::{command, profile_folder, run};
 
 /// How machines are called before their number.
-const FIRST: usize = 11;
+const FIRST_NODE_ID: usize = 11;
 /// Where the checkout is on a machine.
 const CHECKOUT: &str = "root/tiebeam";
 
 /// What a page wants done.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum ManualStep {
     Run { on: Vec<String>, script: String },
     Copy { from: String, to: String },
     Let { word: String, on: String, script: String },
 }
 
 /// The steps of a page; an error names the line of a block that is run nowhere.
-fn steps(text: &str) -> Result<Vec<Step>, usize> {
+fn parse_steps(text: &str) -> Result<Vec<ManualStep>, usize> {
     let (mut steps, mut place, mut block) = (Vec::new(), None, None::<String>);
     for (at, line) in text.lines().enumerate() {
         let line = line.trim_start();
@@ -41,45 +41,45 @@ fn steps(text: &str) -> Result<Vec<Step>, usize> {
         match (&mut block, line) {
             (Some(_), "```") => {
                 let (on, script) = (place.take().ok_or(at)?, block.take().unwrap_or_default());
-                steps.push(Step::Run { on, script });
+                steps.push(ManualStep::Run { on, script });
             }
             (Some(script), line) => script.push_str(&format!("{line}\n")),
             (None, "```sh") if place.is_none() => return Err(at + 1),
             (None, "```sh") => block = Some(String::new()),
-            (None, _) => match directive.map(read) {
-                Some(Read::Place(on)) => place = Some(on),
-                Some(Read::Step(step)) => steps.push(step),
-                Some(Read::Other) | None => {}
+            (None, _) => match directive.map(parse_directive) {
+                Some(PageDirective::Hosts(on)) => place = Some(on),
+                Some(PageDirective::Step(step)) => steps.push(step),
+                Some(PageDirective::Other) | None => {}
             },
         }
     }
     Ok(steps)
 }
 
-enum Read {
-    Place(Vec<String>),
-    Step(Step),
+enum PageDirective {
+    Hosts(Vec<String>),
+    Step(ManualStep),
     Other,
 }
 
-fn read(directive: &str) -> Read {
+fn parse_directive(directive: &str) -> PageDirective {
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     let (head, script) = match directive.split_once(": ") {
         Some((head, script)) => (head, Some(script.to_owned())),
         None => (directive, None),
     };
     match (words(head).as_slice(), script) {
-        ([on, places @ ..], None) if on == "on" => Read::Place(places.to_vec()),
+        ([on, places @ ..], None) if on == "on" => PageDirective::Hosts(places.to_vec()),
         ([on, places @ ..], Some(script)) if on == "on" => {
-            Read::Step(Step::Run { on: places.to_vec(), script })
+            PageDirective::Step(ManualStep::Run { on: places.to_vec(), script })
         }
         ([copy, from, to], None) if copy == "copy" => {
-            Read::Step(Step::Copy { from: from.clone(), to: to.clone() })
+            PageDirective::Step(ManualStep::Copy { from: from.clone(), to: to.clone() })
         }
         ([be, word, on, place], Some(script)) if be == "let" && on == "on" => {
-            Read::Step(Step::Let { word: word.clone(), on: place.clone(), script })
+            PageDirective::Step(ManualStep::Let { word: word.clone(), on: place.clone(), script })
         }
-        _ => Read::Other,
+        _ => PageDirective::Other,
     }
 }
 
@@ -87,29 +87,30 @@ fn read(directive: &str) -> Read {
 const TEST_BUILD: &str = "--workspace --profile quick --features tiebeamd/crash-points";
 
 /// Machines and a workstation.
-struct World {
+struct ManualRunner {
     machines: Vec<Machine>,
-    net: Net,
+    net: TestNetwork,
     workstation: PathBuf,
-    words: Vec<(String, String)>,
+    substitutions: Vec<(String, String)>,
 }
 
-impl World {
-    fn new(machines: Vec<Machine>, net: Net) -> World {
+impl ManualRunner {
+    fn new(machines: Vec<Machine>, net: TestNetwork) -> ManualRunner {
         let name = format!("tiebeam-manual-{}-{}", std::process::id(), machines.len());
         let workstation = std::env::temp_dir().join(name);
         fs::create_dir_all(&workstation).expect("a new folder");
-        World { machines, net, workstation, words: Vec::new() }
+        ManualRunner { machines, net, workstation, substitutions: Vec::new() }
     }
 
     fn machine(&self, name: &str) -> &Machine {
         let number = name.strip_prefix('n').and_then(|number| number.parse::<usize>().ok());
-        let machine = number.and_then(|number| self.machines.get(number.checked_sub(FIRST)?));
+        let machine =
+            number.and_then(|number| self.machines.get(number.checked_sub(FIRST_NODE_ID)?));
         machine.unwrap_or_else(|| panic!("there is no machine {name}"))
     }
 
     /// Where a file of the manual is here; on the workstation it is in the folder.
-    fn file(&self, place: &str) -> PathBuf {
+    fn local_path(&self, place: &str) -> PathBuf {
         let (name, path) = place.split_once(':').expect("MACHINE:FILE");
         match name {
             "workstation" => self.workstation.join(path),
@@ -118,18 +119,18 @@ impl World {
     }
 
     /// The text with this network's addresses and the words that were learned.
-    fn own(&self, text: &str) -> String {
+    fn substitute(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for (nth, _) in self.machines.iter().enumerate() {
             let address = self.net.address(nth).ip().to_string();
-            text = text.replace(&format!("10.10.10.{}", FIRST + nth), &address);
+            text = text.replace(&format!("10.10.10.{}", FIRST_NODE_ID + nth), &address);
         }
-        self.words.iter().fold(text, |text, (word, value)| text.replace(word, value))
+        self.substitutions.iter().fold(text, |text, (word, value)| text.replace(word, value))
     }
 
     /// Runs a script: what it printed.
     fn run(&self, on: &str, script: &str) -> String {
-        let script = format!("set -e\n{}", self.own(script));
+        let script = format!("set -e\n{}", self.substitute(script));
         let ended = match on {
             "workstation" => {
                 let path = std::env::var("PATH").unwrap_or_default();
@@ -161,32 +162,33 @@ impl World {
         ended.out
     }
 
-    fn follow(&mut self, page: &str) {
+    fn run_page(&mut self, page: &str) {
         let path = format!("daemon/docs/{page}");
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&path);
         let text = fs::read_to_string(file).expect("the page is there");
-        let steps = steps(&text).unwrap_or_else(|line| panic!("{path}:{line} is run nowhere"));
+        let steps =
+            parse_steps(&text).unwrap_or_else(|line| panic!("{path}:{line} is run nowhere"));
         assert!(!steps.is_empty(), "{path} has no commands");
         for step in steps {
             match step {
-                Step::Run { on, script } => {
+                ManualStep::Run { on, script } => {
                     on.iter().for_each(|on| drop(self.run(on, &script)));
                 }
-                Step::Copy { from, to } => {
-                    let (from, to) = (self.file(&from), self.file(&to));
+                ManualStep::Copy { from, to } => {
+                    let (from, to) = (self.local_path(&from), self.local_path(&to));
                     fs::copy(&from, to).unwrap_or_else(|error| panic!("{from:?}: {error}"));
                 }
-                Step::Let { word, on, script } => {
+                ManualStep::Let { word, on, script } => {
                     let value = self.run(&on, &script).trim().to_owned();
                     assert!(!value.is_empty(), "{word} is nothing: {script}");
-                    self.words.push((word, value));
+                    self.substitutions.push((word, value));
                 }
             }
         }
     }
 }
 
-impl Drop for World {
+impl Drop for ManualRunner {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.workstation);
     }
@@ -209,9 +211,9 @@ fn check_out(machine: &Machine) {
 }
 
 /// Follows pages on so many machines that are a cluster already, or bare ones.
-fn on_machines(count: u8, is_cluster: bool, pages: &[&str]) {
-    let _turn = turn();
-    let Some(net) = Net::new("manual", count) else { return };
+fn run_pages(count: u8, is_cluster: bool, pages: &[&str]) {
+    let _turn = lock_machines();
+    let Some(net) = TestNetwork::new("manual", count) else { return };
     let booted = match is_cluster {
         true => Machine::boot_cluster(&net, count.into(), ""),
         false => Machine::boot_bare(&net, count.into()),
@@ -221,40 +223,40 @@ fn on_machines(count: u8, is_cluster: bool, pages: &[&str]) {
         Err(reason) => return not_run("manual", &reason),
     };
     machines.iter().for_each(check_out);
-    let mut world = World::new(machines, net);
+    let mut world = ManualRunner::new(machines, net);
     if is_cluster {
         let ca = world.machine("n11").path(DATA).join("keys/ca.crt");
         fs::copy(ca, world.workstation.join("ca.crt")).expect("it can be copied");
     }
-    pages.iter().for_each(|page| world.follow(page));
+    pages.iter().for_each(|page| world.run_page(page));
 }
 
 #[test]
-fn operating() {
-    on_machines(4, false, &["operating.md"]);
+fn the_commands_of_the_operating_page_succeed() {
+    run_pages(4, false, &["operating.md"]);
 }
 
 #[test]
-fn troubleshooting() {
-    on_machines(3, true, &["troubleshooting.md"]);
+fn the_commands_of_the_troubleshooting_page_succeed() {
+    run_pages(3, true, &["troubleshooting.md"]);
 }
 
 #[test]
-fn security_and_monitoring() {
-    on_machines(1, true, &["security.md", "monitoring.md"]);
+fn the_commands_of_the_security_and_monitoring_pages_succeed() {
+    run_pages(1, true, &["security.md", "monitoring.md"]);
 }
 
 #[test]
-fn a_page_says_where_its_commands_are_run() {
+fn page_directives_are_parsed_into_steps() {
     let text = "<!-- on n11: true -->\n- x\n  <!-- on n11 n12 -->\n  ```sh\n  a \\\n    b\n  ```\n\
                 <!-- copy n11:/a n12:/b -->\n```\nnot this\n```\n<!-- let ID on n12: id -->\n";
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let expected = [
-        Step::Run { on: names(&["n11"]), script: "true".to_owned() },
-        Step::Run { on: names(&["n11", "n12"]), script: "a \\\nb\n".to_owned() },
-        Step::Copy { from: "n11:/a".to_owned(), to: "n12:/b".to_owned() },
-        Step::Let { word: "ID".to_owned(), on: "n12".to_owned(), script: "id".to_owned() },
+        ManualStep::Run { on: names(&["n11"]), script: "true".to_owned() },
+        ManualStep::Run { on: names(&["n11", "n12"]), script: "a \\\nb\n".to_owned() },
+        ManualStep::Copy { from: "n11:/a".to_owned(), to: "n12:/b".to_owned() },
+        ManualStep::Let { word: "ID".to_owned(), on: "n12".to_owned(), script: "id".to_owned() },
     ];
-    assert_eq!(steps(text).expect("all are run"), expected);
-    assert_eq!(steps("text\n```sh\nls\n```\n"), Err(2));
+    assert_eq!(parse_steps(text).expect("all are run"), expected);
+    assert_eq!(parse_steps("text\n```sh\nls\n```\n"), Err(2));
 }

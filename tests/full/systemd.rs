@@ -5,12 +5,12 @@
 
 pub mod machine;
 
-use crate::e2e::commands::process_tree::{FAMILY, FAMILY_SIZE, Mark};
+use crate::e2e::commands::process_tree::{ProcessTag, TREE_SCRIPT, TREE_SIZE};
 use machine::{DATA, Machine, PASSWORD};
 use serde_json::{Value, json};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tiebeam_testkit::eventually;
-use tiebeam_tests::net::Net;
+use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::prerequisites::not_run;
 
 /// Values that must stand nowhere in the machine's journal.
@@ -18,31 +18,31 @@ const SECRETS: [&str; 4] = [PASSWORD, "canary-in-stdin", "canary-in-env", "oper-
 
 /// A host without systemd gives all machines the same control groups: those of one test would take
 /// away the processes of another's.
-pub fn turn() -> MutexGuard<'static, ()> {
+pub fn lock_machines() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[test]
 fn services_and_commands_under_a_real_systemd() {
-    let _turn = turn();
+    let _turn = lock_machines();
     let machine = match Machine::boot() {
         Ok(machine) => machine,
         Err(reason) => return not_run("systemd", &reason),
     };
     the_unit_starts_the_daemon(&machine);
-    nothing_runs_unless_the_node_says_so(&machine);
+    commands_run_only_if_node_settings_allow_them(&machine);
     services_are_listed_started_and_stopped(&machine);
-    what_systemd_refuses_is_told(&machine);
+    systemd_errors_are_reported(&machine);
     a_service_is_stopped_though_its_file_is_gone(&machine);
-    what_a_command_leaves_behind_runs_on_if_it_is_to(&machine);
+    leftover_processes_survive_only_with_leave(&machine);
     the_journal_is_gathered(&machine);
-    an_ordinary_user_keeps_to_the_rules(&machine);
-    a_stopped_command_takes_its_family_along(&machine);
+    exec_restrictions_apply_to_an_ordinary_user(&machine);
+    stopping_a_command_kills_its_process_tree(&machine);
     a_command_outlives_a_crash_of_the_daemon(&machine);
     a_command_outlives_a_restart_of_the_unit(&machine);
     the_daemon_restarts_its_own_service(&machine);
-    a_command_that_nobody_watched_is_in_doubt(&machine);
+    a_command_whose_shim_was_killed_is_indeterminate(&machine);
     the_unprivileged_unit_serves_the_same_folder(&machine);
     no_cgroup_is_left(&machine);
     no_secret_is_in_the_journal(&machine);
@@ -66,15 +66,15 @@ fn the_unit_starts_the_daemon(machine: &Machine) {
 
 #[test]
 fn a_rolling_restart_stops_at_the_first_node_that_fails() {
-    let _turn = turn();
-    let Some(net) = Net::new("systemd", 3) else { return };
+    let _turn = lock_machines();
+    let Some(net) = TestNetwork::new("systemd", 3) else { return };
     let machines = match Machine::boot_cluster(&net, 3, "exec:\n  enabled: true\n") {
         Ok(machines) => machines,
         Err(reason) => return not_run("systemd", &reason),
     };
     for machine in &machines {
         // It reads its configuration for a second and gives up.
-        install(machine, "late", "ExecStart=/bin/sh -c 'sleep 1; exit 3'\n");
+        install_unit(machine, "late", "ExecStart=/bin/sh -c 'sleep 1; exit 3'\n");
     }
     let one_by_one =
         json!({"service": "late", "batch": 1, "stop_after_failures": 1, "settle_s": 20});
@@ -87,15 +87,15 @@ fn a_rolling_restart_stops_at_the_first_node_that_fails() {
 }
 
 /// `exec` is off; SIGHUP, by `systemctl reload`, turns it on.
-fn nothing_runs_unless_the_node_says_so(machine: &Machine) {
+fn commands_run_only_if_node_settings_allow_them(machine: &Machine) {
     let off = machine.exec("service_list", json!({}));
     assert_eq!(off["result_code"], 1, "{off}");
     assert!(off["result_desc"].as_str().is_some_and(|text| text.contains("exec.enabled")), "{off}");
     let settings = machine.path(DATA).join("tiebeamd.yaml");
-    let kept = std::fs::read_to_string(&settings).expect("init wrote it");
+    let original = std::fs::read_to_string(&settings).expect("init wrote it");
     let allow = |programs: &str| {
         let exec = format!("exec:\n  enabled: true\n  allow: [{programs}]\n");
-        std::fs::write(&settings, format!("{kept}{exec}")).expect("it can be written");
+        std::fs::write(&settings, format!("{original}{exec}")).expect("it can be written");
         machine.run(&["systemctl", "reload", "tiebeamd"]).ok();
     };
     let id = json!({"argv": ["/usr/bin/id", "-un"]});
@@ -115,7 +115,7 @@ fn nothing_runs_unless_the_node_says_so(machine: &Machine) {
 }
 
 /// Installs a unit of the test.
-fn install(machine: &Machine, name: &str, service: &str) {
+fn install_unit(machine: &Machine, name: &str, service: &str) {
     let unit = format!("[Unit]\nDescription=A {name}\n[Service]\n{service}");
     let path = machine.path(&format!("etc/systemd/system/{name}.service"));
     std::fs::write(path, unit).expect("a new unit");
@@ -123,7 +123,7 @@ fn install(machine: &Machine, name: &str, service: &str) {
 }
 
 fn services_are_listed_started_and_stopped(machine: &Machine) {
-    install(machine, "probe", "ExecStart=/bin/sh -c 'echo the probe runs; exec sleep 1000'\n");
+    install_unit(machine, "probe", "ExecStart=/bin/sh -c 'echo the probe runs; exec sleep 1000'\n");
     let probe = json!({"service": "probe"});
     let service = |job: &str| {
         let state = machine.output(job, probe.clone());
@@ -144,21 +144,21 @@ fn services_are_listed_started_and_stopped(machine: &Machine) {
     assert_eq!(machine.property("probe", "ActiveState"), "inactive");
 }
 
-fn what_systemd_refuses_is_told(machine: &Machine) {
+fn systemd_errors_are_reported(machine: &Machine) {
     for job in ["service_start", "service_stop", "service_restart", "service_state"] {
         let result = machine.exec(job, json!({"service": "no-such"}));
         let text = result["result_desc"].as_str().unwrap_or_default();
         assert_eq!(result["result_code"], 1, "{job}: {result}");
         assert!(text.ends_with("node 11: there is no service no-such.service"), "{job}: {text}");
     }
-    install(machine, "broken", "Type=oneshot\nExecStart=/bin/sh -c 'exit 3'\n");
+    install_unit(machine, "broken", "Type=oneshot\nExecStart=/bin/sh -c 'exit 3'\n");
     let result = machine.exec("service_start", json!({"service": "broken"}));
     let state = &result["result_output"]["11"];
     assert_eq!((&result["result_code"], &state["active"]), (&json!(1), &json!("failed")));
     assert_eq!(state["exit_status"], 3, "{result}");
-    let told = result["result_desc"].as_str().unwrap_or_default();
-    assert!(told.contains("exit status 1: Job for broken.service failed"), "{result}");
-    install(machine, "slow", "Type=oneshot\nExecStart=/bin/sleep 1000\n");
+    let description = result["result_desc"].as_str().unwrap_or_default();
+    assert!(description.contains("exit status 1: Job for broken.service failed"), "{result}");
+    install_unit(machine, "slow", "Type=oneshot\nExecStart=/bin/sleep 1000\n");
     let result = machine.exec("service_start", json!({"service": "slow", "timeout_s": 1}));
     assert_eq!(result["result_output"]["11"]["result"], "timeout", "{result}");
     machine.output("service_stop", json!({"service": "slow"}));
@@ -166,7 +166,7 @@ fn what_systemd_refuses_is_told(machine: &Machine) {
 
 /// A package was removed, and its process runs on.
 fn a_service_is_stopped_though_its_file_is_gone(machine: &Machine) {
-    install(machine, "gone", "ExecStart=/bin/sleep 1000\n");
+    install_unit(machine, "gone", "ExecStart=/bin/sleep 1000\n");
     machine.run(&["systemctl", "start", "gone"]).ok();
     std::fs::remove_file(machine.path("etc/systemd/system/gone.service")).expect("it is ours");
     machine.run(&["systemctl", "daemon-reload"]).ok();
@@ -177,7 +177,7 @@ fn a_service_is_stopped_though_its_file_is_gone(machine: &Machine) {
     assert_eq!(machine.property("gone", "ActiveState"), "inactive");
 }
 
-fn what_a_command_leaves_behind_runs_on_if_it_is_to(machine: &Machine) {
+fn leftover_processes_survive_only_with_leave(machine: &Machine) {
     let start = "setsid sleep 4242 </dev/null >/dev/null 2>&1 & echo started; sleep 1";
     let run = |leave: bool| {
         let params = json!({"argv": ["/bin/sh", "-c", start], "leave": leave});
@@ -229,7 +229,7 @@ fn call_as(machine: &Machine, user: &str, job: &str, params: Value) -> Value {
 }
 
 /// Whoever is root on the node says what runs as whom; nobody else does.
-fn an_ordinary_user_keeps_to_the_rules(machine: &Machine) {
+fn exec_restrictions_apply_to_an_ordinary_user(machine: &Machine) {
     for (name, userid, group) in [("oper", 2001, "exaadm"), ("guest", 2002, "exausers")] {
         let password = format!("{name}-has-a-password");
         let user = json!({"username": name, "userid": userid, "group": group,
@@ -255,21 +255,21 @@ fn an_ordinary_user_keeps_to_the_rules(machine: &Machine) {
 }
 
 /// A shell script, marked, with secrets where secrets belong.
-fn script(mark: &Mark, text: &str) -> Value {
+fn script(mark: &ProcessTag, text: &str) -> Value {
     let mut env = mark.env();
     env["TOKEN"] = json!("canary-in-env");
     json!({"argv": ["/bin/sh", "-c", text], "env": env, "stdin": "canary-in-stdin"})
 }
 
-fn a_stopped_command_takes_its_family_along(machine: &Machine) {
-    let mark = Mark::new();
-    let mut family = script(&mark, FAMILY);
-    let id = machine.begin("command_run", family.clone());
-    mark.await_processes(FAMILY_SIZE);
+fn stopping_a_command_kills_its_process_tree(machine: &Machine) {
+    let mark = ProcessTag::new();
+    let mut family = script(&mark, TREE_SCRIPT);
+    let id = machine.start_job("command_run", family.clone());
+    mark.await_processes(TREE_SIZE);
     let cgroups = machine.run(&["systemctl", "status", "--no-pager", "tiebeamd"]).out;
     assert!(cgroups.contains("exec-shim"), "the shim is in the unit: {cgroups}");
     assert_eq!(machine.call("job_cancel", json!([id])), Ok(json!("stopping")));
-    let cancelled = machine.end(&id);
+    let cancelled = machine.wait_for_job(&id);
     assert_eq!(cancelled["result_name"], "CANCELLED", "{cancelled}");
     assert_eq!(mark.processes(), [0; 0], "the whole family has gone");
     family["timeout_s"] = json!(8);
@@ -280,10 +280,10 @@ fn a_stopped_command_takes_its_family_along(machine: &Machine) {
 }
 
 /// Begins a command that counts its starts and runs until it is let go; waits until it runs.
-fn begin_counted(machine: &Machine, mark: &Mark, name: &str) -> String {
+fn start_gated_command(machine: &Machine, mark: &ProcessTag, name: &str) -> String {
     let wait = format!("while [ ! -e /tmp/{name}.gate ]; do sleep 0.1; done");
     let text = format!("echo started >> /tmp/{name}; {wait}; echo done");
-    let id = machine.begin("command_run", script(mark, &text));
+    let id = machine.start_job("command_run", script(mark, &text));
     mark.await_processes(2);
     id
 }
@@ -295,7 +295,7 @@ fn assert_ran_once(machine: &Machine, name: &str) {
 /// Lets the command go; then it must have run once.
 fn assert_done_once(machine: &Machine, id: &str, name: &str) {
     machine.run(&["touch", &format!("/tmp/{name}.gate")]).ok();
-    let result = machine.end(id);
+    let result = machine.wait_for_job(id);
     assert_eq!(result["result_name"], "OK", "{result}");
     let of_node = &result["result_output"]["11"];
     assert_eq!((&of_node["result"], &of_node["output"]), (&json!("ok"), &json!("done\n")));
@@ -313,16 +313,16 @@ fn kill9(machine: &Machine, unit: &str, whom: &str) {
 }
 
 fn a_command_outlives_a_crash_of_the_daemon(machine: &Machine) {
-    let mark = Mark::new();
-    let id = begin_counted(machine, &mark, "crash");
+    let mark = ProcessTag::new();
+    let id = start_gated_command(machine, &mark, "crash");
     kill9(machine, "tiebeamd", "main");
     assert!(!mark.processes().is_empty(), "KillMode=process: the command goes on");
     assert_done_once(machine, &id, "crash");
 }
 
 fn a_command_outlives_a_restart_of_the_unit(machine: &Machine) {
-    let mark = Mark::new();
-    let id = begin_counted(machine, &mark, "restart");
+    let mark = ProcessTag::new();
+    let id = start_gated_command(machine, &mark, "restart");
     machine.run(&["systemctl", "restart", "tiebeamd"]).ok();
     assert!(!mark.processes().is_empty(), "KillMode=process: the command goes on");
     assert_done_once(machine, &id, "restart");
@@ -331,22 +331,22 @@ fn a_command_outlives_a_restart_of_the_unit(machine: &Machine) {
 /// The command that restarts the daemon is the daemon's own, and outlives it like all others.
 fn the_daemon_restarts_its_own_service(machine: &Machine) {
     let before = machine.property("tiebeamd", "MainPID");
-    let id = machine.begin("service_restart", json!({"service": "tiebeamd"}));
+    let id = machine.start_job("service_restart", json!({"service": "tiebeamd"}));
     eventually("another daemon runs", || {
         let pid = machine.property("tiebeamd", "MainPID");
         (pid != "0" && pid != before).then_some(())
     });
-    let restarted = machine.end(&id);
+    let restarted = machine.wait_for_job(&id);
     assert_eq!(restarted["result_code"], 0, "{restarted}");
     let state = &restarted["result_output"]["11"];
     assert_eq!(state["pid"].to_string(), machine.property("tiebeamd", "MainPID"), "once only");
 }
 
-fn a_command_that_nobody_watched_is_in_doubt(machine: &Machine) {
-    let mark = Mark::new();
-    let id = begin_counted(machine, &mark, "doubt");
+fn a_command_whose_shim_was_killed_is_indeterminate(machine: &Machine) {
+    let mark = ProcessTag::new();
+    let id = start_gated_command(machine, &mark, "doubt");
     kill9(machine, "tiebeamd", "all");
-    let result = machine.end(&id);
+    let result = machine.wait_for_job(&id);
     assert_eq!(result["result_name"], "INDETERMINATE", "{result}");
     assert_eq!(mark.processes(), [0; 0], "it went with its shim");
     assert_ran_once(machine, "doubt");
@@ -365,14 +365,14 @@ fn the_unprivileged_unit_serves_the_same_folder(machine: &Machine) {
         .ok();
     machine.run(&["systemctl", "start", unit]).ok();
     assert_eq!(machine.property("tiebeamd", "ActiveState"), "inactive", "never both");
-    let told = |job: &str, params: Value, what: &str| {
+    let assert_fails = |job: &str, params: Value, what: &str| {
         let result = machine.exec(job, params);
         let text = result["result_desc"].as_str().unwrap_or_default();
         assert!(result["result_code"] == 1 && text.contains(what), "{job}: {result}");
     };
     let id = json!({"argv": ["/usr/bin/id", "-un"]});
-    told("command_run", id, "cannot run a command as nobody (node setting exec.users)");
-    told("service_stop", json!({"service": "probe"}), "Access denied");
+    assert_fails("command_run", id, "cannot run a command as nobody (node setting exec.users)");
+    assert_fails("service_stop", json!({"service": "probe"}), "Access denied");
     assert_eq!(machine.property("probe", "ActiveState"), "active", "and it did not");
     let settings = machine.path(DATA).join("tiebeamd.yaml");
     let text = std::fs::read_to_string(&settings).expect("it is there");
@@ -382,18 +382,18 @@ fn the_unprivileged_unit_serves_the_same_folder(machine: &Machine) {
         let result = machine.exec("command_run", json!({"argv": ["/usr/bin/id", "-un"]}));
         (result["result_output"]["11"]["output"] == "tiebeam\n").then_some(())
     });
-    let mark = Mark::new();
-    let mut family = script(&mark, FAMILY);
+    let mark = ProcessTag::new();
+    let mut family = script(&mark, TREE_SCRIPT);
     family["timeout_s"] = json!(2);
     let late = machine.exec("command_run", family);
     assert_eq!(late["result_output"]["11"]["result"], "timeout", "{late}");
     assert_eq!(mark.processes(), [0; 0], "the whole family has gone");
-    let mark = Mark::new();
+    let mark = ProcessTag::new();
     let text = "sleep 6; echo done";
-    let id = machine.begin("command_run", script(&mark, text));
+    let id = machine.start_job("command_run", script(&mark, text));
     mark.await_processes(2);
     kill9(machine, unit, "main");
-    assert_eq!(machine.end(&id)["result_output"]["11"]["output"], "done\n");
+    assert_eq!(machine.wait_for_job(&id)["result_output"]["11"]["output"], "done\n");
 }
 
 fn no_cgroup_is_left(machine: &Machine) {

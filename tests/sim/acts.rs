@@ -17,11 +17,11 @@ mod site;
 mod world;
 
 use ledger::Counts;
-use site::{Plant, Sim};
+use site::{ActFault, Sim};
 use std::time::{Duration, Instant};
 
 /// What must have happened, so that a run cannot pass by declining everything.
-const COVERED: &[&str] = &[
+const REQUIRED_EVENTS: &[&str] = &[
     "cycle died",
     "declined: acts on it already",
     "declined: held by",
@@ -51,18 +51,18 @@ const COVERED: &[&str] = &[
 const ACTS_MIN: u64 = 1000;
 
 /// Plays one seed. The error is the first broken invariant, with what led to it.
-fn play(seed: u64, plant: Option<Plant>) -> Result<Counts, String> {
+fn run_seed(seed: u64, plant: Option<ActFault>) -> Result<Counts, String> {
     let sim = Sim::new(setup::state(), seed, plant);
-    sim.run(callers::work(sim.clone()));
+    sim.run(callers::run_workload(sim.clone()));
     let ledger = std::mem::take(&mut sim.site().ledger);
     ledger.close().map_err(|trace| format!("{trace}\nTIEBEAM_ACTS_SEED={seed} repeats this"))
 }
 
-fn play_until(is_enough: impl Fn(u64) -> bool) {
+fn run_seeds_until(is_enough: impl Fn(u64) -> bool) {
     let first = std::env::var("TIEBEAM_ACTS_SEED").map_or(0, |seed| seed.parse().unwrap());
     let mut all = Counts::new();
     for seed in first.. {
-        for (what, count) in play(seed, None).unwrap_or_else(|trace| panic!("{trace}")) {
+        for (what, count) in run_seed(seed, None).unwrap_or_else(|trace| panic!("{trace}")) {
             *all.entry(what).or_default() += count;
         }
         if is_enough(all["act"]) {
@@ -70,7 +70,7 @@ fn play_until(is_enough: impl Fn(u64) -> bool) {
         }
     }
     all.iter().for_each(|(what, count)| println!("{count:>8} {what}"));
-    let missed = Vec::from_iter(COVERED.iter().filter(|what| !all.contains_key(**what)));
+    let missed = Vec::from_iter(REQUIRED_EVENTS.iter().filter(|what| !all.contains_key(**what)));
     assert!(missed.is_empty(), "this never happened: {missed:?}");
     assert!(all["act with a request"] * 4 > all["act"], "too many acts were declined");
 }
@@ -78,29 +78,29 @@ fn play_until(is_enough: impl Fn(u64) -> bool) {
 #[test]
 fn random_acts_keep_the_majority() {
     let began = Instant::now();
-    play_until(|acts| acts >= ACTS_MIN && began.elapsed() > Duration::from_secs(5));
+    run_seeds_until(|acts| acts >= ACTS_MIN && began.elapsed() > Duration::from_secs(5));
 }
 
 #[test]
 #[ignore = "takes minutes without --release"]
 fn a_hundred_thousand_acts_keep_the_majority() {
-    play_until(|acts| acts >= 100_000);
+    run_seeds_until(|acts| acts >= 100_000);
 }
 
 #[test]
 fn planted_faults_are_found() {
     for (plant, found) in [
-        (Plant::AllOnline, "two voters are down"),
-        (Plant::NewBootIds, "ok without a restart"),
-        (Plant::NoJournal, "arrives twice"),
-        (Plant::NoUndrain, "leaves its drain"),
+        (ActFault::AllOnline, "two voters are down"),
+        (ActFault::NewBootIds, "ok without a restart"),
+        (ActFault::NoJournal, "arrives twice"),
+        (ActFault::NoUndrain, "leaves its drain"),
     ] {
-        let mut stories = (0..1000).filter_map(|seed| play(seed, Some(plant)).err());
-        assert!(stories.any(|trace| trace.contains(found)), "{plant:?} is not found");
+        let mut traces = (0..1000).filter_map(|seed| run_seed(seed, Some(plant)).err());
+        assert!(traces.any(|trace| trace.contains(found)), "{plant:?} is not found");
     }
 }
 
 #[test]
 fn a_seed_repeats_its_run() {
-    assert_eq!(play(7, None), play(7, None));
+    assert_eq!(run_seed(7, None), run_seed(7, None));
 }

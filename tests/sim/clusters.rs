@@ -6,9 +6,9 @@ use tiebeam_tests::sim::{Pace, Settings, run, script};
 const SEEDS: u64 = 300;
 
 #[test]
-fn the_first_seeds_hold() {
+fn invariants_hold_for_the_first_single_node_seeds() {
     for seed in 0..SEEDS {
-        if let Err(violation) = run(&Settings::alone(seed)).result {
+        if let Err(violation) = run(&Settings::single_node(seed)).result {
             panic!("seed {seed}: {violation}");
         }
     }
@@ -17,7 +17,7 @@ fn the_first_seeds_hold() {
 #[test]
 fn a_seed_gives_the_same_run_again() {
     for seed in [3, 8] {
-        let settings = Settings { trace: true, ..Settings::alone(seed) };
+        let settings = Settings { trace: true, ..Settings::single_node(seed) };
         let first = run(&settings).lines;
         let second = run(&settings).lines;
         assert!(first.len() > 100 && first == second, "seed {seed}");
@@ -29,7 +29,7 @@ const CLUSTER_SEEDS: u64 = 8;
 const CLUSTER_SECONDS: u64 = 15;
 
 #[test]
-fn the_first_seeds_of_a_cluster_hold() {
+fn invariants_hold_for_the_first_cluster_seeds() {
     for seed in 0..CLUSTER_SEEDS {
         let standard = Settings::standard(seed);
         let pace = Pace { load_us: CLUSTER_SECONDS * 1_000_000, ..standard.pace.clone() };
@@ -40,7 +40,7 @@ fn the_first_seeds_of_a_cluster_hold() {
 }
 
 #[test]
-fn every_story_is_told_as_it_was() {
+fn every_script_reproduces_its_recorded_output() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/scripts");
     let write = std::env::var_os("TIEBEAM_STORIES").is_some_and(|value| value == "write");
     let mut files: Vec<_> =
@@ -50,12 +50,12 @@ fn every_story_is_told_as_it_was() {
     let mut changed = Vec::new();
     for file in files {
         let text = std::fs::read_to_string(&file).unwrap();
-        let told = script::retell(&text).unwrap_or_else(|why| panic!("{file:?}: {why}"));
-        if told != text {
+        let replayed = script::run_script(&text).unwrap_or_else(|why| panic!("{file:?}: {why}"));
+        if replayed != text {
             if write {
-                std::fs::write(&file, &told).unwrap();
+                std::fs::write(&file, &replayed).unwrap();
             }
-            changed.push(format!("{}:\n{told}", file.display()));
+            changed.push(format!("{}:\n{replayed}", file.display()));
         }
     }
     let hint = "with TIEBEAM_STORIES=write they are written anew";

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::fixture;
 use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
-use tiebeam_core::{ApplyResult, State, Tree, admit, schema};
+use tiebeam_core::{ApplyResult, State, Tree, schema, validate_call};
 use tiebeam_jobs::world::DerivedSecret;
 use tiebeam_jobs::world::stub;
 use tiebeam_jobs::world::{Cluster, History, Secrets};
@@ -22,9 +22,9 @@ use tiebeam_proto::time::Time;
 type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A world that hashes passwords and has nothing else.
-struct Nowhere;
+struct PasswordOnlyWorld;
 
-impl stub::StubWorld for Nowhere {
+impl stub::StubWorld for PasswordOnlyWorld {
     fn secrets(&self) -> &dyn Secrets {
         self
     }
@@ -46,7 +46,7 @@ impl stub::StubWorld for Nowhere {
     }
 }
 
-impl stub::StubSecrets for Nowhere {
+impl stub::StubSecrets for PasswordOnlyWorld {
     fn hash_password(&self, _: String) -> Later<Result<String, JobError>> {
         Box::pin(std::future::ready(Ok("$argon2id$of-a-test".to_owned())))
     }
@@ -56,14 +56,14 @@ impl stub::StubSecrets for Nowhere {
     }
 }
 
-impl stub::StubHistory for Nowhere {
+impl stub::StubHistory for PasswordOnlyWorld {
     fn tree_at(&self, _: u64) -> Result<Tree, JobError> {
         // Before the second administrator was made: a rollback to it takes that one away.
         Ok(fixture::state().config)
     }
 }
 
-impl stub::StubCluster for Nowhere {
+impl stub::StubCluster for PasswordOnlyWorld {
     fn master(&self) -> (u32, u64) {
         (11, 2)
     }
@@ -71,14 +71,14 @@ impl stub::StubCluster for Nowhere {
 
 /// A job as somebody asks for it.
 #[derive(Clone, Debug)]
-struct Ask {
+struct AdminJobCall {
     user: &'static str,
     job: &'static str,
     params: Value,
 }
 
 /// The clock of the tests' jobs: block on a future that is never pending.
-fn at_once<T>(future: impl Future<Output = T>) -> T {
+fn poll_ready<T>(future: impl Future<Output = T>) -> T {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     match std::pin::pin!(future).poll(&mut context) {
         std::task::Poll::Ready(done) => done,
@@ -87,26 +87,31 @@ fn at_once<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Plans as the master does: against the State that is newest for it now.
-fn plan(state: &State, ask: &Ask) -> (Params, Plan) {
-    let job = tiebeam_jobs::find(ask.job).expect("a job");
+fn plan(state: &State, ask: &AdminJobCall) -> (Params, Plan) {
+    let job = tiebeam_jobs::find_job(ask.job).expect("a job");
     let given = ask.params.as_object().expect("parameters");
-    let params = admit::check_params(&job.declaration, given).expect("well formed");
+    let params = validate_call::check_params(&job.declaration, given).expect("well formed");
     let base = Arc::new(state.clone());
-    let run = Run::new(ask.user.to_owned(), params.clone(), base, Arc::new(Nowhere));
-    let result = at_once((job.run)(run.clone()));
+    let run = Run::new(ask.user.to_owned(), params.clone(), base, Arc::new(PasswordOnlyWorld));
+    let result = poll_ready((job.run)(run.clone()));
     (params, run.into_plan(result, false))
 }
 
 /// Applies a plan; true if it is to be made again. `seen` is the State of the admission.
-fn apply(state: &mut State, seen: &State, ask: &Ask, planned: &(Params, Plan)) -> bool {
-    let declaration = &tiebeam_jobs::find(ask.job).expect("a job").declaration;
+fn apply(
+    state: &mut State,
+    admitted: &State,
+    ask: &AdminJobCall,
+    planned: &(Params, Plan),
+) -> bool {
+    let declaration = &tiebeam_jobs::find_job(ask.job).expect("a job").declaration;
     let (params, plan) = planned;
     let submission = Submission {
         start: None,
         name: declaration.name.into(),
         kind: declaration.kind,
         user: ask.user.into(),
-        credential_revision: seen.credential_revision(ask.user).unwrap_or(0),
+        credential_revision: admitted.credential_revision(ask.user).unwrap_or(0),
         reason: None,
         mode: Mode::Immediate,
         parameters: Arc::default(),
@@ -114,8 +119,8 @@ fn apply(state: &mut State, seen: &State, ask: &Ask, planned: &(Params, Plan)) -
         inputs: None,
         request: Arc::default(),
         request_key: None,
-        needs: tiebeam_jobs::needs(declaration, params).into(),
-        locks: (declaration.locks)(seen, params).into(),
+        needs: tiebeam_jobs::declared_rights(declaration, params).into(),
+        locks: (declaration.locks)(admitted, params).into(),
         master: 11,
         term: 2,
         deadline_us: 60_000_000,
@@ -132,15 +137,15 @@ fn apply(state: &mut State, seen: &State, ask: &Ask, planned: &(Params, Plan)) -
 /// Two administrators: `admin`, and `second`.
 fn two_administrators() -> State {
     let mut state = fixture::state();
-    let ask = Ask {
+    let ask = AdminJobCall {
         user: "admin",
         job: "user_create",
         params: json!({"username": "second", "userid": 1001, "group": "exaadm",
                        "password": "a-password"}),
     };
     let planned = plan(&state, &ask);
-    let seen = state.clone();
-    assert!(!apply(&mut state, &seen, &ask, &planned));
+    let admitted = state.clone();
+    assert!(!apply(&mut state, &admitted, &ask, &planned));
     assert_eq!(administrators(&state), ["admin", "second"]);
     state
 }
@@ -150,8 +155,8 @@ fn administrators(state: &State) -> Vec<String> {
 }
 
 /// Every way in which `by` can take the administrator `whom` away.
-fn ways(by: &'static str, whom: &'static str) -> Vec<Ask> {
-    let ask = |job, params| Ask { user: by, job, params };
+fn removal_calls(by: &'static str, whom: &'static str) -> Vec<AdminJobCall> {
+    let ask = |job, params| AdminJobCall { user: by, job, params };
     let mut ways = vec![
         ask("user_delete", json!({"username": whom})),
         ask("user_modify", json!({"username": whom, "login_enabled": false})),
@@ -172,7 +177,7 @@ enum Step {
 }
 
 /// Every order of the four steps in which a call is planned before it is applied.
-fn orders() -> Vec<[Step; 4]> {
+fn interleavings() -> Vec<[Step; 4]> {
     use Step::{Apply, Plan};
     let steps = [Plan(0), Apply(0), Plan(1), Apply(1)];
     let mut orders = Vec::new();
@@ -191,17 +196,17 @@ fn orders() -> Vec<[Step; 4]> {
 }
 
 /// Runs the two calls in this order; a stale plan is made again at once, as the master does.
-fn race(asks: &[Ask; 2], order: &[Step; 4]) -> State {
+fn race(asks: &[AdminJobCall; 2], order: &[Step; 4]) -> State {
     let mut state = two_administrators();
     let mut planned: [Option<(State, (Params, Plan))>; 2] = [None, None];
     for step in order {
         match *step {
             Step::Plan(who) => planned[who] = Some((state.clone(), plan(&state, &asks[who]))),
             Step::Apply(who) => {
-                let (seen, first) = planned[who].take().expect("it was planned");
-                if apply(&mut state, &seen, &asks[who], &first) {
+                let (admitted, first) = planned[who].take().expect("it was planned");
+                if apply(&mut state, &admitted, &asks[who], &first) {
                     let again = plan(&state, &asks[who]);
-                    let stale = apply(&mut state, &seen, &asks[who], &again);
+                    let stale = apply(&mut state, &admitted, &asks[who], &again);
                     assert!(!stale, "nothing came between");
                 }
             }
@@ -212,11 +217,11 @@ fn race(asks: &[Ask; 2], order: &[Step; 4]) -> State {
 
 #[test]
 fn in_every_order_one_administrator_is_left() {
-    let orders = orders();
+    let orders = interleavings();
     assert_eq!(orders.len(), 6, "two sequences of two steps have six interleavings");
     let mut races = 0;
-    for first in [ways("admin", "second"), ways("second", "second")].concat() {
-        for second in [ways("second", "admin"), ways("admin", "admin")].concat() {
+    for first in [removal_calls("admin", "second"), removal_calls("second", "second")].concat() {
+        for second in [removal_calls("second", "admin"), removal_calls("admin", "admin")].concat() {
             for order in &orders {
                 let asks = [first.clone(), second.clone()];
                 let state = race(&asks, order);

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// How long the cluster gets for anything: far above what it needs on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a node may take to say whether it is the master.
-const LOOK_LIMIT: Duration = Duration::from_secs(3);
+const IS_MASTER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two looks.
-const AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Nodes of one cluster, the first one made by `init`.
 pub struct TestCluster {
@@ -31,7 +31,7 @@ impl TestCluster {
     pub fn start(count: usize, options: &Options) -> TestCluster {
         let mut cluster = TestCluster { nodes: vec![TestNode::start(options.clone())] };
         while cluster.nodes.len() < count {
-            cluster.grow(options);
+            cluster.add_node(options);
         }
         cluster
     }
@@ -41,17 +41,17 @@ impl TestCluster {
     /// # Panics
     /// It cannot be added.
     #[track_caller]
-    pub fn grow(&mut self, options: &Options) {
+    pub fn add_node(&mut self, options: &Options) {
         let id = 11 + u32::try_from(self.nodes.len()).expect("a handful of nodes");
-        self.grow_by(id, options);
+        self.add_node_with_id(id, options);
     }
 
-    /// As [`TestCluster::grow`], with this id: one of a removed node is not used again.
+    /// As [`TestCluster::add_node`], with this id: one of a removed node is not used again.
     ///
     /// # Panics
     /// It cannot be added.
     #[track_caller]
-    pub fn grow_by(&mut self, id: u32, options: &Options) {
+    pub fn add_node_with_id(&mut self, id: u32, options: &Options) {
         let master = self.master();
         let mut node = TestNode::join(&self.nodes[master], id, options.clone());
         node.run();
@@ -74,10 +74,10 @@ impl TestCluster {
     /// It does not.
     #[track_caller]
     pub fn wait_for(&self, what: &str, mut holds: impl FnMut(&TestCluster) -> bool) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while !holds(self) {
-            assert!(Instant::now() < until, "{what}: not within {PATIENCE:?}");
-            std::thread::sleep(AGAIN);
+            assert!(Instant::now() < until, "{what}: not within {WAIT_TIMEOUT:?}");
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -88,13 +88,13 @@ impl TestCluster {
     /// There is none.
     #[track_caller]
     pub fn master(&self) -> usize {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         loop {
-            if let Some(found) = self.nodes.iter().position(says_master) {
+            if let Some(found) = self.nodes.iter().position(is_confirmed_master) {
                 return found;
             }
-            assert!(Instant::now() < until, "no master within {PATIENCE:?}");
-            std::thread::sleep(AGAIN);
+            assert!(Instant::now() < until, "no master within {WAIT_TIMEOUT:?}");
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -108,15 +108,15 @@ impl TestCluster {
     /// There is no answer.
     #[track_caller]
     pub fn call(&self, login: &Login, method: &str, params: Value) -> Result<Value, Value> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         loop {
             for node in self.nodes.iter().filter(|node| node.is_running()) {
                 if let Some(answer) = try_call(node, login, method, &params) {
                     return answer;
                 }
             }
-            assert!(Instant::now() < until, "{method}: no answer within {PATIENCE:?}");
-            std::thread::sleep(AGAIN);
+            assert!(Instant::now() < until, "{method}: no answer within {WAIT_TIMEOUT:?}");
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -132,7 +132,7 @@ impl TestCluster {
     #[track_caller]
     pub fn exec(&self, job: &str, params: Value) -> Value {
         let key = format!("{}-{:p}-{:?}", job, &params, Instant::now());
-        let key = format!("{:x}", number_of(&key));
+        let key = format!("{:x}", hash_string(&key));
         let kwargs = json!({"params": params, "request_id": key});
         let answer = self.call(&self.admin(), "job_exec", json!([job, kwargs]));
         let result = answer.unwrap_or_else(|error| panic!("{job} makes no job: {error}"));
@@ -148,7 +148,7 @@ impl TestCluster {
     /// It has none.
     #[track_caller]
     pub fn result(&self, id: &str) -> Value {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         loop {
             let _ = self.call(&self.admin(), "job_wait", json!([id, 2]));
             let result = self.call(&self.admin(), "job_result", json!([id]));
@@ -156,7 +156,7 @@ impl TestCluster {
             if result["result_code"] != 5 {
                 return result;
             }
-            assert!(Instant::now() < until, "{id} has no end within {PATIENCE:?}");
+            assert!(Instant::now() < until, "{id} has no end within {WAIT_TIMEOUT:?}");
         }
     }
 
@@ -173,7 +173,7 @@ impl TestCluster {
 }
 
 /// A short number for a text, so that two calls of a test have two keys.
-fn number_of(text: &str) -> u64 {
+fn hash_string(text: &str) -> u64 {
     use std::hash::{DefaultHasher, Hash, Hasher};
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
@@ -182,11 +182,11 @@ fn number_of(text: &str) -> u64 {
 
 /// Whether a node says, confirmed by a quorum, that it is the master; one that stands still does
 /// not.
-pub fn says_master(node: &TestNode) -> bool {
+pub fn is_confirmed_master(node: &TestNode) -> bool {
     if !node.is_running() {
         return false;
     }
-    let wire = Wire::tls_within(node.address, &node.ca_file, None, LOOK_LIMIT);
+    let wire = Wire::tls_within(node.address, &node.ca_file, None, IS_MASTER_TIMEOUT);
     let Ok(mut wire) = wire else { return false };
     let reply = wire.request("GET", "/is_master", &Login::None, &[], b"");
     reply.is_ok_and(|reply| reply.status == 200)

@@ -20,7 +20,7 @@ pub mod tls;
 pub mod transcript;
 pub mod wire;
 
-pub use node::{Options, TestNode, gauge, may_sleep};
+pub use node::{Options, TestNode, gauge, options_allowing_sleep};
 pub use prerequisites::need;
-pub use program::{Ended, client_program, run, run_within, tiebeamd_program};
+pub use program::{ProgramOutput, client_program, run, run_within, tiebeamd_program};
 pub use wire::{Login, Reply, Wire};

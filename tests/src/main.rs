@@ -39,10 +39,11 @@ enum Suite {
     },
 }
 
-fn shape(jobs: usize, connections: usize) -> ExitCode {
+fn measure_scaling(jobs: usize, connections: usize) -> ExitCode {
     let node = TestNode::start(Options::default());
     let login = node.admin();
-    let subject = scaling::Subject { address: node.address, ca_file: &node.ca_file, login: &login };
+    let subject =
+        scaling::MeasuredNode { address: node.address, ca_file: &node.ca_file, login: &login };
     let figures = scaling::measure(subject, jobs, connections);
     println!("{figures}");
     if figures.ratio() <= scaling::RATIO_MAX { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -51,10 +52,10 @@ fn shape(jobs: usize, connections: usize) -> ExitCode {
 fn main() -> ExitCode {
     match Arguments::parse().suite {
         Suite::Sim(command) => command.execute(),
-        Suite::Kill(options) => crash::Kind::Kill.execute(&options),
-        Suite::Power(options) => crash::Kind::Power.execute(&options),
-        Suite::Flip(options) => crash::Kind::Flip.execute(&options),
+        Suite::Kill(options) => crash::CrashSuite::Kill.execute(&options),
+        Suite::Power(options) => crash::CrashSuite::Power.execute(&options),
+        Suite::Flip(options) => crash::CrashSuite::Flip.execute(&options),
         Suite::Failover(options) => options.execute(),
-        Suite::Shape { jobs, connections } => shape(jobs, connections),
+        Suite::Shape { jobs, connections } => measure_scaling(jobs, connections),
     }
 }

@@ -23,21 +23,21 @@ const CLIENTS: u8 = 200;
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// A network of nodes; nodes are counted from 0.
-pub struct Net {
+pub struct TestNetwork {
     name: String,
     nodes: u8,
     /// The network that the thread was in before.
     outside: File,
 }
 
-impl Net {
+impl TestNetwork {
     /// A network for so many nodes. The calling thread, and what it starts from now on, is on the
     /// clients' side. `None` if the machine does not permit it; then that is noted for `group`.
     ///
     /// # Panics
     /// The machine permits it, and it does not work.
     #[track_caller]
-    pub fn new(group: &str, nodes: u8) -> Option<Net> {
+    pub fn new(group: &str, nodes: u8) -> Option<TestNetwork> {
         let probe = "n=tiebeam-probe-$$; ip netns add $n && \
                      ip netns exec $n nft add table bridge probe; e=$?; ip netns del $n; exit $e";
         if !need(group, &["sh", "-c", probe]) {
@@ -46,7 +46,7 @@ impl Net {
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("tiebeam-{}-{count}", std::process::id());
         let outside = File::open("/proc/thread-self/ns/net").expect("a thread is in a network");
-        let net = Net { name, nodes, outside };
+        let net = TestNetwork { name, nodes, outside };
         net.make();
         net.enter(&net.namespace(CLIENTS));
         Some(net)
@@ -113,13 +113,13 @@ impl Net {
     }
 
     /// The file that is a node's side of the network.
-    pub fn side(&self, node: usize) -> PathBuf {
+    pub fn namespace_path(&self, node: usize) -> PathBuf {
         PathBuf::from("/run/netns").join(self.namespace(host_of(node)))
     }
 
     /// Does something, such as starting a process, on the side of a node.
     #[track_caller]
-    pub fn on<T>(&self, node: usize, act: impl FnOnce() -> T) -> T {
+    pub fn in_namespace<T>(&self, node: usize, act: impl FnOnce() -> T) -> T {
         self.enter(&self.namespace(host_of(node)));
         let done = act();
         self.enter(&self.namespace(CLIENTS));
@@ -144,7 +144,7 @@ impl Net {
 
     /// This share of the packets between nodes is lost.
     #[track_caller]
-    pub fn lose(&self, percent: u32) {
+    pub fn drop_packets(&self, percent: u32) {
         let nodes = format!("{}-{}", address(1), address(self.nodes));
         let lost = format!("numgen random mod 100 < {percent} drop");
         let rule = format!("add rule bridge faults way ip saddr {nodes} ip daddr {nodes} {lost}");
@@ -159,7 +159,7 @@ impl Net {
 
     /// The link of every node carries so much and delays what comes faster, up to `latency_ms`.
     #[track_caller]
-    pub fn narrow(&self, kbit: u32, latency_ms: u32) {
+    pub fn limit_bandwidth(&self, kbit: u32, latency_ms: u32) {
         let (rate, latency) = (format!("{kbit}kbit"), format!("{latency_ms}ms"));
         for host in 1..=self.nodes {
             let way = ["-n", &self.hub(), "qdisc", "replace", "dev", &format!("v{host}")];
@@ -169,7 +169,7 @@ impl Net {
     }
 }
 
-impl Drop for Net {
+impl Drop for TestNetwork {
     fn drop(&mut self) {
         // It runs while a test panics, and goes as far as it gets.
         let _ = setns(&self.outside, CloneFlags::CLONE_NEWNET);

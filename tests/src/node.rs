@@ -5,7 +5,7 @@
 //! unless the test failed; then its path and the end of the node's log are printed.
 
 use crate::os_user::command_user;
-use crate::program::{Ended, command_of, run, tiebeamd_command};
+use crate::program::{ProgramOutput, daemon_command_for, run, tiebeamd_command};
 use crate::wire::{Login, Reply, Wire};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// The port of every node; the addresses differ.
 const PORT: u16 = 20003;
 /// How long a node may take to be ready, and to end: far above what it needs on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The password of `admin`.
 const PASSWORD: &str = "correct-horse-battery";
 /// Lines of the node's log that a failed test shows.
@@ -39,7 +39,7 @@ pub struct Options {
     /// The daemon's program, if it is not the one under test.
     pub program: Option<PathBuf>,
     /// Where it listens, if that must not be a loopback address of its own.
-    pub place: Option<SocketAddr>,
+    pub listen: Option<SocketAddr>,
 }
 
 impl Options {
@@ -51,18 +51,18 @@ impl Options {
 
     /// At this address.
     pub fn at(mut self, place: SocketAddr) -> Options {
-        self.place = Some(place);
+        self.listen = Some(place);
         self
     }
 
-    fn own_place(&self) -> (SocketAddr, PathBuf) {
-        let (address, folder) = own_place();
-        (self.place.unwrap_or(address), folder)
+    fn address_and_dir(&self) -> (SocketAddr, PathBuf) {
+        let (address, folder) = allocate_address_and_dir();
+        (self.listen.unwrap_or(address), folder)
     }
 }
 
 /// Options under which `command_run` may start `/bin/sleep` and `/bin/cat`.
-pub fn may_sleep() -> Options {
+pub fn options_allowing_sleep() -> Options {
     Options::default()
         .set("exec.enabled", "true")
         .set("exec.allow", "/bin/sleep,/bin/cat")
@@ -118,7 +118,7 @@ impl TestNode {
     /// `tiebeamd init` fails.
     #[track_caller]
     pub fn init(options: Options) -> TestNode {
-        let (address, folder) = options.own_place();
+        let (address, folder) = options.address_and_dir();
         let password_file = folder.join("password");
         std::fs::write(&password_file, format!("{PASSWORD}\n")).expect("a file in a new folder");
         let data = folder.join("data");
@@ -163,7 +163,7 @@ impl TestNode {
     /// `tiebeamd join` fails.
     #[track_caller]
     pub fn join_with(master: &TestNode, id: u32, token: &str, options: Options) -> TestNode {
-        let (address, folder) = options.own_place();
+        let (address, folder) = options.address_and_dir();
         let data = folder.join("data");
         let mut join = tiebeamd_command();
         join.arg("join").arg("--data").arg(&data);
@@ -192,7 +192,7 @@ impl TestNode {
     /// `tiebeamd restore` fails.
     #[track_caller]
     pub fn restore(like: &TestNode, backup: &Path, id: u32, more: &[&str]) -> TestNode {
-        let (address, folder) = own_place();
+        let (address, folder) = allocate_address_and_dir();
         let data = folder.join("data");
         let mut restore = tiebeamd_command();
         restore.arg("restore").arg("--from").arg(backup).arg("--data").arg(&data);
@@ -214,7 +214,7 @@ impl TestNode {
     }
 
     /// Runs another program from its next start on.
-    pub fn install(&mut self, program: &Path) {
+    pub fn set_program(&mut self, program: &Path) {
         self.options.program = Some(program.to_owned());
     }
 
@@ -228,7 +228,7 @@ impl TestNode {
     /// # Panics
     /// It runs already.
     #[track_caller]
-    pub fn begin(&mut self) {
+    pub fn start_without_wait(&mut self) {
         self.spawn();
     }
 
@@ -258,7 +258,7 @@ impl TestNode {
     #[track_caller]
     pub fn run_damaged(&mut self) {
         self.spawn();
-        self.wait_until("up with its damage", tells_damage);
+        self.wait_until("up with its damage", reports_damage);
     }
 
     #[track_caller]
@@ -275,7 +275,7 @@ impl TestNode {
     /// `tiebeamd run` on this node's folder, with its options.
     pub fn run_command(&self) -> Command {
         let mut command = match &self.options.program {
-            Some(program) => command_of(program),
+            Some(program) => daemon_command_for(program),
             None => tiebeamd_command(),
         };
         command.arg("run").arg("--data").arg(&self.data);
@@ -288,9 +288,9 @@ impl TestNode {
 
     #[track_caller]
     fn wait_until(&mut self, what: &str, holds: fn(&mut Wire) -> bool) {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < until {
-            if let Some(status) = self.ended() {
+            if let Some(status) = self.exit_code() {
                 panic!("the node ended: {status:?}\n{}", self.log_tail());
             }
             if Wire::unix(&self.socket()).is_ok_and(|mut wire| holds(&mut wire)) {
@@ -298,11 +298,11 @@ impl TestNode {
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        panic!("the node is not {what} after {PATIENCE:?}\n{}", self.log_tail());
+        panic!("the node is not {what} after {WAIT_TIMEOUT:?}\n{}", self.log_tail());
     }
 
     /// The exit status if the node has ended by itself: the code, or -1 for a signal.
-    pub fn ended(&mut self) -> Option<i32> {
+    pub fn exit_code(&mut self) -> Option<i32> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         Some(status.code().unwrap_or(-1))
     }
@@ -349,7 +349,7 @@ impl TestNode {
     #[track_caller]
     pub fn terminate(&mut self) -> i32 {
         self.signal(Signal::SIGTERM);
-        self.wait_for_end()
+        self.wait_for_exit()
     }
 
     /// Waits for the node's end after a signal, and gives the exit status.
@@ -357,16 +357,16 @@ impl TestNode {
     /// # Panics
     /// It does not end.
     #[track_caller]
-    pub fn wait_for_end(&mut self) -> i32 {
-        let until = Instant::now() + PATIENCE;
+    pub fn wait_for_exit(&mut self) -> i32 {
+        let until = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < until {
-            if let Some(code) = self.ended() {
+            if let Some(code) = self.exit_code() {
                 self.child = None;
                 return code;
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        panic!("the node did not end within {PATIENCE:?}\n{}", self.log_tail());
+        panic!("the node did not end within {WAIT_TIMEOUT:?}\n{}", self.log_tail());
     }
 
     /// SIGKILL: the node ends as by a crash.
@@ -376,7 +376,7 @@ impl TestNode {
     #[track_caller]
     pub fn kill9(&mut self) {
         self.signal(Signal::SIGKILL);
-        self.wait_for_end();
+        self.wait_for_exit();
     }
 
     /// SIGTERM, an exit with 0, and a start.
@@ -391,13 +391,13 @@ impl TestNode {
 
     /// `tiebeamd check` on the stopped node.
     #[track_caller]
-    pub fn check(&self) -> Ended {
+    pub fn check(&self) -> ProgramOutput {
         run(tiebeamd_command().arg("check").arg("--data").arg(&self.data), "")
     }
 
     /// From its next start on, the daemon has this variable in its environment; an empty value
     /// takes it away.
-    pub fn surround(&mut self, name: &str, value: &str) {
+    pub fn set_env(&mut self, name: &str, value: &str) {
         self.options.environment.retain(|(known, _)| known != name);
         if !value.is_empty() {
             self.options.environment.push((name.to_owned(), value.to_owned()));
@@ -405,7 +405,7 @@ impl TestNode {
     }
 
     /// Leaves the folder behind, for whoever looks into a failure.
-    pub fn keep(&mut self) {
+    pub fn preserve_files(&mut self) {
         self.keep = true;
     }
 
@@ -499,7 +499,7 @@ impl TestNode {
     /// # Panics
     /// It cannot be made.
     #[track_caller]
-    pub fn user(&self, name: &str, userid: u32, group: &str) -> Login {
+    pub fn create_user(&self, name: &str, userid: u32, group: &str) -> Login {
         let password = format!("{name}-has-a-password");
         self.output(
             "user_create",
@@ -545,7 +545,7 @@ fn is_ready(wire: &mut Wire) -> bool {
         .is_ok_and(|reply| reply.status == 200)
 }
 
-fn tells_damage(wire: &mut Wire) -> bool {
+fn reports_damage(wire: &mut Wire) -> bool {
     wire.request("GET", "/health/live", &Login::None, &[], b"")
         .is_ok_and(|reply| reply.status == 200 && reply.json()["damage"].is_string())
 }
@@ -554,7 +554,7 @@ fn tells_damage(wire: &mut Wire) -> bool {
 ///
 /// # Panics
 /// There is none.
-pub fn own_place() -> (SocketAddr, PathBuf) {
+pub fn allocate_address_and_dir() -> (SocketAddr, PathBuf) {
     let process = std::process::id();
     for _ in 0..254 {
         let count = COUNT.fetch_add(1, Ordering::Relaxed);

@@ -21,6 +21,6 @@ pub fn command_user() -> String {
 /// Makes the tests' user an administrator at the node's unix socket. Root is one already.
 pub fn allow_socket_login(node: &TestNode) {
     if !is_root() {
-        node.user(&own_name(), Uid::effective().as_raw(), "exaadm");
+        node.create_user(&own_name(), Uid::effective().as_raw(), "exaadm");
     }
 }

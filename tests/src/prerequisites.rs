@@ -40,7 +40,7 @@ pub fn not_run(group: &str, reason: &str) {
     let demanded = std::env::var(DEMAND.0).is_ok_and(|value| value == DEMAND.1);
     assert!(!demanded, "{group} cannot run: {reason}");
     eprintln!("not run: {group}: {reason}");
-    let path = list();
+    let path = skip_list_path();
     let file = OpenOptions::new().create(true).append(true).open(&path);
     // One write per line: tests of several processes may append at once.
     let line = format!("{group} | {}\n", reason.replace('\n', " "));
@@ -49,7 +49,7 @@ pub fn not_run(group: &str, reason: &str) {
 }
 
 /// `target/tiebeam-not-run.txt`, beside the profile's folder of the running test.
-fn list() -> PathBuf {
+fn skip_list_path() -> PathBuf {
     let profile = crate::program::profile_folder();
     profile.parent().map_or_else(|| PathBuf::from(LIST), |target| target.join(LIST))
 }

@@ -14,7 +14,7 @@ const KILL_LIMIT: Duration = Duration::from_secs(5);
 
 /// How a program ended.
 #[derive(Clone, Debug)]
-pub struct Ended {
+pub struct ProgramOutput {
     /// The exit status; -1 if a signal ended it.
     pub code: i32,
     /// Its standard output.
@@ -23,7 +23,7 @@ pub struct Ended {
     pub err: String,
 }
 
-impl Ended {
+impl ProgramOutput {
     /// Its standard output, if it ended with 0.
     ///
     /// # Panics
@@ -52,7 +52,7 @@ pub fn profile_folder() -> PathBuf {
 /// # Panics
 /// It is not there.
 pub fn tiebeamd_program() -> PathBuf {
-    built("TIEBEAMD_BIN", "tiebeamd")
+    locate_binary("TIEBEAMD_BIN", "tiebeamd")
 }
 
 /// A `tiebeamd` that stands for the next version, built with the feature `next-level`: the variable
@@ -73,11 +73,11 @@ pub fn next_program() -> PathBuf {
 /// # Panics
 /// The program is not there.
 pub fn tiebeamd_command() -> Command {
-    command_of(&tiebeamd_program())
+    daemon_command_for(&tiebeamd_program())
 }
 
 /// The same of another build.
-pub fn command_of(program: &Path) -> Command {
+pub fn daemon_command_for(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("TIEBEAMD_") {
@@ -92,10 +92,10 @@ pub fn command_of(program: &Path) -> Command {
 /// # Panics
 /// It is not there.
 pub fn client_program() -> PathBuf {
-    built("TIEBEAM_BIN", "tiebeam")
+    locate_binary("TIEBEAM_BIN", "tiebeam")
 }
 
-fn built(variable: &str, name: &str) -> PathBuf {
+fn locate_binary(variable: &str, name: &str) -> PathBuf {
     let path = match std::env::var_os(variable) {
         Some(path) => PathBuf::from(path),
         None => profile_folder().join(name),
@@ -113,7 +113,7 @@ fn built(variable: &str, name: &str) -> PathBuf {
 /// # Panics
 /// It cannot be started, or does not end within ten minutes.
 #[track_caller]
-pub fn run(command: &mut Command, input: &str) -> Ended {
+pub fn run(command: &mut Command, input: &str) -> ProgramOutput {
     run_within(RUN_LIMIT, command, input)
 }
 
@@ -123,7 +123,7 @@ pub fn run(command: &mut Command, input: &str) -> Ended {
 /// It cannot be started, or it runs or its output is open after `limit`. Then it is killed, but its
 /// children are not, and the message has its output so far.
 #[track_caller]
-pub fn run_within(limit: Duration, command: &mut Command, input: &str) -> Ended {
+pub fn run_within(limit: Duration, command: &mut Command, input: &str) -> ProgramOutput {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = command.get_program().to_owned();
     let mut child = command
@@ -142,7 +142,7 @@ pub fn run_within(limit: Duration, command: &mut Command, input: &str) -> Ended 
         wait_for_exit(&mut child, Instant::now() + KILL_LIMIT);
         panic!("{} did not end within {limit:?}:\n{out}{err}", name.display());
     };
-    Ended { code: status.code().unwrap_or(-1), out, err }
+    ProgramOutput { code: status.code().unwrap_or(-1), out, err }
 }
 
 /// Returns the exit status, or `None` after `limit`, with standard output and standard error.

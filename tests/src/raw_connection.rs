@@ -20,7 +20,7 @@ pub struct RawEndpoint {
     /// From which address of the loopback network; the system's choice if none.
     pub source: Option<Ipv4Addr>,
     /// How long a read waits.
-    pub patience: Duration,
+    pub timeout: Duration,
     tls: Arc<ClientConfig>,
 }
 
@@ -37,19 +37,19 @@ impl RawEndpoint {
         own: Option<Certificate>,
     ) -> io::Result<RawEndpoint> {
         let tls = tls::config(ca_file, alpn, own)?;
-        Ok(RawEndpoint { address, source: None, patience: Duration::from_secs(90), tls })
+        Ok(RawEndpoint { address, source: None, timeout: Duration::from_secs(90), tls })
     }
 
     /// The same door, entered from this address.
     #[must_use]
-    pub fn entered_from(&self, source: Ipv4Addr) -> RawEndpoint {
+    pub fn with_source(&self, source: Ipv4Addr) -> RawEndpoint {
         RawEndpoint { source: Some(source), ..self.clone() }
     }
 
     /// The same door, with another patience.
     #[must_use]
-    pub fn with_patience(&self, patience: Duration) -> RawEndpoint {
-        RawEndpoint { patience, ..self.clone() }
+    pub fn with_timeout(&self, timeout: Duration) -> RawEndpoint {
+        RawEndpoint { timeout, ..self.clone() }
     }
 
     /// A TCP connection without TLS.
@@ -61,8 +61,8 @@ impl RawEndpoint {
             None => TcpStream::connect(self.address)?,
             Some(source) => connect_from(source, self.address)?,
         };
-        stream.set_read_timeout(Some(self.patience))?;
-        stream.set_write_timeout(Some(self.patience))?;
+        stream.set_read_timeout(Some(self.timeout))?;
+        stream.set_write_timeout(Some(self.timeout))?;
         stream.set_nodelay(true)?;
         Ok(stream)
     }
@@ -72,7 +72,7 @@ impl RawEndpoint {
     /// # Errors
     /// There is none, or the node refused the handshake.
     pub fn open(&self) -> io::Result<Wire> {
-        Wire::encrypted(self.tls.clone(), self.tcp()?, self.address)
+        Wire::handshake(self.tls.clone(), self.tcp()?, self.address)
     }
 }
 
@@ -132,7 +132,7 @@ impl Wire {
     ///
     /// # Errors
     /// The connection is gone, or the node closed it.
-    pub fn frame(&mut self) -> io::Result<String> {
+    pub fn read_text_frame(&mut self) -> io::Result<String> {
         loop {
             let head = self.take(2)?;
             let length = match head[1] & 0x7f {
@@ -150,7 +150,7 @@ impl Wire {
     }
 
     /// Reads until the node closes; whether it did within the connection's patience.
-    pub fn closed(&mut self) -> bool {
+    pub fn wait_for_close(&mut self) -> bool {
         loop {
             if let Err(error) = self.take(1) {
                 let waits = [io::ErrorKind::WouldBlock, io::ErrorKind::TimedOut];

@@ -20,7 +20,7 @@ pub const RATIO_MAX: f64 = 1.3;
 
 /// The node that is measured.
 #[derive(Clone, Copy, Debug)]
-pub struct Subject<'a> {
+pub struct MeasuredNode<'a> {
     /// Where it listens.
     pub address: SocketAddr,
     /// The cluster's CA certificate.
@@ -31,7 +31,7 @@ pub struct Subject<'a> {
 
 /// What was measured.
 #[derive(Clone, Copy, Debug)]
-pub struct Figures {
+pub struct ScalingReport {
     /// Jobs that were started and never waited for.
     pub jobs: usize,
     /// How long starting them took.
@@ -42,14 +42,14 @@ pub struct Figures {
     pub after: Duration,
 }
 
-impl Figures {
+impl ScalingReport {
     /// How much longer a call takes afterwards.
     pub fn ratio(&self) -> f64 {
         self.after.as_secs_f64() / self.before.as_secs_f64()
     }
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for ScalingReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let per_second = self.jobs as f64 / self.starting.as_secs_f64();
         writeln!(out, "{} jobs started and not waited for, {per_second:.0}/s", self.jobs)?;
@@ -63,27 +63,27 @@ impl fmt::Display for Figures {
 ///
 /// # Panics
 /// A call is not answered as it must be.
-pub fn measure(subject: Subject<'_>, jobs: usize, connections: usize) -> Figures {
+pub fn measure(subject: MeasuredNode<'_>, jobs: usize, connections: usize) -> ScalingReport {
     let mut wire = connect(subject);
-    let _warm = times(&mut wire, subject.login, WARM_UP);
-    let before = median(times(&mut wire, subject.login, MEASURED));
+    let _warm = time_calls(&mut wire, subject.login, WARM_UP);
+    let before = median(time_calls(&mut wire, subject.login, MEASURED));
     let began = Instant::now();
     std::thread::scope(|scope| {
         for number in 0..connections {
             let share = jobs / connections + usize::from(number < jobs % connections);
-            scope.spawn(move || start(subject, share));
+            scope.spawn(move || start_jobs(subject, share));
         }
     });
     let starting = began.elapsed();
-    let after = median(times(&mut wire, subject.login, MEASURED));
-    Figures { jobs, starting, before, after }
+    let after = median(time_calls(&mut wire, subject.login, MEASURED));
+    ScalingReport { jobs, starting, before, after }
 }
 
-fn connect(subject: Subject<'_>) -> Wire {
+fn connect(subject: MeasuredNode<'_>) -> Wire {
     Wire::tls(subject.address, subject.ca_file, None).expect("a connection")
 }
 
-fn start(subject: Subject<'_>, jobs: usize) {
+fn start_jobs(subject: MeasuredNode<'_>, jobs: usize) {
     let mut wire = connect(subject);
     for _ in 0..jobs {
         let id = wire.call(subject.login, "job_start", json!(["node_list"]));
@@ -91,7 +91,7 @@ fn start(subject: Subject<'_>, jobs: usize) {
     }
 }
 
-fn times(wire: &mut Wire, login: &Login, calls: usize) -> Vec<Duration> {
+fn time_calls(wire: &mut Wire, login: &Login, calls: usize) -> Vec<Duration> {
     (0..calls)
         .map(|_| {
             let began = Instant::now();

@@ -19,7 +19,7 @@ pub struct Step {
 }
 
 /// The steps of a document.
-pub fn steps(text: &str) -> Vec<Step> {
+pub fn parse_steps(text: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let (mut inside, mut continued) = (false, false);
     for (at, line) in text.lines().enumerate() {
@@ -47,7 +47,7 @@ pub fn steps(text: &str) -> Vec<Step> {
 /// A command gives another answer, or the document has no command.
 #[track_caller]
 pub fn replay(name: &str, text: &str, environment: &[(&str, &str)]) {
-    let steps = steps(text);
+    let steps = parse_steps(text);
     assert!(!steps.is_empty(), "{name} has no command");
     for step in steps {
         let mut shell = command("sh", &["-c", &step.command]);
@@ -55,7 +55,7 @@ pub fn replay(name: &str, text: &str, environment: &[(&str, &str)]) {
         let ended = run(&mut shell, "");
         let given: Vec<&str> = ended.out.lines().collect();
         assert!(
-            fits(&step.answer, &given),
+            output_matches(&step.answer, &given),
             "{name}:{}\n$ {}\nexpected:\n{}\ngot:\n{}{}",
             step.line,
             step.command,
@@ -66,26 +66,26 @@ pub fn replay(name: &str, text: &str, environment: &[(&str, &str)]) {
     }
 }
 
-fn fits(expected: &[String], given: &[&str]) -> bool {
+fn output_matches(expected: &[String], given: &[&str]) -> bool {
     match expected.split_first() {
         None => given.is_empty(),
         Some((any, rest)) if any == "…" => {
-            (0..=given.len()).any(|skipped| fits(rest, &given[skipped..]))
+            (0..=given.len()).any(|skipped| output_matches(rest, &given[skipped..]))
         }
         Some((line, rest)) => match given.split_first() {
-            Some((first, others)) => line_fits(line, first) && fits(rest, others),
+            Some((first, others)) => line_matches(line, first) && output_matches(rest, others),
             None => false,
         },
     }
 }
 
 /// Whether a line is the pattern, where `<…>` is any text.
-fn line_fits(pattern: &str, line: &str) -> bool {
+fn line_matches(pattern: &str, line: &str) -> bool {
     match pattern.split_once("<…>") {
         None => pattern == line,
         Some((before, after)) => line.strip_prefix(before).is_some_and(|rest| {
             let ends = rest.char_indices().map(|(at, _)| at).chain([rest.len()]);
-            ends.into_iter().any(|at| line_fits(after, &rest[at..]))
+            ends.into_iter().any(|at| line_matches(after, &rest[at..]))
         }),
     }
 }
@@ -95,9 +95,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_is_commands_and_answers() {
+    fn parses_commands_and_expected_output() {
         let text = "words\n```console\n$ a \\\n  b\none\n$ c\n```\n```json\n$ no\n```\n";
-        let found = steps(text);
+        let found = parse_steps(text);
         assert_eq!(found.len(), 2);
         assert_eq!(found[0].command, "a \\\n  b");
         assert_eq!(found[0].answer, ["one"]);
@@ -105,12 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn placeholders_stand_for_any_text_and_nothing_else() {
-        assert!(line_fits("id \"<…>\" of <…>!", "id \"11.4\" of me!"));
-        assert!(!line_fits("id \"<…>\"", "id 11.4"));
+    fn placeholders_match_any_text_and_the_rest_matches_exactly() {
+        assert!(line_matches("id \"<…>\" of <…>!", "id \"11.4\" of me!"));
+        assert!(!line_matches("id \"<…>\"", "id 11.4"));
         let lines = |text: &str| text.lines().map(str::to_owned).collect::<Vec<_>>();
-        assert!(fits(&lines("a\n…\nz"), &["a", "b", "c", "z"]));
-        assert!(!fits(&lines("a\n…\nz"), &["a", "b"]));
-        assert!(!fits(&lines("a"), &["a", "b"]));
+        assert!(output_matches(&lines("a\n…\nz"), &["a", "b", "c", "z"]));
+        assert!(!output_matches(&lines("a\n…\nz"), &["a", "b"]));
+        assert!(!output_matches(&lines("a"), &["a", "b"]));
     }
 }

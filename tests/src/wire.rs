@@ -123,14 +123,14 @@ impl Wire {
         let tcp = TcpStream::connect_timeout(&address, limit)?;
         tcp.set_read_timeout(Some(limit))?;
         tcp.set_nodelay(true)?;
-        Wire::encrypted(config, tcp, address)
+        Wire::handshake(config, tcp, address)
     }
 
     /// Does the handshake on a TCP connection.
     ///
     /// # Errors
     /// The node refused it.
-    pub(crate) fn encrypted(
+    pub(crate) fn handshake(
         config: Arc<ClientConfig>,
         mut tcp: TcpStream,
         address: SocketAddr,
@@ -239,13 +239,13 @@ impl Wire {
     }
 
     fn read_head(&mut self) -> io::Result<(Reply, bool)> {
-        let first = self.line()?;
+        let first = self.read_line()?;
         let status = first.split(' ').nth(1).and_then(|word| word.parse().ok());
         let no_http = || io::Error::other(format!("this is no HTTP: {first:?}"));
         let mut reply =
             Reply { status: status.ok_or_else(no_http)?, headers: Vec::new(), body: Vec::new() };
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             if line.is_empty() {
                 break;
             }
@@ -259,34 +259,35 @@ impl Wire {
     fn read_chunks(&mut self) -> io::Result<Vec<u8>> {
         let mut body = Vec::new();
         loop {
-            let size = usize::from_str_radix(self.line()?.trim(), 16).map_err(io::Error::other)?;
+            let size =
+                usize::from_str_radix(self.read_line()?.trim(), 16).map_err(io::Error::other)?;
             body.extend(self.take(size)?);
-            self.line()?;
+            self.read_line()?;
             if size == 0 {
                 return Ok(body);
             }
         }
     }
 
-    fn line(&mut self) -> io::Result<String> {
+    fn read_line(&mut self) -> io::Result<String> {
         loop {
             if let Some(end) = self.rest.windows(2).position(|pair| pair == b"\r\n") {
                 let line = String::from_utf8_lossy(&self.rest[..end]).into_owned();
                 self.rest.drain(..end + 2);
                 return Ok(line);
             }
-            self.more()?;
+            self.fill_buffer()?;
         }
     }
 
     pub(crate) fn take(&mut self, count: usize) -> io::Result<Vec<u8>> {
         while self.rest.len() < count {
-            self.more()?;
+            self.fill_buffer()?;
         }
         Ok(self.rest.drain(..count).collect())
     }
 
-    fn more(&mut self) -> io::Result<()> {
+    fn fill_buffer(&mut self) -> io::Result<()> {
         let mut block = [0; 16 * 1024];
         match self.stream.read(&mut block)? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),

@@ -28,10 +28,10 @@ use tiebeam_proto::nearest::nearest;
 pub fn main() -> ExitCode {
     // Installing a second provider would make rustls panic, so an existing one is kept.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let root = commands::root();
+    let root = commands::root_command();
     let arguments = match argv::normalise(std::env::args_os(), &root) {
         Ok(arguments) => arguments,
-        Err(failure) => return report(&failure, false),
+        Err(failure) => return report_failure(&failure, false),
     };
     let matches = match root.try_get_matches_from(arguments) {
         Ok(matches) => matches,
@@ -41,21 +41,21 @@ pub fn main() -> ExitCode {
             return if error.use_stderr() { Exit::Usage.into() } else { Exit::Ok.into() };
         }
     };
-    let options = options::Options::of(&matches);
-    let json = options.json || options.output == Some(listing::Format::Json);
+    let options = options::Options::from_matches(&matches);
+    let json = options.json || options.output == Some(listing::ListingFormat::Json);
     if options.output.is_some()
         && !json
         && !matches!(matches.subcommand_name(), Some("exec" | "result" | "follow"))
     {
-        return report(&Failure::usage("--output is for exec, result and follow"), false);
+        return report_failure(&Failure::usage("--output is for exec, result and follow"), false);
     }
-    let mut session = Session::new(options, Screen::of_stdout(json));
+    let mut session = Session::new(options, Screen::for_stdout(json));
     match commands::run(&matches, &mut session) {
         Ok(exit) => {
-            session.remember_members();
+            session.refresh_member_cache();
             exit.into()
         }
-        Err(failure) => report(&session.explained(failure), json),
+        Err(failure) => report_failure(&session.add_login_hint(failure), json),
     }
 }
 
@@ -64,20 +64,20 @@ fn suggest_job(error: &clap::Error) {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
     };
-    if !progress::wanted() {
+    if !progress::is_interactive() {
         return;
     }
     let options = options::Options { retry_for: 1, ..options::Options::default() };
-    let mut session = Session::new(options, Screen::of_stderr(false));
+    let mut session = Session::new(options, Screen::for_stderr(false));
     let jobs = session.client().ok().and_then(|client| client.job_list().ok()).unwrap_or_default();
     if let Some(job) = nearest(word, jobs.iter().map(String::as_str)) {
         print_stderr(&format!("\nThere is a job of that name: `tiebeam {job}`\n"));
     }
 }
 
-fn report(failure: &Failure, json: bool) -> ExitCode {
+fn report_failure(failure: &Failure, json: bool) -> ExitCode {
     if !failure.is_broken_pipe() {
-        print_stderr(&failure.render(&Screen::of_stderr(json)));
+        print_stderr(&failure.render(&Screen::for_stderr(json)));
     }
-    failure.exit().into()
+    failure.exit_status().into()
 }

@@ -1,6 +1,6 @@
 //! Calls over real TLS: redirects, lost answers, other members, logins, events.
 
-use crate::stub::{Ca, Reply, Seen, Stub, folder, start_unix};
+use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix, temp_dir};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ fn client(ca: &Ca, members: &[&Stub]) -> Client {
         .unwrap()
 }
 
-fn hasty(ca: &Ca, url: &str) -> Client {
+fn client_without_retry(ca: &Ca, url: &str) -> Client {
     let builder = Client::builder().url(url).ca_file(&ca.file).user("admin");
     builder.password(Secret::new("x")).retry_for(Duration::ZERO).build().unwrap()
 }
@@ -30,14 +30,18 @@ fn ok(output: Value) -> Value {
 }
 
 /// Answers the first `count` calls otherwise.
-fn first(
+fn switch_after(
     count: usize,
-    otherwise: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
-    then: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
-) -> impl Fn(&Seen) -> Reply + Send + Sync + 'static {
+    otherwise: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
+    then: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
+) -> impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static {
     let calls = AtomicUsize::new(0);
-    move |seen| {
-        if calls.fetch_add(1, Ordering::SeqCst) < count { otherwise(seen) } else { then(seen) }
+    move |request| {
+        if calls.fetch_add(1, Ordering::SeqCst) < count {
+            otherwise(request)
+        } else {
+            then(request)
+        }
     }
 }
 
@@ -64,8 +68,8 @@ async fn a_redirect_is_followed_by_the_same_post_with_the_login() {
 async fn http_2_is_spoken_with_a_member_that_offers_it() {
     let ca = Ca::new("h2");
     let member = ca
-        .start_with(&[b"h2", b"http/1.1"], |seen| match seen.method() {
-            "job_start" => Reply::Vanish,
+        .start_with_alpn(&[b"h2", b"http/1.1"], |request| match request.method() {
+            "job_start" => Reply::Disconnect,
             _ => Reply::Result(json!(["node_list"])),
         })
         .await;
@@ -79,39 +83,39 @@ async fn http_2_is_spoken_with_a_member_that_offers_it() {
 }
 
 #[tokio::test]
-async fn credentials_stay_within_the_ca() {
+async fn a_redirect_to_another_ca_or_to_plain_http_gets_no_credentials() {
     let (ca, other) = (Ca::new("ours"), Ca::new("theirs"));
     let thief = other.start(|_| Reply::Result(json!("11.1"))).await;
     let there = thief.url.clone();
     let member = ca.start(move |_| Reply::Redirect(there.clone())).await;
-    let error = hasty(&ca, &member.url).job_list().await.unwrap_err();
+    let error = client_without_retry(&ca, &member.url).job_list().await.unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
     assert!(thief.calls().is_empty());
     let plain = ca.start(|_| Reply::Redirect("http://127.0.0.1:1/".to_owned())).await;
-    let error = hasty(&ca, &plain.url).job_list().await.unwrap_err();
+    let error = client_without_retry(&ca, &plain.url).job_list().await.unwrap_err();
     assert!(matches!(error, Error::Redirect { .. }), "{error:?}");
 }
 
 #[tokio::test]
-async fn who_has_another_cluster_s_ca_file_hears_it_at_once() {
+async fn a_wrong_ca_file_fails_without_retries() {
     let (ca, other) = (Ca::new("here"), Ca::new("elsewhere"));
     let member = ca.start(|_| Reply::Result(json!([]))).await;
     let patient = Client::builder().url(&member.url).ca_file(&other.file).user("admin");
     let patient = patient.password(Secret::new("x")).retry_for(Duration::from_secs(86_400));
     let patient = patient.build().unwrap();
-    let told = tokio::time::timeout(Duration::from_secs(60), patient.job_list()).await;
-    let error = told.expect("it is not tried for a day").unwrap_err();
+    let result = tokio::time::timeout(Duration::from_secs(60), patient.job_list()).await;
+    let error = result.expect("it is not tried for a day").unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
 }
 
 /// A client that was given one member and learns the others.
-fn learning(ca: &Ca, url: &str) -> Client {
+fn discovering_client(ca: &Ca, url: &str) -> Client {
     let builder = Client::builder().url(url).ca_file(&ca.file).user("admin");
     builder.password(Secret::new("hunter2")).retry_for(Duration::from_secs(2)).build().unwrap()
 }
 
 #[tokio::test]
-async fn the_members_that_a_client_was_given_may_all_go() {
+async fn a_client_fails_over_to_discovered_members() {
     let (ca, foreign) = (Ca::new("learned"), Ca::new("learned-foreign"));
     let thief = foreign.start(|_| Reply::Result(json!([]))).await;
     let other = ca.start(|_| Reply::Result(json!(["x"]))).await;
@@ -120,13 +124,13 @@ async fn the_members_that_a_client_was_given_may_all_go() {
     let gone = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let down = gone.clone();
     let given = ca
-        .start(move |seen| match seen.method() {
-            _ if down.load(Ordering::SeqCst) => Reply::Vanish,
+        .start(move |request| match request.method() {
+            _ if down.load(Ordering::SeqCst) => Reply::Disconnect,
             "job_exec" => Reply::Result(ok(nodes.clone())),
             _ => Reply::Result(json!(["x"])),
         })
         .await;
-    let client = learning(&ca, &given.url);
+    let client = discovering_client(&ca, &given.url);
     for _ in 0..2 {
         assert_eq!(client.job_list().await.unwrap(), ["x"]);
     }
@@ -140,10 +144,10 @@ async fn the_members_that_a_client_was_given_may_all_go() {
 }
 
 #[tokio::test]
-async fn nothing_is_asked_with_a_token_that_has_just_ended() {
+async fn no_call_is_sent_with_a_token_after_its_logout() {
     let ca = Ca::new("logged-out");
     let member = ca.start(|_| Reply::Result(json!({"token": "tb1.x", "expires": "2026"}))).await;
-    let client = learning(&ca, &member.url);
+    let client = discovering_client(&ca, &member.url);
     let login = client.login("admin", &Secret::new("hunter2"), None).await.unwrap();
     client.logout(&login.token).await.unwrap();
     let methods: Vec<_> = member.calls().iter().map(|call| call.method().to_owned()).collect();
@@ -151,10 +155,10 @@ async fn nothing_is_asked_with_a_token_that_has_just_ended() {
 }
 
 #[tokio::test]
-async fn members_that_point_at_each_other_are_no_endless_loop() {
+async fn a_redirect_loop_ends_with_a_no_master_error() {
     let ca = Ca::new("loop");
     let member = ca.start(|_| Reply::Redirect("/".to_owned())).await;
-    let error = hasty(&ca, &member.url).job_list().await.unwrap_err();
+    let error = client_without_retry(&ca, &member.url).job_list().await.unwrap_err();
     assert!(matches!(error, Error::NoMaster { .. }), "{error:?}");
     assert!(error.retryable());
     assert_eq!(member.calls().len(), 4);
@@ -163,7 +167,8 @@ async fn members_that_point_at_each_other_are_no_endless_loop() {
 #[tokio::test]
 async fn a_start_whose_answer_was_lost_is_sent_again_with_the_same_key() {
     let ca = Ca::new("lost");
-    let member = ca.start(first(2, |_| Reply::Vanish, |_| Reply::Result(json!("11.5")))).await;
+    let member =
+        ca.start(switch_after(2, |_| Reply::Disconnect, |_| Reply::Result(json!("11.5")))).await;
     let client = client(&ca, &[&member]);
     client.start("node_label", json!({"nid": 11}), &StartOptions::default()).await.unwrap();
     let calls = member.calls();
@@ -176,38 +181,39 @@ async fn a_start_whose_answer_was_lost_is_sent_again_with_the_same_key() {
 }
 
 #[tokio::test]
-async fn a_start_that_may_have_arrived_is_not_said_to_have_come_to_nothing() {
+async fn a_start_that_may_have_arrived_fails_with_answer_lost() {
     let ca = Ca::new("doubt");
     let start = StartOptions { request_id: Some("mine".into()), ..StartOptions::default() };
     for after in [503, 401] {
-        let member = ca.start(first(1, |_| Reply::Vanish, move |_| Reply::Status(after))).await;
+        let member =
+            ca.start(switch_after(1, |_| Reply::Disconnect, move |_| Reply::Status(after))).await;
         let builder = Client::builder().url(&member.url).ca_file(&ca.file).learn_members(false);
         let client = builder.retry_for(Duration::from_millis(300)).build().unwrap();
         let error = client.start("x", Value::Null, &start).await.unwrap_err();
         assert!(matches!(error, Error::AnswerLost { .. }), "{after}: {error:?}");
         assert_eq!(error.request_id(), Some("mine"));
         // Of a read nothing is in doubt.
-        let gone = ca.start(|_| Reply::Vanish).await;
-        let error = hasty(&ca, &gone.url).job_list().await.unwrap_err();
+        let gone = ca.start(|_| Reply::Disconnect).await;
+        let error = client_without_retry(&ca, &gone.url).job_list().await.unwrap_err();
         assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
     }
 }
 
 #[tokio::test]
-async fn a_right_that_a_lost_start_took_away_does_not_tell_that_it_made_no_job() {
+async fn a_forbidden_retry_of_a_lost_start_fails_with_answer_lost() {
     let ca = Ca::new("demoted");
-    let forbidden = |_: &Seen| Reply::Error(json!({"code": -32003, "message": "no"}));
-    let member = ca.start(first(1, |_| Reply::Vanish, forbidden)).await;
+    let forbidden = |_: &RecordedRequest| Reply::Error(json!({"code": -32003, "message": "no"}));
+    let member = ca.start(switch_after(1, |_| Reply::Disconnect, forbidden)).await;
     let error = client(&ca, &[&member]).start("x", Value::Null, &StartOptions::default()).await;
     assert!(matches!(error, Err(Error::AnswerLost { .. })), "{error:?}");
 }
 
 #[tokio::test]
-async fn a_job_that_a_lost_call_may_have_cancelled_is_not_said_to_have_taken_effect() {
+async fn too_late_on_the_retry_of_a_lost_cancel_is_an_error() {
     let ca = Ca::new("cancel");
-    for (word, is_known) in [("stopping", true), ("too_late", false)] {
-        let told = move |_: &Seen| Reply::Result(json!(word));
-        let member = ca.start(first(1, |_| Reply::Vanish, told)).await;
+    for (status, is_known) in [("stopping", true), ("too_late", false)] {
+        let reply = move |_: &RecordedRequest| Reply::Result(json!(status));
+        let member = ca.start(switch_after(1, |_| Reply::Disconnect, reply)).await;
         let answer = client(&ca, &[&member]).cancel("11.7").await;
         assert_eq!(answer.is_ok(), is_known, "{answer:?}");
         assert_eq!(member.calls().len(), 2);
@@ -225,13 +231,13 @@ async fn a_member_that_is_down_does_not_hide_that_there_is_no_master() {
 }
 
 #[tokio::test]
-async fn a_key_with_the_time_of_a_slow_clock_is_replaced_once() {
+async fn an_expired_request_id_is_replaced_once() {
     let ca = Ca::new("expired");
-    let expired = |_: &Seen| {
+    let expired = |_: &RecordedRequest| {
         Reply::Error(json!({"code": -32007, "message": "request_id expired",
             "data": {"name": "conflict", "field": "request_id", "retryable": false}}))
     };
-    let member = ca.start(first(1, expired, |_| Reply::Result(json!("11.5")))).await;
+    let member = ca.start(switch_after(1, expired, |_| Reply::Result(json!("11.5")))).await;
     let made = client(&ca, &[&member]).start("x", Value::Null, &StartOptions::default()).await;
     assert_eq!(made.unwrap(), "11.5");
     let keys: Vec<_> = member.calls().iter().map(|c| c.params()[1]["request_id"].clone()).collect();
@@ -239,16 +245,16 @@ async fn a_key_with_the_time_of_a_slow_clock_is_replaced_once() {
     assert!(uuid::Uuid::parse_str(keys[0].as_str().unwrap()).is_ok());
     assert!(uuid::Uuid::parse_str(keys[1].as_str().unwrap()).is_err(), "no time is in it");
     // What may have begun is not begun again under another key.
-    let member = ca.start(first(1, |_| Reply::Vanish, expired)).await;
+    let member = ca.start(switch_after(1, |_| Reply::Disconnect, expired)).await;
     let error = client(&ca, &[&member]).start("x", Value::Null, &StartOptions::default()).await;
     assert!(matches!(error, Err(Error::AnswerLost { .. })), "{error:?}");
     assert_eq!(member.calls().len(), 2);
 }
 
 #[tokio::test]
-async fn what_is_not_repeatable_is_sent_once() {
+async fn a_non_idempotent_call_is_sent_once() {
     let ca = Ca::new("once");
-    let member = ca.start(|_| Reply::Vanish).await;
+    let member = ca.start(|_| Reply::Disconnect).await;
     let error = client(&ca, &[&member]).call("user_init", json!([]), false).await.unwrap_err();
     assert!(matches!(error, Error::AnswerLost { .. }), "{error:?}");
     assert_eq!(error.code(), Some(ErrorCode::OutcomeUnknown));
@@ -259,7 +265,8 @@ async fn what_is_not_repeatable_is_sent_once() {
 async fn other_members_are_asked_while_one_has_no_master_or_is_down() {
     let ca = Ca::new("others");
     let blind = ca.start(|_| Reply::Status(503)).await;
-    let master = ca.start(first(1, |_| Reply::Status(503), |_| Reply::Result(json!([])))).await;
+    let master =
+        ca.start(switch_after(1, |_| Reply::Status(503), |_| Reply::Result(json!([])))).await;
     let client = Client::builder()
         .url("https://127.0.0.1:1")
         .url(&blind.url)
@@ -274,7 +281,7 @@ async fn other_members_are_asked_while_one_has_no_master_or_is_down() {
 }
 
 #[tokio::test]
-async fn a_key_carries_the_cluster_s_time() {
+async fn a_request_id_uses_the_cluster_clock() {
     let ca = Ca::new("time");
     let member = ca.start(|_| Reply::Result(json!("11.5"))).await;
     let client = client(&ca, &[&member]);
@@ -309,7 +316,7 @@ async fn a_wrong_login_is_not_tried_again_and_errors_are_typed() {
 async fn a_token_is_used_from_the_login_on() {
     let ca = Ca::new("token");
     let member = ca
-        .start(|seen| match seen.method() {
+        .start(|request| match request.method() {
             "user_login" => Reply::Result(json!({"token": "tb1.x", "expires": "2026"})),
             _ => Reply::Result(json!([])),
         })
@@ -323,12 +330,12 @@ async fn a_token_is_used_from_the_login_on() {
 }
 
 #[tokio::test]
-async fn exec_waits_on_when_the_daemon_answers_unfinished() {
+async fn exec_keeps_waiting_after_an_unfinished_result() {
     let ca = Ca::new("exec");
     let waits = AtomicUsize::new(0);
     let member = ca
-        .start(move |seen| {
-            Reply::Result(match seen.method() {
+        .start(move |request| {
+            Reply::Result(match request.method() {
                 "job_exec" => json!({"result_code": 5, "result_name": "UNFINISHED",
                                      "result_desc": "", "result_jobid": "11.7"}),
                 "job_wait" => json!(waits.fetch_add(1, Ordering::SeqCst) > 0),
@@ -344,15 +351,15 @@ async fn exec_waits_on_when_the_daemon_answers_unfinished() {
 }
 
 #[tokio::test]
-async fn a_job_that_was_started_is_named_although_nobody_can_be_asked_for_its_end() {
+async fn exec_returns_the_job_id_when_waiting_for_the_result_fails() {
     let ca = Ca::new("started");
     let member = ca
-        .start(|seen| match seen.method() {
+        .start(|request| match request.method() {
             "job_exec" => Reply::Result(json!(tiebeam::ResultObject::unfinished("11.7"))),
             _ => Reply::Status(503),
         })
         .await;
-    let client = hasty(&ca, &member.url);
+    let client = client_without_retry(&ca, &member.url);
     let result = client.exec("x", Value::Null, &StartOptions::default()).await.unwrap();
     assert_eq!((result.result_code, result.result_jobid.as_str()), (5, "11.7"));
     assert!(result.result_warnings[0].contains("no master"), "{:?}", result.result_warnings);
@@ -364,7 +371,7 @@ async fn a_job_that_was_started_is_named_although_nobody_can_be_asked_for_its_en
 async fn member_with_events(ca: &Ca, second: fn() -> Reply) -> Stub {
     let polls = AtomicUsize::new(0);
     let event = |n: usize| json!([{"cursor": format!("{n}.0"), "kind": "stage", "job": "11.2"}]);
-    ca.start(move |seen| match seen.method() {
+    ca.start(move |request| match request.method() {
         "subscribe" => Reply::Result(json!("s1")),
         _ => match polls.fetch_add(1, Ordering::SeqCst) {
             0 => Reply::Result(event(1)),
@@ -376,7 +383,7 @@ async fn member_with_events(ca: &Ca, second: fn() -> Reply) -> Stub {
 }
 
 #[tokio::test]
-async fn events_go_on_behind_the_last_cursor_when_the_subscription_is_lost() {
+async fn events_resume_from_the_last_cursor_when_the_subscription_is_lost() {
     let ca = Ca::new("events");
     let unknown = || Reply::Error(json!({"code": -32602, "message": "no such subscription"}));
     let member = member_with_events(&ca, unknown).await;
@@ -395,7 +402,7 @@ async fn events_go_on_behind_the_last_cursor_when_the_subscription_is_lost() {
 #[tokio::test]
 async fn events_whose_answer_was_lost_are_asked_for_again_from_the_cursor() {
     let ca = Ca::new("lost-events");
-    let member = member_with_events(&ca, || Reply::Vanish).await;
+    let member = member_with_events(&ca, || Reply::Disconnect).await;
     let mut events = client(&ca, &[&member]).events(EventFilter::default());
     events.next().await.unwrap();
     events.next().await.unwrap();
@@ -408,15 +415,15 @@ async fn events_whose_answer_was_lost_are_asked_for_again_from_the_cursor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn events_are_not_lost_with_a_next_that_was_given_up() {
+async fn cancelling_next_loses_no_events() {
     let ca = Ca::new("given-up");
     let polls = AtomicUsize::new(0);
     let asked = Arc::new(tokio::sync::Notify::new());
     let (go_on, waits) = std::sync::mpsc::channel::<()>();
     let (is_asked, waits) = (asked.clone(), Mutex::new(waits));
     let member = ca
-        .start(move |seen| {
-            if seen.method() == "subscribe" {
+        .start(move |request| {
+            if request.method() == "subscribe" {
                 return Reply::Result(json!("s1"));
             }
             let number = polls.fetch_add(1, Ordering::SeqCst) + 1;
@@ -439,9 +446,9 @@ async fn events_missed_before_there_was_a_cursor_are_a_gap() {
     let ca = Ca::new("no-cursor");
     let polls = AtomicUsize::new(0);
     let member = ca
-        .start(move |seen| match seen.method() {
+        .start(move |request| match request.method() {
             "subscribe" => Reply::Result(json!("s1")),
-            _ if polls.fetch_add(1, Ordering::SeqCst) % 5 < 4 => Reply::Vanish,
+            _ if polls.fetch_add(1, Ordering::SeqCst) % 5 < 4 => Reply::Disconnect,
             _ => Reply::Result(json!([{"cursor": "7.0", "kind": "stage"}])),
         })
         .await;
@@ -456,7 +463,7 @@ async fn events_missed_before_there_was_a_cursor_are_a_gap() {
 }
 
 #[tokio::test]
-async fn a_wait_that_a_draining_node_ended_goes_on() {
+async fn a_wait_is_retried_when_a_draining_node_ends_it_early() {
     let ca = Ca::new("early");
     let waits = AtomicUsize::new(0);
     let member =
@@ -467,14 +474,14 @@ async fn a_wait_that_a_draining_node_ended_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_master_that_is_lost_late_in_a_wait_is_given_as_much_time_as_any() {
+async fn losing_the_master_late_in_a_wait_gets_the_full_retry_period() {
     let ca = Ca::new("late");
-    let held = |_: &Seen| {
+    let held = |_: &RecordedRequest| {
         // Longer than the client's patience, which is for what comes after it.
         std::thread::sleep(Duration::from_millis(2_100));
-        Reply::Vanish
+        Reply::Disconnect
     };
-    let member = ca.start(first(1, held, |_| Reply::Result(json!(true)))).await;
+    let member = ca.start(switch_after(1, held, |_| Reply::Result(json!(true)))).await;
     let builder = Client::builder().url(&member.url).ca_file(&ca.file).learn_members(false);
     let client = builder.retry_for(Duration::from_secs(2)).build().unwrap();
     assert!(client.wait("11.7", Some(Duration::from_secs(20))).await.unwrap());
@@ -482,7 +489,7 @@ async fn a_master_that_is_lost_late_in_a_wait_is_given_as_much_time_as_any() {
 
 #[tokio::test]
 async fn a_unix_socket_needs_neither_tls_nor_login() {
-    let path = folder("unix").join("tiebeam.sock");
+    let path = temp_dir("unix").join("tiebeam.sock");
     let member = start_unix(&path, |_| Reply::Result(json!(["node_list"])));
     let client = Client::builder().unix_socket(&path).build().unwrap();
     assert_eq!(client.job_list().await.unwrap(), ["node_list"]);
@@ -493,8 +500,8 @@ async fn a_unix_socket_needs_neither_tls_nor_login() {
 async fn pages_of_the_history_follow_the_cursor() {
     let ca = Ca::new("pages");
     let member = ca
-        .start(|seen| {
-            Reply::Result(match seen.params()[0]["cursor"].as_str() {
+        .start(|request| {
+            Reply::Result(match request.params()[0]["cursor"].as_str() {
                 None => json!({"records": [{"job": "11.2"}], "cursor": "c"}),
                 Some(_) => json!({"records": [{"job": "11.1"}], "cursor": null}),
             })
@@ -509,7 +516,7 @@ async fn pages_of_the_history_follow_the_cursor() {
 }
 
 #[test]
-fn the_blocking_client_does_the_same() {
+fn the_blocking_client_runs_a_job() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let ca = Ca::new("blocking");
     let member = runtime.block_on(ca.start(|_| Reply::Result(ok(json!(5)))));
@@ -523,7 +530,7 @@ fn the_blocking_client_does_the_same() {
 }
 
 #[test]
-fn nothing_of_a_login_is_in_debug() {
+fn debug_output_omits_the_password() {
     let builder = Client::builder().user("admin").password(Secret::new("hunter2"));
     assert!(!format!("{builder:?}").contains("hunter2"));
 }

@@ -16,13 +16,13 @@ use tiebeam::{Cancelled, Error, ErrorCode, RpcError};
 type Rendering = fn(&Screen) -> String;
 
 /// Output, and behind a rule what goes to standard error.
-fn both(result: &tiebeam::ResultObject, screen: &Screen) -> String {
-    let notes = job_result::notes(result, &Screen { json: false, ..*screen });
-    format!("{}-- standard error --\n{notes}", job_result::output(result, screen))
+fn render_both_streams(result: &tiebeam::ResultObject, screen: &Screen) -> String {
+    let notes = job_result::render_notes(result, &Screen { json: false, ..*screen });
+    format!("{}-- standard error --\n{notes}", job_result::render_output(result, screen))
 }
 
-fn followed(screen: &Screen) -> String {
-    let facts = job_status::new_facts(&Value::Null, &replies::record());
+fn render_follow(screen: &Screen) -> String {
+    let facts = job_status::new_updates(&Value::Null, &replies::record());
     let mut text: String = facts.iter().map(|fact| fact.render("11.42", screen)).collect();
     text.push_str("-- events --\n");
     for event in replies::events() {
@@ -31,7 +31,7 @@ fn followed(screen: &Screen) -> String {
     text
 }
 
-fn failure(screen: &Screen) -> String {
+fn render_failure(screen: &Screen) -> String {
     let error = RpcError::new(ErrorCode::InvalidParameter, "`grp` \u{1b}[1m is unknown")
         .field("grp")
         .hint("did you mean `group`?");
@@ -39,14 +39,14 @@ fn failure(screen: &Screen) -> String {
 }
 
 const GOLDEN: &[(&str, Rendering)] = &[
-    ("exec", |s| both(&replies::result(), s)),
-    ("exec-failed", |s| both(&replies::failed_result(), s)),
-    ("exec-dry-run", |s| both(&replies::planned_result(), s)),
-    ("result", |s| both(&tiebeam::ResultObject::unfinished("11.44"), s)),
+    ("exec", |s| render_both_streams(&replies::result(), s)),
+    ("exec-failed", |s| render_both_streams(&replies::failed_result(), s)),
+    ("exec-dry-run", |s| render_both_streams(&replies::planned_result(), s)),
+    ("result", |s| render_both_streams(&tiebeam::ResultObject::unfinished("11.44"), s)),
     ("start", |s| start::render("11.42", s)),
     ("wait", |s| wait::render(true, s)),
     ("cancel", |s| cancel::render(Cancelled::TooLate, s)),
-    ("follow", followed),
+    ("follow", render_follow),
     ("history", |s| {
         history::render(
             &[
@@ -64,7 +64,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("file-command", |s| file::render_output("up 3 days\u{1b}[2J\n0 users", s)),
     ("jobs", |s| jobs::render(&replies::jobs(), s)),
     ("help", |s| help::render(replies::help_text(), s)),
-    ("config-get", |s| s.value(&json!({"web": {"port": 80, "names": ["a", "b"]}}))),
+    ("config-get", |s| s.render_value(&json!({"web": {"port": 80, "names": ["a", "b"]}}))),
     ("config-set", |s| {
         let mut result = replies::result();
         result.result_output = Some(replies::record()["change"].clone());
@@ -80,7 +80,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("config-blame", |s| config::blame::render(&replies::blame(), s)),
     ("status", |s| {
         let (nodes, states) = replies::nodes();
-        let members = status::rows_of(&replies::cluster(), &nodes, &states);
+        let members = status::node_rows(&replies::cluster(), &nodes, &states);
         status::render(&replies::cluster(), &members, &replies::health(), s)
     }),
     ("status-headless", |s| status::render(&Value::Null, &[], &replies::health(), s)),
@@ -89,25 +89,28 @@ const GOLDEN: &[(&str, Rendering)] = &[
                            "file": "/home/a/.config/tiebeam/client.yaml"});
         login::render(&reply, s)
     }),
-    ("logout", |s| s.value(&json!("logged out"))),
-    ("console", |s| s.value(&json!("https://n11:20003/console/#code=abc"))),
-    ("whoami", |s| s.value(&json!({"user": "alice", "groups": ["exausers"]}))),
+    ("logout", |s| s.render_value(&json!("logged out"))),
+    ("console", |s| s.render_value(&json!("https://n11:20003/console/#code=abc"))),
+    ("whoami", |s| s.render_value(&json!({"user": "alice", "groups": ["exausers"]}))),
     ("devices", |s| devices::render(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render(&replies::report(), s)),
     ("verify", |s| verify::render(&replies::folder_report(), s)),
     // The scripts do not depend on the screen; our own parts of them are what can break.
-    ("completion", |s| s.text(completion::own_part(Shell::Bash)).into_owned()),
-    ("completion-zsh", |s| s.text(completion::own_part(Shell::Zsh)).into_owned()),
-    ("completion-fish", |s| s.text(completion::own_part(Shell::Fish)).into_owned()),
-    ("error", failure),
+    ("completion", |s| s.safe_text(completion::job_script(Shell::Bash)).into_owned()),
+    ("completion-zsh", |s| s.safe_text(completion::job_script(Shell::Zsh)).into_owned()),
+    ("completion-fish", |s| s.safe_text(completion::job_script(Shell::Fish)).into_owned()),
+    ("error", render_failure),
 ];
 
 #[test]
 fn output_is_as_in_the_golden_files() {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     let update = std::env::var_os("UPDATE_GOLDEN").is_some();
-    let kinds =
-        [("terminal", Screen::colourful()), ("pipe", Screen::plain()), ("json", Screen::in_json())];
+    let kinds = [
+        ("terminal", Screen::colourful()),
+        ("pipe", Screen::plain()),
+        ("json", Screen::json_pipe()),
+    ];
     for (name, render) in GOLDEN {
         for (kind, screen) in &kinds {
             let path = folder.join(format!("{name}.{kind}"));
@@ -123,7 +126,7 @@ fn output_is_as_in_the_golden_files() {
 
 #[test]
 fn every_command_has_golden_files_and_every_file_a_command() {
-    let root = commands::root();
+    let root = commands::root_command();
     let mut expected = Vec::new();
     for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
         match command.get_name() {
@@ -146,7 +149,7 @@ fn every_command_has_golden_files_and_every_file_a_command() {
 }
 
 #[test]
-fn no_golden_output_of_a_terminal_holds_a_foreign_control_character() {
+fn terminal_output_has_no_control_characters_from_the_server() {
     for (name, render) in GOLDEN {
         let text = render(&Screen { colour: false, ..Screen::colourful() });
         let foreign = text.chars().find(|c| c.is_control() && !matches!(c, '\n' | '\t'));

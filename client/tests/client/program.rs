@@ -1,6 +1,6 @@
 //! The program itself, as a process: what it prints where, and its exit status.
 
-use crate::stub::{Ca, Reply, Seen, Stub, folder, start_unix};
+use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix, temp_dir};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -16,12 +16,15 @@ struct Cluster {
     home: PathBuf,
 }
 
-fn cluster(name: &str, behaviour: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Cluster {
+fn cluster(
+    name: &str,
+    behaviour: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
+) -> Cluster {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     // Its folder is not that of a test in `calls` which runs beside this one.
     let ca = Ca::new(&format!("{name}-program"));
     let stub = runtime.block_on(ca.start(behaviour));
-    let home = folder(&format!("{name}-home"));
+    let home = temp_dir(&format!("{name}-home"));
     std::fs::write(home.join("password"), "hunter2\n").unwrap();
     Cluster { _runtime: runtime, ca, stub, home }
 }
@@ -49,11 +52,11 @@ impl Cluster {
 
     fn run(&self, arguments: &[&str]) -> (String, String, i32) {
         let output = self.run_as(Path::new(env!("CARGO_BIN_EXE_tiebeam")), arguments);
-        texts(output)
+        decode_output(output)
     }
 }
 
-fn texts(output: Output) -> (String, String, i32) {
+fn decode_output(output: Output) -> (String, String, i32) {
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr), output.status.code().unwrap())
 }
@@ -63,21 +66,24 @@ fn result(code: i64, name: &str, output: Value) -> Value {
            "result_jobid": "11.7", "result_output": output})
 }
 
-fn describing(then: impl Fn(&Seen) -> Reply + Send + Sync) -> impl Fn(&Seen) -> Reply {
-    move |seen| match seen.method() {
-        "job_desc" if seen.params()[0] == "nonsense" => {
+fn with_job_desc(
+    then: impl Fn(&RecordedRequest) -> Reply + Send + Sync,
+) -> impl Fn(&RecordedRequest) -> Reply {
+    move |request| match request.method() {
+        "job_desc" if request.params()[0] == "nonsense" => {
             Reply::Result(json!([false, "there is no job nonsense"]))
         }
         "job_desc" => Reply::Result(json!([true, ["makes a user",
             {"username": {"desc": "name", "type": "str"}, "userid": {"desc": "n", "type": "int"}},
             {"shell": {"desc": "s", "type": "str"}}, {}, [], [], [], "modify", "users", {}]])),
-        _ => then(seen),
+        _ => then(request),
     }
 }
 
 #[test]
 fn exec_types_its_parameters_and_prints_the_output_only() {
-    let cluster = cluster("exec", describing(|_| Reply::Result(result(0, "OK", json!("running")))));
+    let cluster =
+        cluster("exec", with_job_desc(|_| Reply::Result(result(0, "OK", json!("running")))));
     let (out, err, status) = cluster.run(&[
         "exec",
         "user_create",
@@ -102,7 +108,7 @@ fn members_are_found_when_the_one_that_is_named_is_down() {
     let address = std::sync::OnceLock::<String>::new();
     let listed = Arc::new(address);
     let known = Arc::clone(&listed);
-    let cluster = cluster("members", move |seen| match seen.params()[0].as_str() {
+    let cluster = cluster("members", move |request| match request.params()[0].as_str() {
         Some("node_list") => {
             let nodes = json!({"11": {"address": "127.0.0.1:1"}, "12": {"address": known.get()}});
             Reply::Result(result(0, "OK", nodes))
@@ -113,7 +119,9 @@ fn members_are_found_when_the_one_that_is_named_is_down() {
     let run = |url: &str| {
         let program = Path::new(env!("CARGO_BIN_EXE_tiebeam"));
         let mut command = cluster.command(program, &["exec", "node_state", "--retry-for", "0"]);
-        texts(command.env_remove("XDG_CACHE_HOME").env("TIEBEAM_URL", url).output().unwrap())
+        decode_output(
+            command.env_remove("XDG_CACHE_HOME").env("TIEBEAM_URL", url).output().unwrap(),
+        )
     };
     let both = format!("https://127.0.0.1:1,{}", cluster.stub.url);
     assert_eq!(run(&both).2, 0);
@@ -122,10 +130,10 @@ fn members_are_found_when_the_one_that_is_named_is_down() {
 }
 
 #[test]
-fn under_the_name_confd_client_it_is_exec() {
+fn invoked_as_confd_client_the_cli_behaves_like_exec() {
     let cluster = cluster(
         "confd",
-        describing(|seen| match seen.method() {
+        with_job_desc(|request| match request.method() {
             "job_list" => Reply::Result(json!(["db_list", "user_create"])),
             "job_help" => Reply::Result(json!("Description: makes a user\n")),
             _ => Reply::Result(result(0, "OK", json!({"b": 1, "a": [true]}))),
@@ -143,21 +151,21 @@ fn under_the_name_confd_client_it_is_exec() {
         (&["-c", "help", "-a", "user_create"], "Description: makes a user\n"),
         (&["-c", "list"], "- db_list\n- user_create\n"),
     ] {
-        let (out, err, status) = texts(cluster.run_as(&link, arguments));
+        let (out, err, status) = decode_output(cluster.run_as(&link, arguments));
         assert_eq!((out.as_str(), err.as_str(), status), (printed, "", 0), "{arguments:?}");
     }
 }
 
 #[test]
-fn exit_statuses_are_those_of_the_wire() {
+fn exit_statuses_follow_result_and_error_codes() {
     let cluster = cluster(
         "status",
-        describing(|seen| {
+        with_job_desc(|request| {
             let error = |code: i64| {
                 Reply::Error(json!({"code": code, "message": "no",
             "data": {"name": "x", "field": "grp", "hint": "try again", "retryable": false}}))
             };
-            match seen.params()[0].as_str().unwrap_or_default() {
+            match request.params()[0].as_str().unwrap_or_default() {
                 "failed" => Reply::Result(result(1, "FAILED", json!("partly"))),
                 "doubtful" => Reply::Result(result(7, "INDETERMINATE", Value::Null)),
                 "refused" => error(-32002),
@@ -198,8 +206,8 @@ fn exit_statuses_are_those_of_the_wire() {
 }
 
 #[test]
-fn login_keeps_a_token_for_the_calls_after_it() {
-    let cluster = cluster("login", |seen| match seen.method() {
+fn login_stores_a_token_for_later_calls() {
+    let cluster = cluster("login", |request| match request.method() {
         "user_login" => Reply::Result(json!({"token": "tb1.z", "expires": "2026-11-20T04:05:06Z"})),
         "job_exec" => Reply::Result(result(0, "OK", json!({"12": {"address": "10.0.0.4:20003"}}))),
         _ => Reply::Result(json!(true)),
@@ -208,8 +216,8 @@ fn login_keeps_a_token_for_the_calls_after_it() {
     assert!(out.starts_with("logged in as admin until 2026-11-20T04:05:06Z"), "{out}{err}");
     assert_eq!(status, 0);
     assert_eq!(cluster.stub.calls()[0].params(), &json!(["admin", "hunter2"]));
-    let kept = std::fs::read_to_string(cluster.home.join(".config/tiebeam/client.yaml")).unwrap();
-    assert!(kept.contains("members:") && kept.contains("10.0.0.4:20003"), "{kept}");
+    let stored = std::fs::read_to_string(cluster.home.join(".config/tiebeam/client.yaml")).unwrap();
+    assert!(stored.contains("members:") && stored.contains("10.0.0.4:20003"), "{stored}");
     let output = Command::new(env!("CARGO_BIN_EXE_tiebeam"))
         .args(["wait", "11.2"])
         .env_clear()
@@ -217,7 +225,7 @@ fn login_keeps_a_token_for_the_calls_after_it() {
         .env("XDG_CACHE_HOME", "/dev/null")
         .output()
         .unwrap();
-    assert_eq!(texts(output), ("true\n".to_owned(), String::new(), 0));
+    assert_eq!(decode_output(output), ("true\n".to_owned(), String::new(), 0));
     assert_eq!(cluster.stub.calls()[2].authorization.as_deref(), Some("Bearer tb1.z"));
     // Whoever the variables name, with a password: it is the token that ends.
     assert_eq!(cluster.run(&["logout"]), ("logged out\n".to_owned(), String::new(), 0));
@@ -226,7 +234,7 @@ fn login_keeps_a_token_for_the_calls_after_it() {
 
 #[test]
 fn a_login_is_not_sent_to_another_cluster() {
-    let own = cluster("own", |seen| match seen.method() {
+    let own = cluster("own", |request| match request.method() {
         "user_login" => Reply::Result(json!({"token": "tb1.z", "expires": "2026-11-20T04:05:06Z"})),
         _ => Reply::Result(json!(true)),
     });
@@ -236,7 +244,7 @@ fn a_login_is_not_sent_to_another_cluster() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tiebeam"));
     command.env_clear().env("HOME", &own.home).args(["wait", "11.2"]);
     command.arg("--url").arg(&other.stub.url).arg("--ca").arg(&other.ca.file);
-    let (_, err, status) = texts(command.output().unwrap());
+    let (_, err, status) = decode_output(command.output().unwrap());
     assert_eq!(status, 3, "{err}");
     assert!(err.contains(&format!("the kept login is for {}", own.stub.url)), "{err}");
     assert!(err.contains(&format!("`tiebeam login NAME --url {}", other.stub.url)), "{err}");
@@ -249,20 +257,20 @@ fn a_login_is_not_sent_to_another_cluster() {
     start_unix(&socket, |_| Reply::Status(401));
     let mut command = Command::new(env!("CARGO_BIN_EXE_tiebeam"));
     command.env_clear().env("HOME", &own.home).args(["wait", "11.2", "--socket"]).arg(&socket);
-    let (_, err, status) = texts(command.output().unwrap());
+    let (_, err, status) = decode_output(command.output().unwrap());
     assert!(status == 3 && !err.contains("the kept login"), "{err}");
 }
 
 #[test]
-fn a_variable_that_is_no_text_is_in_nobody_s_way() {
+fn a_non_utf8_environment_variable_is_ignored() {
     let cluster = cluster("variables", |_| Reply::Result(json!(true)));
     let mut command = cluster.command(Path::new(env!("CARGO_BIN_EXE_tiebeam")), &["wait", "11.2"]);
     command.env("ODD", OsStr::from_bytes(b"\xff"));
-    assert_eq!(texts(command.output().unwrap()), ("true\n".to_owned(), String::new(), 0));
+    assert_eq!(decode_output(command.output().unwrap()), ("true\n".to_owned(), String::new(), 0));
 }
 
 #[test]
-fn the_status_is_the_job_s_although_nobody_reads_what_is_printed() {
+fn a_closed_output_pipe_does_not_change_the_exit_status() {
     let cluster = cluster("unread", |_| Reply::Result(result(7, "INDETERMINATE", json!("x"))));
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -272,14 +280,14 @@ fn the_status_is_the_job_s_although_nobody_reads_what_is_printed() {
 }
 
 #[test]
-fn an_import_where_the_last_change_is_long_ago_is_no_conflict() {
-    let cluster = cluster("import", |seen| {
+fn an_import_with_an_empty_config_log_does_not_conflict() {
+    let cluster = cluster("import", |request| {
         let diff = json!([{"op": "replace", "path": "app/web/port", "old": 80, "value": 81}]);
         let mut planned = result(0, "OK", Value::Null);
         planned["result_plan"] = json!({"diff": diff});
-        Reply::Result(match seen.params()[0].as_str() {
+        Reply::Result(match request.params()[0].as_str() {
             Some("config_log") => result(0, "OK", json!([])),
-            _ if seen.params()[1]["dry_run"] == true => planned,
+            _ if request.params()[1]["dry_run"] == true => planned,
             _ => result(0, "OK", diff),
         })
     });
@@ -294,8 +302,8 @@ fn an_import_where_the_last_change_is_long_ago_is_no_conflict() {
 }
 
 #[test]
-fn a_login_keeps_its_certificate_and_a_logout_leaves_nothing_in_the_way() {
-    let cluster = cluster("logout", |seen| match seen.method() {
+fn login_stores_the_certificate_and_logout_clears_an_expired_token() {
+    let cluster = cluster("logout", |request| match request.method() {
         "user_login" => Reply::Result(json!({"token": "tb1.z", "expires": "2026-11-20T04:05:06Z"})),
         // The token has ended by itself.
         _ => Reply::Status(401),
@@ -310,11 +318,13 @@ fn a_login_keeps_its_certificate_and_a_logout_leaves_nothing_in_the_way() {
     let (cert, key) = (file("alice.crt", alice.pem()), file("alice.key", pair.serialize_pem()));
     let (_, err, status) = cluster.run(&["login", "--cert", &cert, "--key", &key]);
     assert_eq!(status, 0, "{err}");
-    let kept = std::fs::read_to_string(cluster.home.join(".config/tiebeam/client.yaml")).unwrap();
-    assert!(kept.contains(&cert) && kept.contains(&key), "{kept}");
+    let stored = std::fs::read_to_string(cluster.home.join(".config/tiebeam/client.yaml")).unwrap();
+    assert!(stored.contains(&cert) && stored.contains(&key), "{stored}");
     let at_home = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiebeam"));
-        texts(command.args(arguments).env_clear().env("HOME", &cluster.home).output().unwrap())
+        decode_output(
+            command.args(arguments).env_clear().env("HOME", &cluster.home).output().unwrap(),
+        )
     };
     // The certificate that the cluster asks for is not another login.
     let logout = ["logout", "--cert", &cert, "--key", &key];
@@ -324,8 +334,8 @@ fn a_login_keeps_its_certificate_and_a_logout_leaves_nothing_in_the_way() {
 }
 
 /// A folder with two job files and an audit line, chained.
-fn archived(name: &str) -> PathBuf {
-    let top = folder(name);
+fn create_archive(name: &str) -> PathBuf {
+    let top = temp_dir(name);
     let day = top.join("2026/11/20");
     std::fs::create_dir_all(&day).unwrap();
     let mut head = tiebeam_proto::chain::Head::EMPTY;
@@ -351,11 +361,11 @@ fn archived(name: &str) -> PathBuf {
 }
 
 #[test]
-fn verify_tells_an_edited_and_a_pruned_file_from_a_whole_history() {
-    let top = archived("verify");
+fn verify_distinguishes_intact_edited_and_pruned_history() {
+    let top = create_archive("verify");
     let run = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiebeam"));
-        texts(command.args(arguments).arg(&top).env_clear().output().unwrap())
+        decode_output(command.args(arguments).arg(&top).env_clear().output().unwrap())
     };
     for command in [&["verify"][..], &["history", "verify"]] {
         let (out, err, status) = run(command);
@@ -393,13 +403,14 @@ fn a_filter_by_user_is_not_a_login_as_that_user() {
 }
 
 #[test]
-fn help_texts_are_good_for_reading() {
+fn help_texts_fit_in_100_columns() {
     let program = || Command::new(env!("CARGO_BIN_EXE_tiebeam"));
     for arguments in [&["--help"][..], &["exec", "--help"], &["help", "config"], &["--version"]] {
-        let (out, err, status) = texts(program().args(arguments).env_clear().output().unwrap());
+        let (out, err, status) =
+            decode_output(program().args(arguments).env_clear().output().unwrap());
         assert_eq!((err.as_str(), status), ("", 0), "{arguments:?}");
         assert!(out.lines().all(|line| line.chars().count() <= 100), "{arguments:?}\n{out}");
     }
-    let (out, _, status) = texts(program().args(["completion", "bash"]).output().unwrap());
+    let (out, _, status) = decode_output(program().args(["completion", "bash"]).output().unwrap());
     assert!(status == 0 && out.contains("__complete") && out.contains("confd_client"));
 }

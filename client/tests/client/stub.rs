@@ -22,19 +22,19 @@ pub enum Reply {
     /// A bare status.
     Status(u16),
     /// Closes the connection: the answer is lost.
-    Vanish,
+    Disconnect,
 }
 
 /// A request as it arrived.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct RecordedRequest {
     pub verb: String,
     pub version: hyper::Version,
     pub authorization: Option<String>,
     pub call: Value,
 }
 
-impl Seen {
+impl RecordedRequest {
     pub fn method(&self) -> &str {
         self.call["method"].as_str().unwrap_or_default()
     }
@@ -44,20 +44,20 @@ impl Seen {
     }
 }
 
-type Behaviour = dyn Fn(&Seen) -> Reply + Send + Sync;
+type Behaviour = dyn Fn(&RecordedRequest) -> Reply + Send + Sync;
 
 /// A running stub; it stops with the test's runtime.
 #[derive(Clone)]
 pub struct Stub {
     pub url: String,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
 }
 
 impl Stub {
     /// The RPC calls so far.
-    pub fn calls(&self) -> Vec<Seen> {
-        let seen = self.seen.lock().unwrap();
-        seen.iter().filter(|seen| seen.verb == "POST").cloned().collect()
+    pub fn calls(&self) -> Vec<RecordedRequest> {
+        let requests = self.requests.lock().unwrap();
+        requests.iter().filter(|request| request.verb == "POST").cloned().collect()
     }
 }
 
@@ -74,7 +74,7 @@ impl Ca {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let certificate = params.self_signed(&key).unwrap();
-        let file = folder(name).join("ca.pem");
+        let file = temp_dir(name).join("ca.pem");
         std::fs::write(&file, certificate.pem()).unwrap();
         Ca { issuer: rcgen::Issuer::new(params, key), file }
     }
@@ -98,28 +98,31 @@ impl Ca {
     }
 
     /// Starts a stub whose certificate is of this CA.
-    pub async fn start(&self, behaviour: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Stub {
-        self.start_with(&[b"http/1.1"], behaviour).await
+    pub async fn start(
+        &self,
+        behaviour: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
+    ) -> Stub {
+        self.start_with_alpn(&[b"http/1.1"], behaviour).await
     }
 
     /// Starts a stub that offers these protocols.
-    pub async fn start_with(
+    pub async fn start_with_alpn(
         &self,
         protocols: &[&[u8]],
-        behaviour: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
+        behaviour: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
     ) -> Stub {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
-        let stub = Stub { url, seen: Arc::default() };
-        let (seen, acceptor) = (stub.seen.clone(), self.acceptor(protocols));
+        let stub = Stub { url, requests: Arc::default() };
+        let (requests, acceptor) = (stub.requests.clone(), self.acceptor(protocols));
         let behaviour: Arc<Behaviour> = Arc::new(behaviour);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, seen) = (acceptor.clone(), seen.clone());
+                let (acceptor, requests) = (acceptor.clone(), requests.clone());
                 let behaviour = behaviour.clone();
                 tokio::spawn(async move {
                     if let Ok(stream) = acceptor.accept(stream).await {
-                        serve(stream, behaviour, seen).await;
+                        serve(stream, behaviour, requests).await;
                     }
                 });
             }
@@ -131,22 +134,22 @@ impl Ca {
 /// Starts a stub on a unix socket.
 pub fn start_unix(
     path: &std::path::Path,
-    behaviour: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
+    behaviour: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
 ) -> Stub {
     let listener = tokio::net::UnixListener::bind(path).unwrap();
-    let stub = Stub { url: String::new(), seen: Arc::default() };
-    let seen = stub.seen.clone();
+    let stub = Stub { url: String::new(), requests: Arc::default() };
+    let requests = stub.requests.clone();
     let behaviour: Arc<Behaviour> = Arc::new(behaviour);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(serve(stream, behaviour.clone(), seen.clone()));
+            tokio::spawn(serve(stream, behaviour.clone(), requests.clone()));
         }
     });
     stub
 }
 
 /// A fresh folder below the system's temporary one.
-pub fn folder(name: &str) -> PathBuf {
+pub fn temp_dir(name: &str) -> PathBuf {
     let path = std::env::temp_dir().join(format!("tiebeam-client-{}-{name}", std::process::id()));
     let _ = std::fs::remove_dir_all(&path);
     std::fs::create_dir_all(&path).unwrap();
@@ -156,18 +159,19 @@ pub fn folder(name: &str) -> PathBuf {
 async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     behaviour: Arc<Behaviour>,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
 ) {
-    let service = service_fn(|request| answer(request, behaviour.clone(), seen.clone()));
+    let service =
+        service_fn(|request| handle_request(request, behaviour.clone(), requests.clone()));
     let _ = hyper_util::server::conn::auto::Builder::new(hyper_util::rt::TokioExecutor::new())
         .serve_connection(TokioIo::new(stream), service)
         .await;
 }
 
-async fn answer(
+async fn handle_request(
     request: Request<Incoming>,
     behaviour: Arc<Behaviour>,
-    all: Arc<Mutex<Vec<Seen>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
 ) -> Result<Response<Full<Bytes>>, std::io::Error> {
     let (verb, version) = (request.method().to_string(), request.version());
     let authorization = request
@@ -176,18 +180,18 @@ async fn answer(
         .map(|value| value.to_str().unwrap_or_default().to_owned());
     let body = request.into_body().collect().await.map_err(std::io::Error::other)?.to_bytes();
     let call = serde_json::from_slice(&body).unwrap_or(Value::Null);
-    let seen = Seen { verb, version, authorization, call };
-    all.lock().unwrap().push(seen.clone());
+    let recorded = RecordedRequest { verb, version, authorization, call };
+    requests.lock().unwrap().push(recorded.clone());
     // A time far from this machine's, so that a test sees whose time a key carries.
     let head = Response::builder().header("date", "Fri, 20 Nov 2099 04:05:06 GMT");
-    if seen.verb == "GET" {
+    if recorded.verb == "GET" {
         return Ok(head.body(Full::default()).unwrap());
     }
     let json = |member: &str, value: Value| {
-        let text = json!({"jsonrpc": "2.0", "id": seen.call["id"], member: value}).to_string();
+        let text = json!({"jsonrpc": "2.0", "id": recorded.call["id"], member: value}).to_string();
         Full::from(text)
     };
-    let response = match behaviour(&seen) {
+    let response = match behaviour(&recorded) {
         Reply::Result(value) => head.body(json("result", value)),
         Reply::Error(value) => head.body(json("error", value)),
         Reply::Redirect(location) => {
@@ -196,7 +200,7 @@ async fn answer(
         Reply::Status(status) => {
             head.status(status).header("retry-after", "0").body(Full::default())
         }
-        Reply::Vanish => return Err(std::io::Error::other("as the test wants")),
+        Reply::Disconnect => return Err(std::io::Error::other("as the test wants")),
     };
     Ok(response.unwrap())
 }

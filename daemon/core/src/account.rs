@@ -5,13 +5,13 @@
 //! revision that wrote its user id, which no job changes afterwards.
 
 use crate::job::{Job, parse_job_id};
-use crate::state::{AccessRule, Denied, State};
+use crate::state::{AccessDenied, AccessRule, State};
 use crate::tree::Tree;
 use std::sync::Arc;
 
 /// A caller as far as the visibility of jobs is concerned.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Viewer {
+pub struct JobViewer {
     /// The user's name.
     pub user: String,
     /// Whether the user sees the jobs of everybody.
@@ -20,10 +20,10 @@ pub struct Viewer {
     pub first_job: u64,
 }
 
-impl Viewer {
+impl JobViewer {
     /// The viewer whose account began with the job `first_job`.
-    pub fn new(state: &State, user: &str, first_job: u64) -> Viewer {
-        Viewer { user: user.to_owned(), sees_all: state.sees_every_job(user), first_job }
+    pub fn new(state: &State, user: &str, first_job: u64) -> JobViewer {
+        JobViewer { user: user.to_owned(), sees_all: state.can_see_all_jobs(user), first_job }
     }
 
     /// Whether the job with this user and id is one of the viewer's account.
@@ -32,13 +32,13 @@ impl Viewer {
     }
 
     /// Whether the viewer may see the job with this user and id.
-    pub fn sees(&self, owner: &str, job: &str) -> bool {
+    pub fn can_see(&self, owner: &str, job: &str) -> bool {
         self.sees_all || self.owns(owner, job)
     }
 }
 
 /// The revision that created the present account of this name.
-pub fn created_in(config: &Tree, user: &str) -> Option<u64> {
+pub fn creation_revision(config: &Tree, user: &str) -> Option<u64> {
     config.at(&["users", user, "id"]).map(|id| id.revision())
 }
 
@@ -69,15 +69,18 @@ impl AccountChanges {
 
 impl State {
     /// Checks the rights of a live job's user again.
-    pub fn may_go_on<'a>(&self, job: &'a Job) -> Result<AccessRule<'a>, Denied> {
+    pub fn reauthorize<'a>(&self, job: &'a Job) -> Result<AccessRule<'a>, AccessDenied> {
         if job.is_account_deleted {
-            return Err(Denied::NoSuchUser(job.record.user.to_string()));
+            return Err(AccessDenied::NoSuchUser(job.record.user.to_string()));
         }
         self.authorize(&job.record.user, &job.needs)
     }
 
     /// Notes where the jobs of new accounts begin, and marks the live jobs of ended ones.
-    pub(crate) fn note_accounts(&mut self, AccountChanges { ended, begun }: &AccountChanges) {
+    pub(crate) fn apply_account_changes(
+        &mut self,
+        AccountChanges { ended, begun }: &AccountChanges,
+    ) {
         for user in ended {
             self.first_jobs.remove(user);
         }
@@ -135,52 +138,52 @@ mod tests {
         state
     }
 
-    fn left(state: &State) -> [bool; 4] {
+    fn remaining(state: &State) -> [bool; 4] {
         [
             state.credentials.contains_key("kim"),
             state.permits.issued.contains_key(&1),
             state.join_tokens.contains_key("t"),
-            state.may_go_on(&state.jobs[&1]).is_ok(),
+            state.reauthorize(&state.jobs[&1]).is_ok(),
         ]
     }
 
     #[test]
     fn a_new_account_inherits_nothing_from_its_namesake() {
         let mut recreated = with_kim(level::ACCOUNTS);
-        assert_eq!(left(&recreated), [true; 4]);
+        assert_eq!(remaining(&recreated), [true; 4]);
         write(&mut recreated, &[Write::Remove { path: "users/kim".into() }]);
         write(&mut recreated, &[kim(4001)]);
-        assert_eq!(left(&recreated), [false; 4]);
+        assert_eq!(remaining(&recreated), [false; 4]);
         assert_eq!(recreated.first_jobs["kim"], 2);
 
         let mut swapped = with_kim(level::ACCOUNTS);
         write(&mut swapped, &[kim(4002)]);
-        assert_eq!(left(&swapped), [false; 4]);
+        assert_eq!(remaining(&swapped), [false; 4]);
     }
 
     #[test]
     fn an_old_log_replays_as_it_did() {
         let mut swapped = with_kim(level::MAKERS);
         write(&mut swapped, &[kim(4002)]);
-        assert_eq!(left(&swapped), [true; 4]);
+        assert_eq!(remaining(&swapped), [true; 4]);
     }
 
     #[test]
     fn a_change_of_an_account_keeps_it() {
         let mut state = with_kim(level::ACCOUNTS);
-        let created = created_in(&state.config, "kim");
+        let created = creation_revision(&state.config, "kim");
         write(&mut state, &[Write::Set { path: "users/kim/group".into(), value: "root".into() }]);
-        assert_eq!(left(&state), [true; 4]);
-        assert_eq!(created_in(&state.config, "kim"), created);
+        assert_eq!(remaining(&state), [true; 4]);
+        assert_eq!(creation_revision(&state.config, "kim"), created);
     }
 
     #[test]
     fn a_viewer_owns_the_jobs_since_the_account_began() {
-        let kim = Viewer { user: "kim".into(), sees_all: false, first_job: 10 };
-        assert!(kim.sees("kim", "12.11"));
-        assert!(!kim.sees("kim", "13.9"));
-        assert!(!kim.sees("eve", "12.11"));
-        let administrator = Viewer { sees_all: true, ..kim };
-        assert!(administrator.sees("kim", "13.9") && !administrator.owns("kim", "13.9"));
+        let kim = JobViewer { user: "kim".into(), sees_all: false, first_job: 10 };
+        assert!(kim.can_see("kim", "12.11"));
+        assert!(!kim.can_see("kim", "13.9"));
+        assert!(!kim.can_see("eve", "12.11"));
+        let administrator = JobViewer { sees_all: true, ..kim };
+        assert!(administrator.can_see("kim", "13.9") && !administrator.owns("kim", "13.9"));
     }
 }

@@ -10,13 +10,13 @@ use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
 
 /// Acts that State keeps of each device.
-pub const KEPT_MAX: usize = 8;
+pub const PAST_ACTS_MAX: usize = 8;
 /// A day of cluster time.
 pub const DAY_US: u64 = 86_400_000_000;
 /// Time between the end of a request's own time and its expiry: clocks of members differ in speed.
 pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
 /// A request may still take a member down for this long after its job has stopped watching.
-const UNSURE_US: u64 = 900_000_000;
+const RISK_WINDOW_US: u64 = 900_000_000;
 /// The result of a request of which nothing is known but that it sends nothing any more.
 pub const EXPIRED: &str = "expired";
 /// The key under which a job records the name of the advice that it follows.
@@ -81,13 +81,13 @@ pub struct PastAct {
 
 impl PastAct {
     /// The member that this act may still take down.
-    pub fn endangers(&self, clock_us: u64) -> Option<u32> {
-        let is_recent = clock_us.saturating_sub(self.ended_us) < UNSURE_US;
+    pub fn member_at_risk(&self, clock_us: u64) -> Option<u32> {
+        let is_recent = clock_us.saturating_sub(self.ended_us) < RISK_WINDOW_US;
         self.aim.member.filter(|_| is_recent && self.outcome != Outcome::Ok)
     }
 
     /// Whether this is a restart of the last 24 hours.
-    pub fn counts_today(&self, clock_us: u64) -> bool {
+    pub fn is_recent_restart(&self, clock_us: u64) -> bool {
         self.aim.restarts && clock_us.saturating_sub(self.ended_us) < DAY_US
     }
 }
@@ -106,7 +106,7 @@ impl Command {
 
 impl Job {
     /// The act that this job does itself.
-    pub fn aim(&self) -> Option<&ActTarget> {
+    pub fn act_target(&self) -> Option<&ActTarget> {
         self.needs.scope.as_ref()?.aim.as_ref()
     }
 
@@ -116,8 +116,8 @@ impl Job {
     }
 
     /// The key of this job among the child jobs of `whole`, if it is one of them.
-    pub fn child_key(&self, whole: &Job) -> Option<&str> {
-        self.record.part_of().filter(|(id, _)| **id == *whole.record.job).map(|(_, key)| key)
+    pub fn child_key(&self, parent: &Job) -> Option<&str> {
+        self.record.part_of().filter(|(id, _)| **id == *parent.record.job).map(|(_, key)| key)
     }
 }
 
@@ -129,7 +129,7 @@ impl State {
 
     /// The reason why no action on this device may start now. Actions do not queue, because a
     /// second power cycle would follow the first.
-    pub fn taken(&self, device: &str) -> Option<String> {
+    pub fn busy_reason(&self, device: &str) -> Option<String> {
         let lock = lock(device);
         let is_live = |job: &Job| !job.has_ended() && !self.deferred.contains(&job.sequence);
         let live = self.jobs.values().find(|job| is_live(job) && job.locks.contains(&lock));
@@ -139,21 +139,21 @@ impl State {
     }
 
     /// The child jobs of a job that wait or run.
-    pub fn live_children(&self, whole: &str) -> impl Iterator<Item = &Arc<Job>> {
+    pub fn live_children(&self, parent: &str) -> impl Iterator<Item = &Arc<Job>> {
         let live = self.running.iter().chain(&self.waiting).map(|job| &self.jobs[job]);
-        live.filter(move |job| job.record.part_of().is_some_and(|(id, _)| id == whole))
+        live.filter(move |job| job.record.part_of().is_some_and(|(id, _)| id == parent))
     }
 
     /// Whether this is a child job whose parent has ended or is cancelled.
     pub fn is_orphan(&self, job: &Job) -> bool {
-        let whole = job.record.part_of().map(|(id, _)| self.live_job(id));
-        whole.is_some_and(|live| {
-            live.is_none_or(|whole| whole.has_ended() || whole.cancel.is_some())
+        let parent = job.record.part_of().map(|(id, _)| self.live_job(id));
+        parent.is_some_and(|live| {
+            live.is_none_or(|parent| parent.has_ended() || parent.cancel.is_some())
         })
     }
 
     /// The part of a job with this key, if that part is live.
-    pub fn live_child(&self, whole: &Job, key: &str) -> Option<&Arc<Job>> {
-        self.jobs.values().find(|job| job.child_key(whole) == Some(key))
+    pub fn live_child(&self, parent: &Job, key: &str) -> Option<&Arc<Job>> {
+        self.jobs.values().find(|job| job.child_key(parent) == Some(key))
     }
 }

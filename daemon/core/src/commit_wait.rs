@@ -23,26 +23,26 @@ pub struct CommitStatus {
 impl State {
     /// Parts the members that are awaited for a change at `index`: those that were members then,
     /// are still, and have a snapshot. `own` is the master, which shows only what it has applied.
-    pub fn awaited(
+    pub fn commit_status(
         &self,
         own: u32,
         index: u64,
-        heard: impl Fn(u64) -> MemberProgress,
+        progress_of: impl Fn(u64) -> MemberProgress,
     ) -> CommitStatus {
-        let mut parted = CommitStatus::default();
+        let mut status = CommitStatus::default();
         for (node, member) in &self.members {
             if member.joining || member.since > index {
                 continue;
             }
-            let heard = heard(member.raft_id);
-            if *node == own || heard.applied >= index {
-                parted.applied.push(*node);
+            let progress = progress_of(member.raft_id);
+            if *node == own || progress.applied >= index {
+                status.applied.push(*node);
             } else {
-                let why = if heard.online { "lagging" } else { "offline" };
-                parted.pending.push((*node, why.to_owned()));
+                let why = if progress.online { "lagging" } else { "offline" };
+                status.pending.push((*node, why.to_owned()));
             }
         }
-        parted
+        status
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use crate::state::Member;
 
     #[test]
-    fn who_came_later_or_has_no_snapshot_is_not_awaited() {
+    fn later_and_joining_members_are_not_awaited() {
         let member = |raft_id, joining: bool, since| Member {
             raft_id,
             key_hash: String::new(),
@@ -69,13 +69,13 @@ mod tests {
             (16, member(6, false, 0)),
         ];
         let state = State { members: members.into_iter().collect(), ..State::default() };
-        let parted = state.awaited(11, 8, |raft_id| match raft_id {
+        let status = state.commit_status(11, 8, |raft_id| match raft_id {
             2 => MemberProgress { applied: 8, online: true },
             3 => MemberProgress { applied: 7, online: true },
             _ => MemberProgress::default(),
         });
-        assert_eq!(parted.applied, [11, 12]);
+        assert_eq!(status.applied, [11, 12]);
         let pending = [(13, "lagging".to_owned()), (16, "offline".to_owned())];
-        assert_eq!(parted.pending, pending);
+        assert_eq!(status.pending, pending);
     }
 }

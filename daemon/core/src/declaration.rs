@@ -153,7 +153,7 @@ impl Param {
 
     /// The same with substitutes.
     #[must_use]
-    pub const fn or(self, substitutes: &'static [&'static str]) -> Param {
+    pub const fn with_substitutes(self, substitutes: &'static [&'static str]) -> Param {
         Param { substitutes, ..self }
     }
 }
@@ -183,7 +183,7 @@ pub struct Declaration {
     /// Its group in listings.
     pub group: &'static str,
     pub kind: Kind,
-    pub way: ExecutionMode,
+    pub execution: ExecutionMode,
     /// One line.
     pub summary: &'static str,
     /// Everything else, Markdown.
@@ -207,7 +207,7 @@ pub struct Declaration {
     /// Whether it must leave a record (`audit: always`): then `volatile` is refused.
     pub always_recorded: bool,
     /// Names of parameters whose value is secret because of what State says, e.g. a schema.
-    pub conceal: fn(&State, &Params) -> Vec<&'static str>,
+    pub extra_secrets: fn(&State, &Params) -> Vec<&'static str>,
     /// Further validation, from the parameters alone.
     pub precheck: fn(&Params) -> Result<(), RpcError>,
     /// Validation against State, such as for an unknown name. It runs after authorization, and not
@@ -216,7 +216,7 @@ pub struct Declaration {
     /// For a job that permits can allow: finds the permits that cover a call.
     pub scope: Option<fn(&State, Principal<'_>, &Params) -> DeviceScope>,
     /// Whether a job that acts knows `dry_run`. Any other one would act.
-    pub previews: bool,
+    pub supports_dry_run: bool,
     /// Whether the job waits for its turn without using up its deadline.
     pub is_patient: bool,
     /// The version that brought it.
@@ -246,7 +246,7 @@ impl Declaration {
         name: "",
         group: "",
         kind: Kind::Read,
-        way: ExecutionMode::Once,
+        execution: ExecutionMode::Once,
         summary: "",
         description: "",
         params: &[],
@@ -258,11 +258,11 @@ impl Declaration {
         locks: no_locks,
         deadline_s: None,
         always_recorded: false,
-        conceal: no_extra_secrets,
+        extra_secrets: no_extra_secrets,
         precheck: no_precheck,
         state_check: |_, _, _| Ok(()),
         scope: None,
-        previews: false,
+        supports_dry_run: false,
         is_patient: false,
         since: "0.1.0",
         since_level: 1,
@@ -274,7 +274,7 @@ impl Declaration {
     /// The same for a job that acts on nodes.
     pub const ACT: Declaration = Declaration {
         kind: Kind::Act,
-        way: ExecutionMode::Long,
+        execution: ExecutionMode::Long,
         deadline_s: Some(3600),
         ..Declaration::READ
     };
@@ -391,7 +391,7 @@ impl Declaration {
         });
         // For forms: JSON has no order of keys.
         schema["x-order"] = self.params.iter().map(|param| param.name).collect();
-        if self.previews {
+        if self.supports_dry_run {
             schema["x-previews"] = json!(true);
         }
         if !any_of.is_empty() {

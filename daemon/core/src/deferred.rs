@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use tiebeam_proto::time::Time;
 
 /// Seconds after `not_before` in which a job may begin, unless the call says otherwise.
-pub const WITHIN_S: u64 = 3600;
+pub const START_WINDOW_S: u64 = 3600;
 /// A job waits for its turn for at most a year.
-pub const TURN_US: u64 = 365 * crate::act::DAY_US;
+pub const QUEUE_WAIT_MAX_US: u64 = 365 * crate::act::DAY_US;
 /// The limit of one user's deferred jobs. They stay in State, whose memory all users share.
 pub const DEFERRED_MAX: usize = 1000;
 
@@ -48,12 +48,12 @@ impl Job {
 impl State {
     /// The deferred jobs whose time has come by this wall clock, the earliest first.
     pub fn due_deferred(&self, now: Time) -> Vec<Enqueue> {
-        let ripe = self.deferred.iter().filter_map(|job| {
+        let due = self.deferred.iter().filter_map(|job| {
             let time = self.jobs[job].start?.not_before?;
             Some(Enqueue { job: *job, late_us: now.0.checked_sub(time.0)?.try_into().ok()? })
         });
-        let mut ripe = Vec::from_iter(ripe);
-        ripe.sort_by_key(|one| std::cmp::Reverse(one.late_us));
-        ripe
+        let mut due = Vec::from_iter(due);
+        due.sort_by_key(|one| std::cmp::Reverse(one.late_us));
+        due
     }
 }

@@ -11,11 +11,16 @@ use tiebeam_proto::record::{Change, ChangeOp};
 /// The changes from `old` to `new` below `at`, sorted by path.
 pub fn between(old: &Tree, new: &Tree, at: &Path) -> Vec<Change> {
     let mut changes = Vec::new();
-    walk(at, old.get(at), new.get(at), &mut changes);
+    collect_changes(at, old.get(at), new.get(at), &mut changes);
     changes
 }
 
-fn walk(at: &Path, old: Option<&Arc<Node>>, new: Option<&Arc<Node>>, out: &mut Vec<Change>) {
+fn collect_changes(
+    at: &Path,
+    old: Option<&Arc<Node>>,
+    new: Option<&Arc<Node>>,
+    out: &mut Vec<Change>,
+) {
     let line = |op, old: Option<&Arc<Node>>, new: Option<&Arc<Node>>| Change {
         op,
         path: at.as_str().to_owned(),
@@ -30,7 +35,7 @@ fn walk(at: &Path, old: Option<&Arc<Node>>, new: Option<&Arc<Node>>, out: &mut V
         (Some(old), Some(new)) => match (&**old, &**new) {
             (Node::Map(before), Node::Map(after)) => {
                 for (name, old, new) in before.differences(after) {
-                    walk(&at.child(&name), old.as_ref(), new.as_ref(), out);
+                    collect_changes(&at.child(&name), old.as_ref(), new.as_ref(), out);
                 }
             }
             _ => out.push(line(ChangeOp::Replace, Some(old), Some(new))),
@@ -43,7 +48,7 @@ fn walk(at: &Path, old: Option<&Arc<Node>>, new: Option<&Arc<Node>>, out: &mut V
 pub fn undo(tree: &Tree, changes: &[Change], revision: u64) -> Result<Tree, TreeError> {
     let mut tree = tree.clone();
     for change in changes.iter().rev() {
-        let path = Path::of_change(&change.path);
+        let path = Path::from_change(&change.path);
         tree = match &change.old {
             Some(old) => tree.set(&path, old, revision)?,
             None => tree.remove(&path, revision)?,
@@ -59,7 +64,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_diff_names_leaves_and_leads_back() {
+    fn diff_lists_leaves_and_can_be_undone() {
         let p = |text: &str| Path::parse(text).unwrap();
         let old = Tree::new().set(&p("app"), &json!({"a": 1, "b": {"c": 2, "d": 3}}), 1).unwrap();
         let new = old.set(&p("app/b/c"), &json!(5), 2).unwrap();
@@ -74,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_diff_below_a_name_longer_than_any_path_leads_back() {
+    fn diff_below_an_overlong_name_can_be_undone() {
         let (app, name) = (Path::parse("app").unwrap(), "n".repeat(PATH_BYTES_MAX));
         let with = |value: Value| json!({ name.as_str(): value, "b": 2 });
         let old = Tree::new().set(&app, &with(json!({"a": 1})), 1).unwrap();

@@ -25,7 +25,7 @@ pub enum Effect {
 pub struct Event {
     /// `index` of the entry that made it, and its number within that entry.
     pub cursor: (u64, u32),
-    pub what: EventBody,
+    pub body: EventBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -65,7 +65,7 @@ pub enum EventBody {
         /// The node.
         node: u32,
         /// `added`, `joined`, `promoted`, `demoted` or `removed`; for a status notice,
-        /// `clock_suspect`, `clock_trusted` or `hand_edit`.
+        /// `clock_suspect`, `clock_trusted` or `report_hand_edit`.
         change: Arc<str>,
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<Arc<str>>,
@@ -97,7 +97,7 @@ pub enum EventBody {
 
 impl EventBody {
     /// Something that happened to a node.
-    pub fn of_node(node: u32, change: &str, detail: Option<String>) -> EventBody {
+    pub fn node_event(node: u32, change: &str, detail: Option<String>) -> EventBody {
         EventBody::Node { node, change: change.into(), detail: detail.map(Arc::from) }
     }
 }
@@ -105,14 +105,14 @@ impl EventBody {
 impl Event {
     /// The event as a subscriber gets it.
     pub fn to_json(&self) -> Value {
-        let mut value = json!(self.what);
+        let mut value = json!(self.body);
         value["cursor"] = json!(format!("{}.{}", self.cursor.0, self.cursor.1));
         value
     }
 
     /// The user whom the event is about.
     pub fn user(&self) -> &str {
-        match &self.what {
+        match &self.body {
             EventBody::Stage { user, .. }
             | EventBody::Command { user, .. }
             | EventBody::Config { user, .. } => user,
@@ -122,7 +122,7 @@ impl Event {
 
     /// The id of the job that it is about; empty if it is about none.
     pub fn job(&self) -> &str {
-        match &self.what {
+        match &self.body {
             EventBody::Stage { job, .. }
             | EventBody::Command { job, .. }
             | EventBody::Config { job, .. } => job,

@@ -19,7 +19,7 @@ pub struct Now {
 
 impl Now {
     /// A moment at which only cluster time ends anything.
-    pub const fn of_cluster_time(clock_us: u64) -> Now {
+    pub const fn from_cluster_time(clock_us: u64) -> Now {
         Now { clock_us, wall: Time(i64::MIN) }
     }
 
@@ -33,13 +33,13 @@ impl State {
     /// The moment of the last entry. The wall clock is in the entry, so all nodes agree on it.
     pub(crate) fn now(&self) -> Now {
         if !self.trusts_wall_clock() {
-            return Now::of_cluster_time(self.clock_us);
+            return Now::from_cluster_time(self.clock_us);
         }
         Now { clock_us: self.clock_us, wall: self.wall }
     }
 
     /// The end by the wall clock of something that the last entry issued.
-    pub(crate) fn until(&self, lasts_us: u64) -> Option<Time> {
+    pub(crate) fn wall_expiry(&self, lasts_us: u64) -> Option<Time> {
         let until = Time(self.wall.0.saturating_add_unsigned(lasts_us));
         self.trusts_wall_clock().then_some(until)
     }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_end_that_passes_counts() {
+    fn earlier_expiry_time_wins() {
         let is_valid =
             |clock_us, wall, until| Now { clock_us, wall: Time(wall) }.is_before(10, until);
         assert!(is_valid(9, 99, Some(Time(100))));

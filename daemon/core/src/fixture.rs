@@ -91,7 +91,7 @@ pub fn apply(state: &mut State, body: Body) -> (ApplyResult, Vec<Effect>) {
 }
 
 /// The records among the effects, in their order.
-pub fn archived(effects: Vec<Effect>) -> Vec<Archived> {
+pub fn archived_records(effects: Vec<Effect>) -> Vec<Archived> {
     let archived = |effect| match effect {
         Effect::Archive(archived, _) => Some(archived),
         _ => None,

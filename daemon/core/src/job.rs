@@ -200,7 +200,7 @@ impl Job {
     }
 
     /// Commands that expire and have no definite end yet, each with its place.
-    pub fn unsettled_requests(&self) -> impl Iterator<Item = (usize, &Command)> {
+    pub fn unresolved_requests(&self) -> impl Iterator<Item = (usize, &Command)> {
         let expiring = self.commands.iter().enumerate().filter(|(_, one)| one.terms.expires);
         expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())
     }
@@ -212,16 +212,16 @@ impl Job {
 }
 
 /// The result object of a record.
-pub fn result_of(record: &JobRecord) -> ResultObject {
+pub fn result_object(record: &JobRecord) -> ResultObject {
     let Some(outcome) = record.outcome else { return ResultObject::unfinished(&record.job) };
-    let kept = &record.result;
+    let result = &record.result;
     ResultObject {
-        result_output: kept.result_output.as_deref().cloned(),
-        result_revision: kept.result_revision,
-        result_warnings: kept.result_warnings.clone(),
-        result_plan: kept.result_plan.clone(),
+        result_output: result.result_output.as_deref().cloned(),
+        result_revision: result.result_revision,
+        result_warnings: result.result_warnings.clone(),
+        result_plan: result.result_plan.clone(),
         result_nodes_pending: record.nodes.as_ref().map(|n| n.pending.clone()).unwrap_or_default(),
-        ..ResultObject::finished(&record.job, outcome, kept.result_desc.as_deref())
+        ..ResultObject::finished(&record.job, outcome, result.result_desc.as_deref())
     }
 }
 

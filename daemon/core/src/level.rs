@@ -7,7 +7,7 @@
 
 use crate::lock::Lock;
 use crate::path::path;
-use crate::schema::Violation;
+use crate::schema::ConfigViolation;
 use crate::state::State;
 use crate::tree::Tree;
 
@@ -40,27 +40,27 @@ pub const SUPPORTED: u32 = if cfg!(feature = "next-level") { NEXT } else { NEXT 
 impl State {
     /// The newest level that a member reported. Without a report it is the cluster's own level,
     /// which the member follows.
-    pub fn supported_by(&self, raft_id: u64) -> u32 {
+    pub fn supported_level(&self, raft_id: u64) -> u32 {
         self.supported.get(&raft_id).copied().unwrap_or(self.feature_level)
     }
 
     /// The level that every member supports, offline ones included, if it is a new one.
     pub fn next_level(&self) -> Option<u32> {
-        let levels = self.members.values().map(|member| self.supported_by(member.raft_id));
+        let levels = self.members.values().map(|member| self.supported_level(member.raft_id));
         levels.min().filter(|level| *level > self.feature_level)
     }
 
     /// The locks that a job keeps while the results of its commands on `nodes` are unknown.
-    pub(crate) fn locks_of_doubt(&self, locks: &[Lock], nodes: &[u32]) -> Vec<Lock> {
+    pub(crate) fn locks_kept_in_doubt(&self, locks: &[Lock], nodes: &[u32]) -> Vec<Lock> {
         if self.feature_level < PER_NODE {
             return locks.to_vec();
         }
-        locks.iter().flat_map(|lock| lock.on_nodes(nodes)).collect()
+        locks.iter().flat_map(|lock| lock.narrow_to_nodes(nodes)).collect()
     }
 }
 
 /// Validates `app` by a test rule that represents one of the next version.
-pub(crate) fn check_app(tree: &Tree, level: u32) -> Result<(), Violation> {
+pub(crate) fn check_app(tree: &Tree, level: u32) -> Result<(), ConfigViolation> {
     if !cfg!(feature = "next-level") || level < NEXT {
         return Ok(());
     }
@@ -68,7 +68,7 @@ pub(crate) fn check_app(tree: &Tree, level: u32) -> Result<(), Violation> {
     let names = app.and_then(|node| node.as_map());
     match names.into_iter().flat_map(|names| names.iter()).find(|(name, _)| name.starts_with('_')) {
         None => Ok(()),
-        Some((name, _)) => Err(Violation {
+        Some((name, _)) => Err(ConfigViolation {
             at: path(&["app", name]).as_str().to_owned(),
             why: "from the next level on no name begins with an underscore".to_owned(),
         }),

@@ -12,16 +12,15 @@
 
 pub mod account;
 pub mod act;
-pub mod admit;
 pub mod apply;
 pub mod commit_wait;
+pub mod config_transaction;
 pub mod declaration;
 pub mod deferred;
 pub mod diff;
-pub mod draft;
 pub mod effect;
 pub mod expiry;
-pub mod feed;
+pub mod feed_cursor;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
 pub mod genesis;
@@ -29,7 +28,7 @@ pub mod job;
 pub mod level;
 pub mod lock;
 pub mod member;
-pub mod notice;
+pub mod node_notice;
 pub mod observation;
 pub mod path;
 pub mod permit;
@@ -43,6 +42,7 @@ pub mod size_limit;
 pub mod snapshot;
 pub mod state;
 pub mod tree;
+pub mod validate_call;
 
 pub use effect::{ApplyResult, Effect};
 pub use job::Job;

@@ -58,15 +58,15 @@ impl Lock {
 
     /// Narrows this lock to these nodes. A service's lock becomes one for each node, and any other
     /// lock stays as it is.
-    pub fn on_nodes(&self, nodes: &[u32]) -> Vec<Lock> {
+    pub fn narrow_to_nodes(&self, nodes: &[u32]) -> Vec<Lock> {
         let Some(service) = self.path.strip_prefix(SERVICES) else { return vec![self.clone()] };
-        let of =
+        let node_lock =
             |unit: &str, node: u32| Lock { access: self.access, ..Lock::service(unit, Some(node)) };
         match service.split_once('/') {
-            None => nodes.iter().map(|node| of(service, *node)).collect(),
+            None => nodes.iter().map(|node| node_lock(service, *node)).collect(),
             Some((unit, own)) => {
                 let own = nodes.iter().filter(|node| node.to_string() == own);
-                own.map(|node| of(unit, *node)).collect()
+                own.map(|node| node_lock(unit, *node)).collect()
             }
         }
     }
@@ -132,7 +132,7 @@ impl LockSet {
     }
 
     /// Notes that `locks` are held once more.
-    pub fn take(&mut self, locks: &[Lock]) {
+    pub fn acquire(&mut self, locks: &[Lock]) {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().unwrap_or_default();
             match lock.access {
@@ -166,13 +166,13 @@ mod tests {
 
     #[test]
     fn a_lock_on_a_service_shrinks_to_the_nodes_that_need_it() {
-        let whole = Lock::service("web.service", None);
+        let all_nodes = Lock::service("web.service", None);
         let on = |node| Lock::service("web.service", Some(node));
-        assert_eq!(whole.on_nodes(&[12, 13]), [on(12), on(13)]);
-        assert_eq!(on(12).on_nodes(&[12, 13]), [on(12)]);
-        assert_eq!(on(11).on_nodes(&[12, 13]), []);
-        assert!(whole.conflicts(&on(12)) && !on(11).conflicts(&on(12)));
-        assert_eq!(Lock::write("ssl").on_nodes(&[12]), [Lock::write("ssl")]);
+        assert_eq!(all_nodes.narrow_to_nodes(&[12, 13]), [on(12), on(13)]);
+        assert_eq!(on(12).narrow_to_nodes(&[12, 13]), [on(12)]);
+        assert_eq!(on(11).narrow_to_nodes(&[12, 13]), []);
+        assert!(all_nodes.conflicts(&on(12)) && !on(11).conflicts(&on(12)));
+        assert_eq!(Lock::write("ssl").narrow_to_nodes(&[12]), [Lock::write("ssl")]);
     }
 
     #[test]
@@ -181,7 +181,7 @@ mod tests {
         let locks: Vec<Lock> = paths.iter().flat_map(|p| [Lock::read(p), Lock::write(p)]).collect();
         for held in &locks {
             let mut table = LockSet::new();
-            table.take(std::slice::from_ref(held));
+            table.acquire(std::slice::from_ref(held));
             for wanted in &locks {
                 assert_eq!(
                     table.conflicts(std::slice::from_ref(wanted)),

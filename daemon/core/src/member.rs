@@ -15,7 +15,7 @@ pub enum MemberRole {
     /// It follows.
     Learner,
     /// It has none.
-    Gone,
+    Removed,
 }
 
 /// One change of one member.
@@ -119,7 +119,7 @@ impl MemberChange {
                 (*raft_id, MemberRole::Learner)
             }
             MemberChange::Promote { raft_id, .. } => (*raft_id, MemberRole::Voter),
-            MemberChange::Remove { raft_id, .. } => (*raft_id, MemberRole::Gone),
+            MemberChange::Remove { raft_id, .. } => (*raft_id, MemberRole::Removed),
         }
     }
 
@@ -160,7 +160,7 @@ impl RaftId {
 
 impl State {
     /// The member with this raft id, and its node id.
-    pub fn member_of(&self, raft_id: u64) -> Option<(u32, &Member)> {
+    pub fn member_by_raft_id(&self, raft_id: u64) -> Option<(u32, &Member)> {
         let node = RaftId(raft_id).node();
         self.members.get(&node).filter(|member| member.raft_id == raft_id).map(|m| (node, m))
     }
@@ -168,8 +168,8 @@ impl State {
     /// The raft id that a node with this id gets when it joins next.
     pub fn next_raft_id(&self, node: u32) -> u64 {
         let last = self.incarnations.get(&node).copied().unwrap_or_default();
-        let seated = self.members.get(&node).map(|member| RaftId(member.raft_id).incarnation());
-        let next = last.max(seated.unwrap_or_default()).saturating_add(1);
+        let current = self.members.get(&node).map(|member| RaftId(member.raft_id).incarnation());
+        let next = last.max(current.unwrap_or_default()).saturating_add(1);
         RaftId::new(node, next).0
     }
 
@@ -179,29 +179,30 @@ impl State {
     }
 
     /// The voters that joined before this one. A node that was offline since may still know them.
-    pub fn elders(&self, raft_id: u64) -> impl Iterator<Item = u64> {
-        let since = self.member_of(raft_id).map_or(0, |(_, member)| member.since);
+    pub fn earlier_voters(&self, raft_id: u64) -> impl Iterator<Item = u64> {
+        let since = self.member_by_raft_id(raft_id).map_or(0, |(_, member)| member.since);
         self.voters().filter(move |(_, voter)| voter.since < since).map(|(_, voter)| voter.raft_id)
     }
 
     /// Whether the change can be made now.
-    pub fn can_change(&self, change: &MemberChange) -> bool {
-        let seated = |node: &u32, raft_id: &u64| {
+    pub fn can_change_member(&self, change: &MemberChange) -> bool {
+        let find_member = |node: &u32, raft_id: &u64| {
             self.members.get(node).filter(|member| member.raft_id == *raft_id)
         };
-        let others = |node: &u32| self.voters().any(|(other, _)| other != *node);
+        let has_other_voter = |node: &u32| self.voters().any(|(other, _)| other != *node);
         match change {
             MemberChange::Add { node, raft_id, .. } => {
                 !self.members.contains_key(node) && *raft_id == self.next_raft_id(*node)
             }
             MemberChange::Promote { node, raft_id } => {
-                seated(node, raft_id).is_some_and(|member| !member.voter)
+                find_member(node, raft_id).is_some_and(|member| !member.voter)
             }
             MemberChange::Demote { node, raft_id } => {
-                seated(node, raft_id).is_some_and(|member| member.voter) && others(node)
+                find_member(node, raft_id).is_some_and(|member| member.voter)
+                    && has_other_voter(node)
             }
             MemberChange::Remove { node, raft_id } => {
-                seated(node, raft_id).is_some() && others(node)
+                find_member(node, raft_id).is_some() && has_other_voter(node)
             }
         }
     }

@@ -79,7 +79,7 @@ const NAME_BYTES_MAX: usize = 32;
 
 impl ObservationBatch {
     /// Whether the file's name is one: it comes from another member.
-    pub fn is_named(&self) -> bool {
+    pub fn has_valid_file_name(&self) -> bool {
         self.file.len() <= NAME_BYTES_MAX && self.file.bytes().all(|b| b.is_ascii_alphanumeric())
     }
 }

@@ -18,8 +18,8 @@ pub const UNREADABLE: &str = "$serde_json::private::RawValue";
 
 /// Whether what is written of a value can be read back: nothing in it has the name [`UNREADABLE`],
 /// and it has no more than so many levels below it.
-pub(crate) fn is_readable(value: &Value, levels: usize) -> bool {
-    let below = |value: &Value| levels > 0 && is_readable(value, levels - 1);
+pub(crate) fn can_round_trip(value: &Value, levels: usize) -> bool {
+    let below = |value: &Value| levels > 0 && can_round_trip(value, levels - 1);
     match value {
         Value::Array(items) => items.iter().all(below),
         Value::Object(members) => {
@@ -102,7 +102,7 @@ impl Path {
 
     /// The path of a line in a diff. It is made of names that stood in a tree, so it may be longer
     /// than one that a user can write.
-    pub fn of_change(text: &str) -> Path {
+    pub fn from_change(text: &str) -> Path {
         Path(text.to_owned())
     }
 
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_at_a_name() {
+    fn prefix_matches_only_entire_segments() {
         let p = |text: &str| Path::parse(text).unwrap();
         assert!(p("users").covers(&p("users/alice")));
         assert!(!p("users/al").covers(&p("users/alice")));

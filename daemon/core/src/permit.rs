@@ -81,7 +81,7 @@ impl Permit {
 impl State {
     /// Whether a user acts without a permit.
     pub fn is_issuer(&self, user: &str) -> bool {
-        self.is_enabled(user) && (user == "root" || self.is_in_any(user, ISSUERS))
+        self.is_user_enabled(user) && (user == "root" || self.is_in_any_group(user, ISSUERS))
     }
 
     /// The valid permits of a user.
@@ -91,7 +91,7 @@ impl State {
         now: Now,
     ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
         let is_held = move |permit: &Permit| match permit.holder() {
-            ["groups", group] => self.is_in_any(user, &[group]),
+            ["groups", group] => self.is_in_any_group(user, &[group]),
             [_, name] => name == user,
         };
         self.permits.issued.iter().filter(move |(_, one)| one.is_valid(now) && is_held(one))
@@ -105,9 +105,9 @@ impl State {
     }
 
     /// Drops the permits that have ended. A later user of the same name must not inherit one.
-    pub(crate) fn forget_permits(&mut self) {
+    pub(crate) fn prune_permits(&mut self) {
         // A wall clock that is ahead for a moment must not destroy a permit.
-        let now = Now::of_cluster_time(self.clock_us);
+        let now = Now::from_cluster_time(self.clock_us);
         let ended = self.permits.issued.iter().filter(|(_, permit)| {
             let has_holder = self.config.at(&permit.holder()).is_some();
             !(permit.is_valid(now) && has_holder && self.is_issuer(&permit.by))

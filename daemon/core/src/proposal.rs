@@ -12,7 +12,7 @@
 use crate::act::{DeviceScope, RequestPolicy};
 use crate::lock::Lock;
 use crate::member::{JoinToken, MemberChange, MemberStep};
-use crate::notice::Notice;
+use crate::node_notice::Notice;
 use crate::observation::ObservationBatch;
 use crate::permit::Permit;
 use crate::tree::Hash;
@@ -122,7 +122,7 @@ pub struct Submission {
 
 /// One thing a plan looked at.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Read {
+pub struct PlanRead {
     /// The path.
     pub path: String,
     /// The revision seen there; `None` if there was nothing.
@@ -204,7 +204,7 @@ pub struct DerivedSecretRef {
 
 impl DerivedSecretRef {
     /// The value that the caller sees in the output, given the derived secret.
-    pub fn shown(&self, secret: &str) -> String {
+    pub fn render(&self, secret: &str) -> String {
         self.form.as_ref().map_or_else(|| secret.to_owned(), |form| form.replace("{}", secret))
     }
 }
@@ -216,7 +216,7 @@ pub struct Plan {
     pub base_revision: u64,
     /// Every path it looked at.
     #[serde(default)]
-    pub reads: Vec<Read>,
+    pub reads: Vec<PlanRead>,
     /// The writes; empty unless the outcome is ok.
     #[serde(default)]
     pub writes: Vec<Write>,
@@ -246,7 +246,7 @@ pub struct Plan {
 
 impl Plan {
     /// A plan that ended without success and changes nothing.
-    pub fn ended(base_revision: u64, outcome: Outcome, error: impl Into<String>) -> Plan {
+    pub fn unsuccessful(base_revision: u64, outcome: Outcome, error: impl Into<String>) -> Plan {
         Plan {
             base_revision,
             reads: Vec::new(),
@@ -378,7 +378,7 @@ bodies! {
     /// Facts about access.
     Audit(Vec<AuditRecord>) = 9,
     /// A bearer token ends before its time.
-    Revoke(Revoke) = 10,
+    Revoke(RevokeToken) = 10,
     /// A migrated password hash is replaced after a login.
     Rehash(Rehash) = 11,
     /// History below an index is given up.
@@ -388,7 +388,7 @@ bodies! {
     /// A step in a member's life.
     Member(MemberStep) = 14,
     /// An entry that could not be applied, and was taken out by hand on all members.
-    Skipped(Skipped) = 15,
+    Skipped(SkippedEntry) = 15,
     /// The cluster rises to a feature level that every member supports.
     Raise(RaiseLevel) = 16,
     /// A step of the rotation of the cluster key.
@@ -398,18 +398,18 @@ bodies! {
     /// A node's observations.
     Told(ObservationBatch) = 19,
     /// The time of a request to a device is over.
-    Expire(Expire) = 20,
+    Expire(ExpireRequest) = 20,
     /// A running job takes one more lock, if that is free.
-    Acquire(Acquire) = 21,
+    Acquire(AcquireLock) = 21,
     /// The time of a deferred job has come.
     Enqueue(crate::deferred::Enqueue) = 22,
     /// A feed's cursor moves.
-    Fed(crate::feed::FeedCursorMoved) = 23,
+    Fed(crate::feed_cursor::FeedCursorMoved) = 23,
 }
 
 /// The end of a request that nobody has reported.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Expire {
+pub struct ExpireRequest {
     /// The job's sequence number.
     pub job: u64,
     /// The command's key.
@@ -418,7 +418,7 @@ pub struct Expire {
 
 /// A lock that a job needs only for its last steps.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Acquire {
+pub struct AcquireLock {
     /// The job's sequence number.
     pub job: u64,
     /// Held until the job ends.
@@ -452,7 +452,7 @@ pub const REVOKED_MAX: usize = 100_000;
 
 /// The early end of a token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Revoke {
+pub struct RevokeToken {
     /// The token's id.
     pub token: String,
     /// Cluster time at which it would have ended by itself.
@@ -490,7 +490,7 @@ pub struct TruncateHistory {
 /// Replaces an entry that cannot be applied. `tiebeamd recover --skip-entry` derives it from the
 /// old entry alone, so it is the same in every member's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Skipped {
+pub struct SkippedEntry {
     /// Number of the proposal that stood there; 0 if it could not be read.
     pub number: u16,
     /// SHA-256 of the entry that stood there.
@@ -562,27 +562,27 @@ fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, DecodeError> {
 }
 
 /// Bytes before the body: format, number, wall, elapsed, proposer.
-const HEAD: usize = 1 + 2 + 8 + 8 + 4;
+const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 4;
 
-fn read_head(head: &[u8; HEAD]) -> (u16, Header) {
-    fn part<const N: usize>(head: &[u8; HEAD], at: usize) -> [u8; N] {
+fn decode_header(head: &[u8; HEADER_BYTES]) -> (u16, Header) {
+    fn bytes_at<const N: usize>(head: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {
         let mut out = [0; N];
         out.copy_from_slice(&head[at..at + N]);
         out
     }
     let header = Header {
-        wall: Time(i64::from_le_bytes(part(head, 3))),
-        elapsed_us: u64::from_le_bytes(part(head, 11)),
-        proposer: u32::from_le_bytes(part(head, 19)),
+        wall: Time(i64::from_le_bytes(bytes_at(head, 3))),
+        elapsed_us: u64::from_le_bytes(bytes_at(head, 11)),
+        proposer: u32::from_le_bytes(bytes_at(head, 19)),
     };
-    (u16::from_le_bytes(part(head, 1)), header)
+    (u16::from_le_bytes(bytes_at(head, 1)), header)
 }
 
 impl Proposal {
     /// The level to which the entry wants to raise the cluster, if it is such an entry.
-    pub fn raised_by(entry: &[u8]) -> Option<u32> {
-        let (head, body) = entry.split_first_chunk::<HEAD>()?;
-        let is_raise = head[0] == FORMAT && read_head(head).0 == RAISE;
+    pub fn peek_raised_level(entry: &[u8]) -> Option<u32> {
+        let (head, body) = entry.split_first_chunk::<HEADER_BYTES>()?;
+        let is_raise = head[0] == FORMAT && decode_header(head).0 == RAISE;
         is_raise.then(|| read::<RaiseLevel>(body).map_or(u32::MAX, |raise| raise.level))
     }
 
@@ -601,22 +601,23 @@ impl Proposal {
     }
 
     /// The replacement for an entry that cannot be applied.
-    pub fn in_place_of(old: &[u8]) -> Proposal {
-        let head = old.first_chunk::<HEAD>().filter(|head| head[0] == FORMAT).map(read_head);
+    pub fn skip_marker_for(old: &[u8]) -> Proposal {
+        let head =
+            old.first_chunk::<HEADER_BYTES>().filter(|head| head[0] == FORMAT).map(decode_header);
         let unreadable = Header { wall: Time(0), elapsed_us: 0, proposer: 0 };
         let (number, header) = head.unwrap_or((0, unreadable));
         let digest = tiebeam_proto::canonical::hex(&Sha256::digest(old));
-        Proposal { header, body: Body::Skipped(Skipped { number, digest }) }
+        Proposal { header, body: Body::Skipped(SkippedEntry { number, digest }) }
     }
 
     /// Reads an entry.
     pub fn decode(bytes: &[u8]) -> Result<Proposal, DecodeError> {
         let (head, body) =
-            bytes.split_first_chunk::<HEAD>().ok_or(DecodeError::Short(bytes.len()))?;
+            bytes.split_first_chunk::<HEADER_BYTES>().ok_or(DecodeError::Short(bytes.len()))?;
         if head[0] != FORMAT {
             return Err(DecodeError::Format(head[0]));
         }
-        let (number, header) = read_head(head);
+        let (number, header) = decode_header(head);
         Ok(Proposal { header, body: Body::from_json(number, body)? })
     }
 }
@@ -626,9 +627,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proposal_survives_its_bytes_and_bad_bytes_are_named() {
+    fn proposal_round_trips_and_bad_bytes_give_errors() {
         let header = Header { wall: Time(1_800_000_000_000_001), elapsed_us: 7, proposer: 11 };
-        let body = Body::Revoke(Revoke { token: "t".into(), expires_us: 9 });
+        let body = Body::Revoke(RevokeToken { token: "t".into(), expires_us: 9 });
         let proposal = Proposal { header, body };
         let bytes = proposal.encode();
         assert_eq!(Proposal::decode(&bytes).unwrap(), proposal);
@@ -636,13 +637,13 @@ mod tests {
         let mut newer = bytes.clone();
         newer[1] = 250;
         assert!(matches!(Proposal::decode(&newer), Err(DecodeError::UnknownNumber(250))));
-        let skipped = Proposal::in_place_of(&newer);
+        let skipped = Proposal::skip_marker_for(&newer);
         assert_eq!(skipped.header, header);
         assert!(matches!(&skipped.body, Body::Skipped(body) if body.number == 250));
         assert_eq!(Proposal::decode(&skipped.encode()).unwrap(), skipped);
         newer[0] = 9;
         assert!(matches!(Proposal::decode(&newer), Err(DecodeError::Format(9))));
-        let unknown = Proposal::in_place_of(&newer);
+        let unknown = Proposal::skip_marker_for(&newer);
         assert!(matches!(&unknown.body, Body::Skipped(body) if body.number == 0));
     }
 }

@@ -12,7 +12,7 @@ use tiebeam_proto::limits::{REQUEST_ID_AGE_US, REQUEST_IDS_MAX};
 use tiebeam_proto::time::Time;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Used {
+struct UsedRequestId {
     job: String,
     digest: String,
     clock_us: u64,
@@ -23,7 +23,7 @@ struct Used {
 /// The table of used keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RequestIds {
-    used: OrdMap<Arc<str>, Used>,
+    used: OrdMap<Arc<str>, UsedRequestId>,
     order: OrdMap<u64, Arc<str>>,
     next: u64,
     /// Wall-clock milliseconds of the newest key that fell out.
@@ -36,7 +36,7 @@ pub struct RequestIds {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lookup {
+pub enum RequestIdLookup {
     /// It is not known.
     New,
     /// This call was made before and has this job.
@@ -47,11 +47,11 @@ pub enum Lookup {
 
 impl RequestIds {
     /// Looks up `user`'s key.
-    pub fn look_up(&self, user: &str, key: &RequestKey) -> Lookup {
-        match self.used.get(slot(user, &key.key).as_str()) {
-            Some(used) if used.digest == key.digest => Lookup::Same(used.job.clone()),
-            Some(_) => Lookup::Other,
-            None => Lookup::New,
+    pub fn look_up(&self, user: &str, key: &RequestKey) -> RequestIdLookup {
+        match self.used.get(table_key(user, &key.key).as_str()) {
+            Some(used) if used.digest == key.digest => RequestIdLookup::Same(used.job.clone()),
+            Some(_) => RequestIdLookup::Other,
+            None => RequestIdLookup::New,
         }
     }
 
@@ -61,17 +61,22 @@ impl RequestIds {
     /// differ. The earlier one counts, because either clock may have been years ahead.
     pub fn is_expired(&self, key: &str, clock_us: u64, wall: Time) -> bool {
         let ago_ms = i64::try_from(clock_us.saturating_sub(self.floor_us) / 2000);
-        let told_now_ms = (wall.0 / 1000).saturating_sub(ago_ms.unwrap_or(i64::MAX));
-        uuid_v7_ms(key).is_some_and(|made| made <= self.floor_ms.min(told_now_ms))
+        let estimated_ms = (wall.0 / 1000).saturating_sub(ago_ms.unwrap_or(i64::MAX));
+        uuid_v7_ms(key).is_some_and(|made| made <= self.floor_ms.min(estimated_ms))
     }
 
     /// Notes that the key was used, and lets go of what is too old or too many.
-    pub fn note(&mut self, user: &str, key: &RequestKey, job: String, clock_us: u64, wall: Time) {
-        let name: Arc<str> = Arc::from(slot(user, &key.key));
+    pub fn insert(&mut self, user: &str, key: &RequestKey, job: String, clock_us: u64, wall: Time) {
+        let name: Arc<str> = Arc::from(table_key(user, &key.key));
         let number = self.next;
         self.next += 1;
-        let used =
-            Used { job, digest: key.digest.clone(), clock_us, wall_ms: wall.0 / 1000, number };
+        let used = UsedRequestId {
+            job,
+            digest: key.digest.clone(),
+            clock_us,
+            wall_ms: wall.0 / 1000,
+            number,
+        };
         self.used.insert(name.clone(), used);
         self.order.insert(number, name);
         self.trim(clock_us);
@@ -106,7 +111,7 @@ impl RequestIds {
 }
 
 /// The name of a user's key in the table: user names hold no space, so no two pairs meet.
-fn slot(user: &str, key: &str) -> String {
+fn table_key(user: &str, key: &str) -> String {
     format!("{user} {key}")
 }
 
@@ -135,30 +140,30 @@ mod tests {
     fn a_key_is_the_same_other_new_or_expired() {
         let mut ids = RequestIds::default();
         let old = "01900000-0000-7000-8000-000000000000";
-        ids.note("a", &key(old, "d"), "11.1".into(), 0, Time(0x0190_0000_0000 * 1000));
-        assert_eq!(ids.look_up("a", &key(old, "d")), Lookup::Same("11.1".into()));
-        assert_eq!(ids.look_up("a", &key(old, "e")), Lookup::Other);
-        assert_eq!(ids.look_up("b", &key(old, "d")), Lookup::New);
+        ids.insert("a", &key(old, "d"), "11.1".into(), 0, Time(0x0190_0000_0000 * 1000));
+        assert_eq!(ids.look_up("a", &key(old, "d")), RequestIdLookup::Same("11.1".into()));
+        assert_eq!(ids.look_up("a", &key(old, "e")), RequestIdLookup::Other);
+        assert_eq!(ids.look_up("b", &key(old, "d")), RequestIdLookup::New);
         let (clock_us, wall) = (REQUEST_ID_AGE_US + 1, Time(i64::MAX));
         assert!(!ids.is_expired(old, clock_us, wall), "nothing fell out yet");
-        ids.note("a", &key("x", "d"), "11.2".into(), clock_us, wall);
-        assert_eq!(ids.look_up("a", &key(old, "d")), Lookup::New);
+        ids.insert("a", &key("x", "d"), "11.2".into(), clock_us, wall);
+        assert_eq!(ids.look_up("a", &key(old, "d")), RequestIdLookup::New);
         assert!(ids.is_expired(old, clock_us, wall) && !ids.is_expired("y", clock_us, wall));
         assert_eq!((ids.len(), ids.dropped_early), (1, 0));
     }
 
     #[test]
-    fn a_wall_clock_that_was_years_off_keeps_no_new_key_out() {
+    fn wrong_wall_clock_does_not_block_new_keys() {
         const DAY_MS: i64 = 86_400_000;
         let made = |ms: i64| format!("{:08x}-{:04x}-7000-8000-000000000000", ms >> 16, ms & 0xffff);
         let begun_ms = 0x0190_0000_0000;
         let clock_us = 2 * REQUEST_ID_AGE_US;
         for off_ms in [-3_650 * DAY_MS, 0, 3_650 * DAY_MS] {
             let mut ids = RequestIds::default();
-            ids.note("a", &key("x", "d"), "11.1".into(), 0, Time((begun_ms + off_ms) * 1000));
+            ids.insert("a", &key("x", "d"), "11.1".into(), 0, Time((begun_ms + off_ms) * 1000));
             let now_ms = begun_ms + 2 * DAY_MS;
             let wall = Time(now_ms * 1000);
-            ids.note("a", &key("y", "d"), "11.2".into(), clock_us, wall);
+            ids.insert("a", &key("y", "d"), "11.2".into(), clock_us, wall);
             assert!(!ids.is_expired(&made(now_ms), clock_us, wall), "{off_ms}");
             assert_eq!(ids.is_expired(&made(begun_ms), clock_us, wall), off_ms >= 0, "{off_ms}");
             let behind_ms = now_ms - 3_650 * DAY_MS;
@@ -167,9 +172,9 @@ mod tests {
         }
         let mut ids = RequestIds::default();
         let ahead_ms = begun_ms + 10_000;
-        ids.note("a", &key("x", "d"), "11.1".into(), 0, Time(ahead_ms * 1000));
+        ids.insert("a", &key("x", "d"), "11.1".into(), 0, Time(ahead_ms * 1000));
         let wall = Time((begun_ms + 2 * DAY_MS) * 1000);
-        ids.note("a", &key("y", "d"), "11.2".into(), clock_us, wall);
+        ids.insert("a", &key("y", "d"), "11.2".into(), clock_us, wall);
         assert!(
             ids.is_expired(&made(ahead_ms), clock_us, wall),
             "the next master's clock is right"

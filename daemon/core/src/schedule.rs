@@ -10,7 +10,7 @@ pub const SCANNED_MAX: usize = 1_000;
 
 /// The work that is due, as a function of State.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Due {
+pub struct DueJobs {
     /// Waiting jobs that may be scheduled, in order.
     pub schedule: Vec<u64>,
     /// Jobs that are scheduled or executed: each needs its function running somewhere.
@@ -22,21 +22,21 @@ pub struct Due {
 impl State {
     /// Waiting jobs whose deadline has passed at this cluster time, the first of them. Every job
     /// that waits is looked at, so this is not asked with each entry.
-    pub fn overdue(&self, clock_us: u64) -> Vec<u64> {
+    pub fn overdue_jobs(&self, clock_us: u64) -> Vec<u64> {
         let late = |sequence: &&u64| self.jobs[*sequence].deadline_us < clock_us;
         self.waiting.iter().filter(late).take(SCANNED_MAX).copied().collect()
     }
 
     /// The work that is due now.
-    pub fn due(&self) -> Due {
-        let mut due = Due {
+    pub fn due(&self) -> DueJobs {
+        let mut due = DueJobs {
             run: self.running.iter().copied().collect(),
             commit: self
                 .uncommitted
                 .iter()
                 .map(|sequence| (*sequence, self.jobs[sequence].change_index.unwrap_or(0)))
                 .collect(),
-            ..Due::default()
+            ..DueJobs::default()
         };
         let mut before = LockSet::new();
         for sequence in self.waiting.iter().take(SCANNED_MAX) {
@@ -44,13 +44,13 @@ impl State {
             if !self.locks_held.conflicts(&job.locks) && !before.conflicts(&job.locks) {
                 due.schedule.push(*sequence);
             }
-            before.take(&job.locks);
+            before.acquire(&job.locks);
         }
         due
     }
 
     /// Whether a job that runs or waits has a lock in the way of these.
-    pub fn has_conflict(&self, locks: &[Lock]) -> bool {
+    pub fn has_lock_conflict(&self, locks: &[Lock]) -> bool {
         self.locks_held.conflicts(locks) || self.locks_waiting.conflicts(locks)
     }
 

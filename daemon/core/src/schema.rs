@@ -13,7 +13,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::record::Change;
-use tiebeam_schema::Finding;
+use tiebeam_schema::JsonSchemaViolation;
 
 /// Groups that exist from the first revision on, with their ids.
 pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
@@ -29,14 +29,14 @@ pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {why}")]
-pub struct Violation {
+pub struct ConfigViolation {
     pub at: String,
     /// The fault, and the valid form.
     pub why: String,
 }
 
-fn violation(at: &Path, why: impl Into<String>) -> Violation {
-    Violation { at: at.as_str().to_owned(), why: why.into() }
+fn violation(at: &Path, why: impl Into<String>) -> ConfigViolation {
+    ConfigViolation { at: at.as_str().to_owned(), why: why.into() }
 }
 
 /// Whether the text can name a user or a group: `^[a-z_][a-z0-9_-]{0,31}$`.
@@ -56,9 +56,9 @@ pub fn check(
     changes: &[Change],
     credentials: &OrdMap<Arc<str>, Credential>,
     level: u32,
-) -> Result<(), Violation> {
+) -> Result<(), ConfigViolation> {
     let touched: BTreeSet<String> =
-        changes.iter().flat_map(|change| sections_of(&change.path, new)).collect();
+        changes.iter().flat_map(|change| changed_sections(&change.path, new)).collect();
     for name in &touched {
         if section::find(name).is_none_or(|section| level < section.since_level) {
             return Err(violation(&Path::root(), format!("there is no section {name:?}")));
@@ -75,7 +75,7 @@ pub fn check(
     Ok(())
 }
 
-fn sections_of(changed: &str, new: &Tree) -> Vec<String> {
+fn changed_sections(changed: &str, new: &Tree) -> Vec<String> {
     if changed.is_empty() {
         let root = new.root().as_map().map(|map| map.iter().map(|(n, _)| n.to_string()).collect());
         return root.unwrap_or_default();
@@ -93,7 +93,7 @@ fn children(tree: &Tree, section: &str) -> BTreeMap<String, Arc<Node>> {
         .unwrap_or_default()
 }
 
-fn check_users(tree: &Tree) -> Result<(), Violation> {
+fn check_users(tree: &Tree) -> Result<(), ConfigViolation> {
     let mut ids = BTreeMap::new();
     let groups = children(tree, "groups");
     for (name, node) in &groups {
@@ -120,7 +120,7 @@ fn check_users(tree: &Tree) -> Result<(), Violation> {
     Ok(())
 }
 
-fn numeric_id(at: &Path, name: &str, entry: &Node) -> Result<i64, Violation> {
+fn numeric_id(at: &Path, name: &str, entry: &Node) -> Result<i64, ConfigViolation> {
     if !is_name(name) {
         return Err(violation(at, "a name is ^[a-z_][a-z0-9_-]{0,31}$"));
     }
@@ -134,7 +134,7 @@ fn check_user(
     at: &Path,
     user: &Node,
     groups: &BTreeMap<String, Arc<Node>>,
-) -> Result<(), Violation> {
+) -> Result<(), ConfigViolation> {
     let known = |group: &Value| group.as_str().is_some_and(|name| groups.contains_key(name));
     if !user.field("group").is_some_and(known) {
         return Err(violation(&at.child("group"), "there is no such group"));
@@ -161,7 +161,7 @@ fn check_user(
 pub fn administrators(tree: &Tree, credentials: &OrdMap<Arc<str>, Credential>) -> Vec<String> {
     let in_exaadm = |user: &Node| {
         let more = user.field("additional_groups").and_then(Value::as_array);
-        user.text("group") == Some("exaadm")
+        user.string_field("group") == Some("exaadm")
             || more.is_some_and(|more| more.iter().any(|g| g == "exaadm"))
     };
     let has_password =
@@ -179,7 +179,7 @@ pub fn administrators(tree: &Tree, credentials: &OrdMap<Arc<str>, Credential>) -
 fn check_administrators(
     tree: &Tree,
     credentials: &OrdMap<Arc<str>, Credential>,
-) -> Result<(), Violation> {
+) -> Result<(), ConfigViolation> {
     let root = path(&["users", "root"]);
     let root_enabled = tree.value(&root.child("login_enabled")) == Some(Value::Bool(true));
     if !root_enabled {
@@ -193,7 +193,7 @@ fn check_administrators(
 }
 
 /// The schema that covers `at`, with the path it was registered for.
-pub fn schema_of(tree: &Tree, at: &Path) -> Vec<(Path, Value)> {
+pub fn overlapping_schemas(tree: &Tree, at: &Path) -> Vec<(Path, Value)> {
     children(tree, "schemas")
         .into_iter()
         .filter_map(|(name, node)| Some((Path::parse(&name).ok()?, node.to_value())))
@@ -209,7 +209,7 @@ fn has_schemas(tree: &Tree) -> bool {
     tree.at(&["schemas"]).and_then(|node| node.as_map()).is_some_and(|map| !map.is_empty())
 }
 
-fn check_app(tree: &Tree, changes: &[Change]) -> Result<(), Violation> {
+fn check_app(tree: &Tree, changes: &[Change]) -> Result<(), ConfigViolation> {
     if tree.at(&["app"]).is_some_and(|node| node.as_map().is_none()) {
         return Err(violation(&path(&["app"]), "the section must be a map"));
     }
@@ -220,9 +220,9 @@ fn check_app(tree: &Tree, changes: &[Change]) -> Result<(), Violation> {
     for change in changes {
         let at = Path::parse(&change.path).unwrap_or_default();
         if at.section() == "schemas" || at.is_root() {
-            schemas.extend(schema_of(tree, &Path::root()));
+            schemas.extend(overlapping_schemas(tree, &Path::root()));
         } else if at.section() == "app" {
-            schemas.extend(schema_of(tree, &at));
+            schemas.extend(overlapping_schemas(tree, &at));
         }
     }
     for (covered, schema) in schemas {
@@ -233,22 +233,24 @@ fn check_app(tree: &Tree, changes: &[Change]) -> Result<(), Violation> {
 }
 
 /// Checks that a schema is valid JSON Schema, and that its marks for secrets are valid.
-pub fn check_schema(at: &Path, schema: &Value) -> Result<(), Violation> {
-    let checked = tiebeam_schema::check(schema);
-    checked.and_then(|()| tiebeam_schema::check(&relax_secrets(schema))).map_err(invalid_schema(at))
+pub fn check_schema(at: &Path, schema: &Value) -> Result<(), ConfigViolation> {
+    let checked = tiebeam_schema::check_schema(schema);
+    checked
+        .and_then(|()| tiebeam_schema::check_schema(&relax_secrets(schema)))
+        .map_err(invalid_schema(at))
 }
 
-fn invalid_schema(at: &Path) -> impl Fn(tiebeam_schema::Invalid) -> Violation {
+fn invalid_schema(at: &Path) -> impl Fn(tiebeam_schema::InvalidJsonSchema) -> ConfigViolation {
     move |_| violation(at, "its schema is not a valid JSON Schema")
 }
 
 /// Checks one value against one schema. Sealed secrets appear as `{"secret": …}`, so a schema
 /// that marks a path as secret is relaxed there before it is compiled.
-pub fn check_value(at: &Path, schema: &Value, value: &Value) -> Result<(), Violation> {
-    let found = tiebeam_schema::first_finding(&relax_secrets(schema), value);
+pub fn check_value(at: &Path, schema: &Value, value: &Value) -> Result<(), ConfigViolation> {
+    let found = tiebeam_schema::first_violation(&relax_secrets(schema), value);
     match found.map_err(invalid_schema(at))? {
         None => Ok(()),
-        Some(Finding { place, rule }) => Err(Violation {
+        Some(JsonSchemaViolation { value_path: place, rule }) => Err(ConfigViolation {
             at: format!("{at}{place}"),
             why: format!("does not pass its schema at {rule}"),
         }),
@@ -257,18 +259,21 @@ pub fn check_value(at: &Path, schema: &Value, value: &Value) -> Result<(), Viola
 
 /// Checks a secret that is to stand at `place`, before it is sealed, against what the schemas that
 /// mark it say of it: once it is sealed nobody can, apply included.
-pub fn check_secret(tree: &Tree, place: &Path, secret: &Value) -> Result<(), Violation> {
-    for (covered, schema) in schema_of(tree, place) {
-        let mark = covered.covers(place).then(|| mark_of(&schema, &covered, place)).flatten();
-        if let Some(mark) = mark {
-            check_part(place, &schema, &mark, secret)?;
+pub fn check_secret(tree: &Tree, place: &Path, secret: &Value) -> Result<(), ConfigViolation> {
+    for (covered, schema) in overlapping_schemas(tree, place) {
+        let pointer = covered
+            .covers(place)
+            .then(|| secret_schema_pointer(&schema, &covered, place))
+            .flatten();
+        if let Some(pointer) = pointer {
+            check_subschema(place, &schema, &pointer, secret)?;
         }
     }
     Ok(())
 }
 
 /// The JSON pointer at which `schema`, registered for `covered`, marks `place` as secret.
-fn mark_of(schema: &Value, covered: &Path, place: &Path) -> Option<String> {
+fn secret_schema_pointer(schema: &Value, covered: &Path, place: &Path) -> Option<String> {
     let (mut part, mut pointer) = (schema, String::new());
     for name in place.names().skip(covered.depth()) {
         match part["properties"].get(&*name) {
@@ -287,11 +292,16 @@ fn mark_of(schema: &Value, covered: &Path, place: &Path) -> Option<String> {
 
 /// Checks a value against the part of a schema at `pointer`; references in it are those of the
 /// whole schema.
-fn check_part(at: &Path, schema: &Value, pointer: &str, value: &Value) -> Result<(), Violation> {
-    let found = tiebeam_schema::first_finding_in(schema, pointer, value);
+fn check_subschema(
+    at: &Path,
+    schema: &Value,
+    pointer: &str,
+    value: &Value,
+) -> Result<(), ConfigViolation> {
+    let found = tiebeam_schema::first_violation_in(schema, pointer, value);
     match found.map_err(invalid_schema(at))? {
         None => Ok(()),
-        Some(Finding { place, rule }) => Err(Violation {
+        Some(JsonSchemaViolation { value_path: place, rule }) => Err(ConfigViolation {
             at: format!("{at}{place}"),
             why: format!("the secret does not pass its schema at {pointer}{rule}"),
         }),
@@ -304,7 +314,7 @@ pub fn is_secret(schema: &Value) -> bool {
 }
 
 /// The pointers below `at` that `schema` marks as secret and `value` fills, unescaped names.
-pub fn secret_places(schema: &Value, value: &Value, at: &Path, out: &mut Vec<Path>) {
+pub fn collect_secret_paths(schema: &Value, value: &Value, at: &Path, out: &mut Vec<Path>) {
     if is_secret(schema) {
         out.push(at.clone());
         return;
@@ -313,7 +323,7 @@ pub fn secret_places(schema: &Value, value: &Value, at: &Path, out: &mut Vec<Pat
     for (name, value) in object {
         let below = schema["properties"].get(name).or_else(|| schema.get("additionalProperties"));
         if let Some(below) = below {
-            secret_places(below, value, &at.child(name), out);
+            collect_secret_paths(below, value, &at.child(name), out);
         }
     }
 }
@@ -335,7 +345,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_follow_the_wire() {
+    fn names_match_the_api_pattern() {
         for good in ["a", "_x", "alice-2", &"a".repeat(32)] {
             assert!(is_name(good), "{good}");
         }
@@ -354,11 +364,11 @@ mod tests {
     }
 
     #[test]
-    fn secret_places_follow_the_schema() {
+    fn secret_paths_follow_the_schema() {
         let schema = json!({"properties": {"db": {"properties": {"pw": {"secret": true}}}}});
         let mut out = Vec::new();
         let value = json!({"db": {"pw": "x", "host": "h"}});
-        secret_places(&schema, &value, &path(&["app"]), &mut out);
+        collect_secret_paths(&schema, &value, &path(&["app"]), &mut out);
         assert_eq!(out, [path(&["app", "db", "pw"])]);
     }
 

@@ -93,7 +93,7 @@ pub fn restorable() -> impl Iterator<Item = (&'static str, &'static [&'static st
 }
 
 /// The names of the sections that describe devices.
-pub fn of_devices() -> impl Iterator<Item = &'static str> {
+pub fn device_sections() -> impl Iterator<Item = &'static str> {
     let sections = SECTIONS.iter().filter(|section| section.rollback == Rollback::Devices);
     sections.map(|section| section.name)
 }

@@ -125,7 +125,7 @@ impl Setting {
     }
 
     /// The allowed values, in words.
-    pub fn allowed(&self) -> String {
+    pub fn allowed_values(&self) -> String {
         match self.kind {
             SettingType::Int(least, most) => format!("an integer from {least} to {most}"),
             SettingType::Word(words) => format!("one of {}", words.join(", ")),
@@ -149,7 +149,7 @@ impl Setting {
             SettingType::Word(words) => value.as_str().is_some_and(|word| words.contains(&word)),
         };
         let name = || format!("{}.{}", self.section, self.key);
-        if fits { Ok(()) } else { Err(SettingError::Value(name(), self.allowed())) }
+        if fits { Ok(()) } else { Err(SettingError::Value(name(), self.allowed_values())) }
     }
 
     /// The setting's row in `settings_list`.
@@ -158,21 +158,21 @@ impl Setting {
             "value": self.value_in(config),
             "default": self.default_value(),
             "type": self.type_name(),
-            "allowed": self.allowed(),
+            "allowed": self.allowed_values(),
             "description": self.about,
         })
     }
 }
 
 /// An integer setting's value, in a configuration that was validated.
-pub fn integer(config: &Tree, section: &str, key: &str) -> u64 {
+pub fn integer_setting(config: &Tree, section: &str, key: &str) -> u64 {
     let setting = Setting::find(section, key).expect("the program asks for its own settings");
     let value = setting.value_in(config).as_u64();
     value.or_else(|| setting.default_value().as_u64()).unwrap_or(0)
 }
 
 /// A word setting's value.
-pub fn word(config: &Tree, section: &str, key: &str) -> String {
+pub fn string_setting(config: &Tree, section: &str, key: &str) -> String {
     let setting = Setting::find(section, key).expect("the program asks for its own settings");
     setting.value_in(config).as_str().unwrap_or_default().to_owned()
 }

@@ -11,7 +11,8 @@ use serde_json::Value;
 use tiebeam_proto::limits::{CONFIG_LIMITS, CONFIG_RESERVE_BYTES};
 
 /// The way out of a full configuration.
-pub const WAY_OUT: &str = "delete values, or put the fields that devices share into a profile";
+pub const FULL_CONFIG_HINT: &str =
+    "delete values, or put the fields that devices share into a profile";
 
 /// From this share on, a configuration is a problem.
 pub const WARN_PERCENT: usize = 80;
@@ -55,7 +56,7 @@ mod tests {
     use crate::fixture;
     use serde_json::json;
 
-    fn full(level: u32) -> State {
+    fn full_state(level: u32) -> State {
         let mut state = State { feature_level: level, ..fixture::state() };
         let mut count = 0;
         for size in [60_000, 600, 1] {
@@ -74,7 +75,7 @@ mod tests {
     fn a_full_configuration_takes_holds_members_and_lock_outs_from_level_9_on() {
         let long = json!("y".repeat(100));
         for (level, has_reserve) in [(level::MAKERS, false), (level::ACCOUNTS, true)] {
-            let state = full(level);
+            let state = full_state(level);
             let fits = |path: &str| {
                 state.set_within_limit(&state.config, &Path::parse(path).unwrap(), &long).is_ok()
             };
@@ -90,7 +91,7 @@ mod tests {
 
     #[test]
     fn above_the_limit_a_value_may_still_shrink() {
-        let mut state = full(level::ACCOUNTS);
+        let mut state = full_state(level::ACCOUNTS);
         let held = Path::parse("devices/n1/held").unwrap();
         let hold = json!("y".repeat(60_000));
         state.config = state.set_within_limit(&state.config, &held, &hold).unwrap();

@@ -28,7 +28,7 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     /// Whether a newer version could read it: it is not damaged.
-    pub fn is_newer(&self) -> bool {
+    pub fn needs_newer_version(&self) -> bool {
         matches!(self, SnapshotError::Format(_) | SnapshotError::Level(_))
     }
 }
@@ -63,16 +63,22 @@ mod tests {
     use crate::fixture;
 
     #[test]
-    fn what_a_later_version_wrote_is_refused_by_its_number() {
+    fn newer_format_or_level_is_refused() {
         let mut state = fixture::state();
         let text = String::from_utf8(encode(&state)).unwrap();
         assert_eq!(decode(text.as_bytes()).unwrap(), state);
         let newer = text.replacen("tiebeam state 1", "tiebeam state 2", 1);
         let error = decode(newer.as_bytes()).unwrap_err();
-        assert!(error.is_newer() && error.to_string().contains("has format 2"), "{error}");
+        assert!(
+            error.needs_newer_version() && error.to_string().contains("has format 2"),
+            "{error}"
+        );
         state.feature_level = FEATURE_LEVEL + 1;
         let error = decode(&encode(&state)).unwrap_err();
-        assert!(error.is_newer() && error.to_string().contains("newer version"), "{error}");
-        assert!(!decode(b"nonsense").unwrap_err().is_newer());
+        assert!(
+            error.needs_newer_version() && error.to_string().contains("newer version"),
+            "{error}"
+        );
+        assert!(!decode(b"nonsense").unwrap_err().needs_newer_version());
     }
 }

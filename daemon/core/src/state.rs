@@ -98,7 +98,7 @@ impl Credential {
 
 /// The head and the floor of the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Chain {
+pub struct HistoryChain {
     /// Index of the newest record; 0 before the first.
     pub index: u64,
     /// Its hash; zero before the first.
@@ -138,10 +138,10 @@ impl ProofChain {
 /// A checkpoint of time and count, from which State derives the age and number of the later records
 /// of reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReadMark {
+pub struct ReadCheckpoint {
     /// Cluster time of that moment.
     pub clock_us: u64,
-    /// [`Chain::reads`] at that moment.
+    /// [`HistoryChain::reads`] at that moment.
     pub reads: u64,
 }
 
@@ -201,7 +201,7 @@ pub struct State {
     pub shared_key: SharedKey,
     /// Suspect and accepted wall clocks, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub clocks: OrdMap<u32, crate::notice::ClockNote>,
+    pub clocks: OrdMap<u32, crate::node_notice::ClockOffsets>,
     /// Each node's last observation that was applied.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub told: OrdMap<u32, crate::observation::ObservationCursor>,
@@ -248,10 +248,10 @@ pub struct State {
     pub requests: RequestIds,
     /// Secrets in results that may be derived again, until that cluster time.
     pub derived: OrdMap<u64, (u64, Vec<crate::proposal::DerivedSecretRef>)>,
-    pub chain: Chain,
+    pub chain: HistoryChain,
     /// By the newest record's index of their moment; those below `chain.reads_below` are gone.
     #[serde(default)]
-    pub read_marks: OrdMap<u64, ReadMark>,
+    pub read_marks: OrdMap<u64, ReadCheckpoint>,
 }
 
 /// The rule that allows a call.
@@ -295,7 +295,7 @@ impl fmt::Display for AccessRule<'_> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Denied {
+pub enum AccessDenied {
     /// The user is gone.
     #[error("the user {0} does not exist")]
     NoSuchUser(String),
@@ -336,7 +336,7 @@ impl State {
     }
 
     /// Whether the user exists and may log in.
-    pub fn is_enabled(&self, user: &str) -> bool {
+    pub fn is_user_enabled(&self, user: &str) -> bool {
         self.user_field(user, "login_enabled").and_then(Value::as_bool).unwrap_or(false)
     }
 
@@ -348,13 +348,13 @@ impl State {
     }
 
     /// Whether the user is in one of the groups.
-    pub fn is_in_any(&self, user: &str, groups: &[&str]) -> bool {
+    pub fn is_in_any_group(&self, user: &str, groups: &[&str]) -> bool {
         self.groups_of(user).any(|group| groups.contains(&group))
     }
 
     /// Whether the user sees every job: root, members of exaadm and auditor.
-    pub fn sees_every_job(&self, user: &str) -> bool {
-        user == "root" || self.is_in_any(user, &["exaadm", "auditor"])
+    pub fn can_see_all_jobs(&self, user: &str) -> bool {
+        user == "root" || self.is_in_any_group(user, &["exaadm", "auditor"])
     }
 
     /// Checks a caller against what a job needs; says which rule allowed it.
@@ -362,12 +362,12 @@ impl State {
         &self,
         user: &'a str,
         needs: &'a RequiredRights,
-    ) -> Result<AccessRule<'a>, Denied> {
+    ) -> Result<AccessRule<'a>, AccessDenied> {
         if self.credential_revision(user).is_none() {
-            return Err(Denied::NoSuchUser(user.to_owned()));
+            return Err(AccessDenied::NoSuchUser(user.to_owned()));
         }
-        if !self.is_enabled(user) {
-            return Err(Denied::Disabled(user.to_owned()));
+        if !self.is_user_enabled(user) {
+            return Err(AccessDenied::Disabled(user.to_owned()));
         }
         if needs.everyone {
             return Ok(AccessRule::Everyone);
@@ -383,13 +383,16 @@ impl State {
         match needs.groups.iter().find(is_in).map(|group| AccessRule::Group(group)).or_else(permit)
         {
             Some(rule) => Ok(rule),
-            None => Err(Denied::NotAllowed { user: user.to_owned(), allowed: allowed_text(needs) }),
+            None => Err(AccessDenied::NotAllowed {
+                user: user.to_owned(),
+                allowed: allowed_text(needs),
+            }),
         }
     }
 
     /// Whether a user may cancel the jobs of others.
     pub fn may_cancel_any(&self, user: &str) -> bool {
-        user == "root" || self.is_in_any(user, &["exaadm"])
+        user == "root" || self.is_in_any_group(user, &["exaadm"])
     }
 
     /// The live job with this id. The node part of the id must be the one the job was given.

@@ -12,12 +12,12 @@
 mod error;
 mod redacted;
 
-use crate::path::{Path, is_readable};
+use crate::path::{Path, can_round_trip};
 pub use error::TreeError;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 pub(crate) use redacted::RedactedNode;
-use redacted::shown;
+use redacted::redact;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -60,7 +60,7 @@ pub struct Leaf {
 /// A map.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MapNode {
-    children: Children,
+    children: MapChildren,
     /// The revision of the last change at or below this map.
     pub revision: u64,
     hash: Hash,
@@ -68,19 +68,19 @@ pub struct MapNode {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Children {
+enum MapChildren {
     Narrow(OrdMap<Name, Arc<Node>>),
-    Wide { buckets: OrdMap<u8, Bucket>, count: usize },
+    Wide { buckets: OrdMap<u8, ChildBucket>, count: usize },
 }
 
 #[derive(Clone, Debug, Default)]
-struct Bucket {
+struct ChildBucket {
     children: OrdMap<Name, Arc<Node>>,
     hash: Hash,
 }
 
-impl PartialEq for Bucket {
-    fn eq(&self, other: &Bucket) -> bool {
+impl PartialEq for ChildBucket {
+    fn eq(&self, other: &ChildBucket) -> bool {
         self.hash == other.hash
     }
 }
@@ -92,7 +92,7 @@ impl PartialEq for Node {
 }
 
 /// A child that differs between two maps: its name, and what it is in each.
-pub type Difference = (Name, Option<Arc<Node>>, Option<Arc<Node>>);
+pub type ChildDiff = (Name, Option<Arc<Node>>, Option<Arc<Node>>);
 
 impl Node {
     /// The hash of the content.
@@ -121,7 +121,7 @@ impl Node {
     /// The value as users see it: sealed secrets as `{"secret": digest}`.
     pub fn to_value(&self) -> Value {
         match self {
-            Node::Leaf(leaf) => shown(&leaf.value),
+            Node::Leaf(leaf) => redact(&leaf.value),
             Node::Map(map) => Value::Object(
                 map.iter().map(|(name, node)| (name.to_string(), node.to_value())).collect(),
             ),
@@ -147,7 +147,7 @@ impl Node {
     }
 
     /// The text in the child of this name, if there is one.
-    pub fn text(&self, name: &str) -> Option<&str> {
+    pub fn string_field(&self, name: &str) -> Option<&str> {
         self.field(name)?.as_str()
     }
 
@@ -173,7 +173,7 @@ pub fn sealed_text(value: &Value) -> Option<&str> {
 }
 
 /// The stored form of a sealed secret.
-pub fn sealed(text: &str, digest: &str) -> Value {
+pub fn sealed_value(text: &str, digest: &str) -> Value {
     json!({ SEALED: [text, digest] })
 }
 
@@ -181,8 +181,8 @@ impl MapNode {
     /// The children in the order of their names.
     pub fn iter(&self) -> Box<dyn Iterator<Item = (&Name, &Arc<Node>)> + '_> {
         match &self.children {
-            Children::Narrow(children) => Box::new(children.iter()),
-            Children::Wide { buckets, .. } => {
+            MapChildren::Narrow(children) => Box::new(children.iter()),
+            MapChildren::Wide { buckets, .. } => {
                 let mut all: Vec<_> = buckets.values().flat_map(|b| b.children.iter()).collect();
                 all.sort_by(|a, b| a.0.cmp(b.0));
                 Box::new(all.into_iter())
@@ -192,25 +192,29 @@ impl MapNode {
 
     /// The children that are not the same in `other`, by name. What the two maps share is not
     /// looked at.
-    pub fn differences(&self, other: &MapNode) -> Vec<Difference> {
+    pub fn differences(&self, other: &MapNode) -> Vec<ChildDiff> {
         let mut found = Vec::new();
         match (&self.children, &other.children) {
-            (Children::Narrow(old), Children::Narrow(new)) => differences(old, new, &mut found),
-            (Children::Wide { buckets: old, .. }, Children::Wide { buckets: new, .. }) => {
+            (MapChildren::Narrow(old), MapChildren::Narrow(new)) => {
+                diff_children(old, new, &mut found)
+            }
+            (MapChildren::Wide { buckets: old, .. }, MapChildren::Wide { buckets: new, .. }) => {
                 let empty = OrdMap::new();
                 for item in old.diff(new) {
                     match item {
-                        DiffItem::Add(_, new) => differences(&empty, &new.children, &mut found),
-                        DiffItem::Remove(_, old) => differences(&old.children, &empty, &mut found),
+                        DiffItem::Add(_, new) => diff_children(&empty, &new.children, &mut found),
+                        DiffItem::Remove(_, old) => {
+                            diff_children(&old.children, &empty, &mut found)
+                        }
                         DiffItem::Update { old: (_, old), new: (_, new) } => {
-                            differences(&old.children, &new.children, &mut found);
+                            diff_children(&old.children, &new.children, &mut found);
                         }
                     }
                 }
             }
             _ => {
                 let all = |map: &MapNode| map.iter().map(|(n, c)| (n.clone(), c.clone())).collect();
-                differences(&all(self), &all(other), &mut found);
+                diff_children(&all(self), &all(other), &mut found);
             }
         }
         found.sort_by(|a, b| a.0.cmp(&b.0));
@@ -220,16 +224,16 @@ impl MapNode {
     /// The child of this name.
     pub fn get(&self, name: &str) -> Option<&Arc<Node>> {
         match &self.children {
-            Children::Narrow(children) => children.get(name),
-            Children::Wide { buckets, .. } => buckets.get(&bucket_of(name))?.children.get(name),
+            MapChildren::Narrow(children) => children.get(name),
+            MapChildren::Wide { buckets, .. } => buckets.get(&bucket_of(name))?.children.get(name),
         }
     }
 
     /// The number of children.
     pub fn len(&self) -> usize {
         match &self.children {
-            Children::Narrow(children) => children.len(),
-            Children::Wide { count, .. } => *count,
+            MapChildren::Narrow(children) => children.len(),
+            MapChildren::Wide { count, .. } => *count,
         }
     }
 
@@ -240,37 +244,40 @@ impl MapNode {
 
     fn from_children(children: OrdMap<Name, Arc<Node>>, revision: u64) -> MapNode {
         let bytes = 2 + children.iter().map(|(n, c)| n.len() + 4 + c.bytes()).sum::<usize>();
-        let children =
-            if children.len() > NARROW_MAX { widen(children) } else { Children::Narrow(children) };
+        let children = if children.len() > NARROW_MAX {
+            split_into_buckets(children)
+        } else {
+            MapChildren::Narrow(children)
+        };
         let hash = children.hash();
         MapNode { children, revision, hash, bytes }
     }
 
     /// This map with `name` set to `child` or removed.
-    fn with(&self, name: &str, child: Option<Arc<Node>>, revision: u64) -> MapNode {
+    fn with_child(&self, name: &str, child: Option<Arc<Node>>, revision: u64) -> MapNode {
         let old = self.get(name).map_or(0, |node| name.len() + 4 + node.bytes());
         let new = child.as_ref().map_or(0, |node| name.len() + 4 + node.bytes());
-        let children = self.children.with(name, child);
+        let children = self.children.with_child(name, child);
         let hash = children.hash();
         MapNode { children, revision, hash, bytes: self.bytes - old + new }
     }
 }
 
-impl Children {
-    fn with(&self, name: &str, child: Option<Arc<Node>>) -> Children {
+impl MapChildren {
+    fn with_child(&self, name: &str, child: Option<Arc<Node>>) -> MapChildren {
         match self {
-            Children::Narrow(children) => {
-                let children = edit(children, name, child);
+            MapChildren::Narrow(children) => {
+                let children = set_child(children, name, child);
                 if children.len() > NARROW_MAX {
-                    widen(children)
+                    split_into_buckets(children)
                 } else {
-                    Children::Narrow(children)
+                    MapChildren::Narrow(children)
                 }
             }
-            Children::Wide { buckets, count } => {
+            MapChildren::Wide { buckets, count } => {
                 let key = bucket_of(name);
                 let before = buckets.get(&key).map_or(0, |bucket| bucket.children.len());
-                let children = edit(
+                let children = set_child(
                     &buckets.get(&key).map(|b| b.children.clone()).unwrap_or_default(),
                     name,
                     child,
@@ -282,13 +289,13 @@ impl Children {
                 } else {
                     buckets.insert(
                         key,
-                        Bucket { hash: hash_children(b"bucket\0", &children), children },
+                        ChildBucket { hash: hash_children(b"bucket\0", &children), children },
                     );
                 }
                 if count <= NARROW_MAX {
-                    narrow(&buckets)
+                    merge_buckets(&buckets)
                 } else {
-                    Children::Wide { buckets, count }
+                    MapChildren::Wide { buckets, count }
                 }
             }
         }
@@ -296,8 +303,8 @@ impl Children {
 
     fn hash(&self) -> Hash {
         match self {
-            Children::Narrow(children) => hash_children(b"map\0", children),
-            Children::Wide { buckets, .. } => {
+            MapChildren::Narrow(children) => hash_children(b"map\0", children),
+            MapChildren::Wide { buckets, .. } => {
                 let mut hasher = Sha256::new_with_prefix(b"wide\0");
                 for (key, bucket) in buckets {
                     hasher.update([*key]);
@@ -309,10 +316,10 @@ impl Children {
     }
 }
 
-fn differences(
+fn diff_children(
     old: &OrdMap<Name, Arc<Node>>,
     new: &OrdMap<Name, Arc<Node>>,
-    found: &mut Vec<Difference>,
+    found: &mut Vec<ChildDiff>,
 ) {
     found.extend(old.diff(new).map(|item| match item {
         DiffItem::Add(name, new) => (name.clone(), None, Some(new.clone())),
@@ -323,7 +330,7 @@ fn differences(
     }));
 }
 
-fn edit(
+fn set_child(
     children: &OrdMap<Name, Arc<Node>>,
     name: &str,
     child: Option<Arc<Node>>,
@@ -341,7 +348,7 @@ fn edit(
     children
 }
 
-fn widen(children: OrdMap<Name, Arc<Node>>) -> Children {
+fn split_into_buckets(children: OrdMap<Name, Arc<Node>>) -> MapChildren {
     let count = children.len();
     let mut parts: std::collections::BTreeMap<u8, OrdMap<Name, Arc<Node>>> = Default::default();
     for (name, node) in children {
@@ -350,14 +357,14 @@ fn widen(children: OrdMap<Name, Arc<Node>>) -> Children {
     let buckets = parts
         .into_iter()
         .map(|(key, children)| {
-            (key, Bucket { hash: hash_children(b"bucket\0", &children), children })
+            (key, ChildBucket { hash: hash_children(b"bucket\0", &children), children })
         })
         .collect();
-    Children::Wide { buckets, count }
+    MapChildren::Wide { buckets, count }
 }
 
-fn narrow(buckets: &OrdMap<u8, Bucket>) -> Children {
-    Children::Narrow(
+fn merge_buckets(buckets: &OrdMap<u8, ChildBucket>) -> MapChildren {
+    MapChildren::Narrow(
         buckets
             .values()
             .flat_map(|bucket| bucket.children.iter().map(|(n, c)| (n.clone(), c.clone())))
@@ -449,14 +456,14 @@ impl Tree {
     pub fn set(&self, path: &Path, value: &Value, revision: u64) -> Result<Tree, TreeError> {
         let names: Vec<_> = path.names().collect();
         let old = self.get(path);
-        let node = build(path, names.len(), value, old, revision)?;
+        let node = build_node(path, names.len(), value, old, revision)?;
         if old.is_some_and(|old| Arc::ptr_eq(old, &node)) {
             return Ok(self.clone());
         }
         if names.is_empty() && node.as_map().is_none() {
             return Err(TreeError::Root);
         }
-        Ok(Tree { root: replace(&self.root, &names, 0, Some(node), revision)? })
+        Ok(Tree { root: replace_at(&self.root, &names, 0, Some(node), revision)? })
     }
 
     /// The tree in which the map at `path` counts as changed by `revision`. Its content stays.
@@ -466,7 +473,7 @@ impl Tree {
         };
         let node = Arc::new(Node::Map(MapNode { revision, ..map.clone() }));
         let names: Vec<_> = path.names().collect();
-        Ok(Tree { root: replace(&self.root, &names, 0, Some(node), revision)? })
+        Ok(Tree { root: replace_at(&self.root, &names, 0, Some(node), revision)? })
     }
 
     /// The tree without `path`; the same tree if there is nothing.
@@ -478,12 +485,12 @@ impl Tree {
         if self.get(path).is_none() {
             return Ok(self.clone());
         }
-        Ok(Tree { root: replace(&self.root, &names, 0, None, revision)? })
+        Ok(Tree { root: replace_at(&self.root, &names, 0, None, revision)? })
     }
 }
 
 /// Makes the node for `value`, using `old` wherever it is the same.
-fn build(
+fn build_node(
     at: &Path,
     depth: usize,
     value: &Value,
@@ -491,7 +498,7 @@ fn build(
     revision: u64,
 ) -> Result<Arc<Node>, TreeError> {
     // Nesting inside a list counts too, because a snapshot that is too deep cannot be read back.
-    let in_list = |levels| value.is_array() && !is_readable(value, levels);
+    let in_list = |levels| value.is_array() && !can_round_trip(value, levels);
     if CONFIG_LIMITS.2.checked_sub(depth).is_none_or(in_list) {
         return Err(TreeError::TooDeep(at.clone()));
     }
@@ -501,7 +508,7 @@ fn build(
         if leaf.bytes > CONFIG_LIMITS.0 {
             return Err(TreeError::ValueTooLarge(at.clone(), leaf.bytes));
         }
-        return Ok(reuse(Node::Leaf(leaf), old));
+        return Ok(reuse_if_equal(Node::Leaf(leaf), old));
     };
     let mut children = OrdMap::new();
     for (name, value) in object {
@@ -514,20 +521,20 @@ fn build(
         let old = old.and_then(|old| old.as_map()?.get(name));
         children.insert(
             Arc::from(name.as_str()),
-            build(&at.child(name), depth + 1, value, old, revision)?,
+            build_node(&at.child(name), depth + 1, value, old, revision)?,
         );
     }
-    Ok(reuse(Node::Map(MapNode::from_children(children, revision)), old))
+    Ok(reuse_if_equal(Node::Map(MapNode::from_children(children, revision)), old))
 }
 
-fn reuse(node: Node, old: Option<&Arc<Node>>) -> Arc<Node> {
+fn reuse_if_equal(node: Node, old: Option<&Arc<Node>>) -> Arc<Node> {
     match old {
         Some(old) if old.hash() == node.hash() => old.clone(),
         _ => Arc::new(node),
     }
 }
 
-fn replace(
+fn replace_at(
     node: &Arc<Node>,
     names: &[Cow<'_, str>],
     depth: usize,
@@ -546,25 +553,25 @@ fn replace(
     } else {
         let empty = || Arc::new(Node::Map(MapNode::from_children(OrdMap::new(), revision)));
         let next = map.get(first).cloned().unwrap_or_else(empty);
-        Some(replace(&next, names, depth + 1, child, revision)?)
+        Some(replace_at(&next, names, depth + 1, child, revision)?)
     };
-    Ok(Arc::new(Node::Map(map.with(first, below, revision))))
+    Ok(Arc::new(Node::Map(map.with_child(first, below, revision))))
 }
 
 /// A node's form in a snapshot. Unlike a user's value, it has revisions.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Stored {
+enum StoredNode {
     Leaf { v: Value, r: u64 },
-    Map { m: std::collections::BTreeMap<String, Stored>, r: u64 },
+    Map { m: std::collections::BTreeMap<String, StoredNode>, r: u64 },
 }
 
-impl Stored {
-    fn from_node(node: &Node) -> Stored {
+impl StoredNode {
+    fn from_node(node: &Node) -> StoredNode {
         match node {
-            Node::Leaf(leaf) => Stored::Leaf { v: leaf.value.clone(), r: leaf.revision },
-            Node::Map(map) => Stored::Map {
-                m: map.iter().map(|(n, c)| (n.to_string(), Stored::from_node(c))).collect(),
+            Node::Leaf(leaf) => StoredNode::Leaf { v: leaf.value.clone(), r: leaf.revision },
+            Node::Map(map) => StoredNode::Map {
+                m: map.iter().map(|(n, c)| (n.to_string(), StoredNode::from_node(c))).collect(),
                 r: map.revision,
             },
         }
@@ -572,8 +579,8 @@ impl Stored {
 
     fn into_node(self) -> Node {
         match self {
-            Stored::Leaf { v, r } => Node::Leaf(leaf(v, r)),
-            Stored::Map { m, r } => Node::Map(MapNode::from_children(
+            StoredNode::Leaf { v, r } => Node::Leaf(leaf(v, r)),
+            StoredNode::Map { m, r } => Node::Map(MapNode::from_children(
                 m.into_iter().map(|(n, c)| (Arc::from(n), Arc::new(c.into_node()))).collect(),
                 r,
             )),
@@ -583,13 +590,13 @@ impl Stored {
 
 impl Serialize for Tree {
     fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        Stored::from_node(&self.root).serialize(out)
+        StoredNode::from_node(&self.root).serialize(out)
     }
 }
 
 impl<'de> Deserialize<'de> for Tree {
     fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Tree, D::Error> {
-        Ok(Tree { root: Arc::new(Stored::deserialize(input)?.into_node()) })
+        Ok(Tree { root: Arc::new(StoredNode::deserialize(input)?.into_node()) })
     }
 }
 
@@ -620,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_keeps_the_revisions_of_what_it_does_not_touch() {
+    fn untouched_nodes_keep_their_revisions() {
         let one = Tree::new().set(&p("app"), &json!({"a": 1, "b": {"c": 2}}), 1).unwrap();
         let two = one.set(&p("app"), &json!({"a": 1, "b": {"c": 3}}), 2).unwrap();
         assert_eq!(two.revision_at(&p("app/a")), Some(1));
@@ -637,9 +644,9 @@ mod tests {
         for (n, name) in names.iter().enumerate() {
             forward = forward.set(&p(&format!("app/{name}")), &json!(n), n as u64).unwrap();
         }
-        let whole: Map<String, Value> =
+        let all: Map<String, Value> =
             names.iter().enumerate().map(|(n, name)| (name.clone(), json!(n))).collect();
-        let at_once = Tree::new().set(&p("app"), &Value::Object(whole), 9).unwrap();
+        let at_once = Tree::new().set(&p("app"), &Value::Object(all), 9).unwrap();
         assert_eq!(forward.hash(), at_once.hash());
         let mut shrunk = forward;
         for name in &names[60..] {
@@ -657,7 +664,7 @@ mod tests {
         let tree = Tree::new()
             .set(&p("app"), &json!({"list": [1, {"m": 2}], "m": {}, "v": 1.5}), 4)
             .unwrap()
-            .set(&p("ssl/key"), &sealed("sealed1.x", "sha256:00"), 5)
+            .set(&p("ssl/key"), &sealed_value("sealed1.x", "sha256:00"), 5)
             .unwrap();
         let text = serde_json::to_string(&tree).unwrap();
         let back: Tree = serde_json::from_str(&text).unwrap();
@@ -667,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_named() {
+    fn each_limit_has_its_own_error() {
         let tree = Tree::new().set(&p("app/a"), &json!(1), 1).unwrap();
         assert_eq!(tree.set(&p("app/a/b"), &json!(1), 2), Err(TreeError::NotAMap(p("app/a"))));
         assert_eq!(tree.set(&Path::root(), &json!(1), 2), Err(TreeError::Root));

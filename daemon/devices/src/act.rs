@@ -3,11 +3,11 @@
 //! An intent holds the digest of this JSON. A later field must therefore be left out where it has
 //! its default, or a job that an older version began would end in doubt.
 
-use crate::entry::ProbeTarget;
+use crate::device_config::ProbeTarget;
 use crate::firmware::image::ImageFile;
 use crate::pdu::PowerFeed;
-use crate::probe_protocol::{DeviceCredentials, Grant};
-use crate::program::Program;
+use crate::probe_protocol::{DeviceCredentials, ExecGrant};
+use crate::program::SiteProgram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,15 +18,15 @@ pub const NOT_SENT: u8 = 3;
 pub const INCOMPLETE: u8 = 4;
 
 /// Seconds at the end of a request's time in which a BMC gets nothing: its answer may take as long.
-pub const ANSWER_S: u64 = 30;
+pub const BMC_RESPONSE_S: u64 = 30;
 /// Seconds of a cycle's time that are kept for the pause and for switching on.
-pub const BACK_ON_S: u64 = 70;
+pub const POWER_ON_RESERVE_S: u64 = 70;
 /// Seconds in which a request to a BMC or an outlet may begin.
-const BEGIN_S: u64 = 30;
+const SEND_WINDOW_S: u64 = 30;
 
 /// One request to a device, with everything that the probe needs for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Act {
+pub struct DeviceAction {
     /// The device.
     pub target: ProbeTarget,
     /// The credentials that the step needs.
@@ -34,7 +34,7 @@ pub struct Act {
     pub to: DeviceRequest,
     /// The acting node's permission to run a program. That node adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub grant: Option<Result<Grant, String>>,
+    pub grant: Option<Result<ExecGrant, String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,26 +47,26 @@ pub enum DeviceRequest {
     /// Switches outlets on.
     Feed(Vec<PowerFeed>),
     /// Runs a site's program with these further placeholders.
-    Program { program: Program, words: BTreeMap<String, String> },
+    Program { program: SiteProgram, words: BTreeMap<String, String> },
     /// Changes what Slurm does with its `node`; `reason` marks the drain of this job.
     Slurm { change: DrainRequest, node: String, reason: String },
     /// One request of a firmware update. The output is a [`UpdateResponse`].
-    Update(Update),
+    Update(UpdateRequest),
     /// Sends a host into maintenance mode or out of it. The act's target is the vCenter.
     Maintenance { host: String, enters: bool },
     /// One request to the BMC.
     #[serde(untagged)]
-    Power(Power),
+    Power(PowerRequest),
 }
 
 /// A request to a BMC during a firmware update.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Update {
+pub enum UpdateRequest {
     /// Fetch `url` for the `item` at this path, and apply it `at_once` or at the next restart.
     Fetch { url: String, item: String, at_once: bool },
     /// Take the file with the request.
-    Upload(Upload),
+    Upload(ImageUpload),
     /// The BMC restarts itself.
     RestartBmc,
     /// Delete the `task` at this path, if it still waits for a restart.
@@ -77,7 +77,7 @@ pub enum Update {
 
 /// A file for a BMC that does not fetch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upload {
+pub struct ImageUpload {
     pub file: ImageFile,
     /// The path of the item that the file is for.
     pub item: String,
@@ -88,18 +88,18 @@ pub struct Upload {
     pub copy: Option<PathBuf>,
 }
 
-impl Update {
+impl UpdateRequest {
     /// Seconds for the answer. Some BMCs fetch the image before they answer.
-    pub const fn answer_s(&self) -> u64 {
+    pub const fn response_timeout_s(&self) -> u64 {
         match self {
-            Update::Fetch { .. } | Update::ClearQueue { .. } => 120,
-            Update::Upload(_) => 900,
-            Update::RestartBmc | Update::Withdraw { .. } => ANSWER_S,
+            UpdateRequest::Fetch { .. } | UpdateRequest::ClearQueue { .. } => 120,
+            UpdateRequest::Upload(_) => 900,
+            UpdateRequest::RestartBmc | UpdateRequest::Withdraw { .. } => BMC_RESPONSE_S,
         }
     }
 }
 
-/// A BMC's answer to an [`Update`].
+/// A BMC's answer to an [`UpdateRequest`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct UpdateResponse {
     /// `None` if no answer came.
@@ -115,7 +115,7 @@ pub struct UpdateResponse {
 
 impl UpdateResponse {
     /// Whether the BMC said yes; `None` without an answer. Every status but 2xx is a no.
-    pub fn is_yes(&self) -> Option<bool> {
+    pub fn is_accepted(&self) -> Option<bool> {
         self.status.map(|status| (200..300).contains(&status))
     }
 }
@@ -133,7 +133,7 @@ pub enum DrainRequest {
 }
 
 /// The prefix of Tiebeam's drain reasons. The job's id follows.
-pub const DRAIN_MARK: &str = "tiebeam job ";
+pub const DRAIN_REASON_PREFIX: &str = "tiebeam job ";
 /// Slurm's reason for a silent node. Slurm may lift this one by itself, so it is no drain.
 pub const NOT_RESPONDING: &str = "Not responding";
 /// The prefix of the output when somebody else's drain reason was left unchanged.
@@ -142,7 +142,7 @@ pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
 /// A request to a BMC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Power {
+pub enum PowerRequest {
     /// On.
     On,
     /// Off at once.
@@ -153,32 +153,32 @@ pub enum Power {
     Reset,
 }
 
-impl Power {
+impl PowerRequest {
     /// The power that the request leads to, as cells say it.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Power::On | Power::Reset => "on",
-            Power::Off | Power::SoftOff => "off",
+            PowerRequest::On | PowerRequest::Reset => "on",
+            PowerRequest::Off | PowerRequest::SoftOff => "off",
         }
     }
 
     /// On or off, by its word.
-    pub fn named(word: &str) -> Option<Power> {
-        [Power::On, Power::Off].into_iter().find(|power| power.as_str() == word)
+    pub fn from_name(word: &str) -> Option<PowerRequest> {
+        [PowerRequest::On, PowerRequest::Off].into_iter().find(|power| power.as_str() == word)
     }
 }
 
 impl DeviceRequest {
     /// Seconds from the intent after which the step sends nothing.
-    pub fn seconds(&self) -> u64 {
+    pub fn time_limit_s(&self) -> u64 {
         match self {
             DeviceRequest::Ssh => 15,
             DeviceRequest::Power(_)
             | DeviceRequest::Feed(_)
-            | DeviceRequest::Maintenance { .. } => BEGIN_S + ANSWER_S,
-            DeviceRequest::Update(update) => BEGIN_S + update.answer_s(),
-            DeviceRequest::Cycle { down_s, .. } => BEGIN_S + down_s + BACK_ON_S,
-            DeviceRequest::Program { program, .. } => BEGIN_S + program.seconds(),
+            | DeviceRequest::Maintenance { .. } => SEND_WINDOW_S + BMC_RESPONSE_S,
+            DeviceRequest::Update(update) => SEND_WINDOW_S + update.response_timeout_s(),
+            DeviceRequest::Cycle { down_s, .. } => SEND_WINDOW_S + down_s + POWER_ON_RESERVE_S,
+            DeviceRequest::Program { program, .. } => SEND_WINDOW_S + program.effective_timeout_s(),
             DeviceRequest::Slurm { .. } => 30,
         }
     }

@@ -28,10 +28,10 @@ impl Address {
     /// The text is no address. The error does not repeat the text, which may be a URL with a login.
     pub fn parse(text: &str) -> Result<Address, String> {
         let form = "an address is a name, IPv4 or [IPv6] with an optional :port, and no URL";
-        Address::read(text).ok_or_else(|| form.to_owned())
+        Address::try_parse(text).ok_or_else(|| form.to_owned())
     }
 
-    fn read(text: &str) -> Option<Address> {
+    fn try_parse(text: &str) -> Option<Address> {
         if let Ok(ip) = text.parse::<IpAddr>() {
             return Some(Address { host: ip.to_string(), port: None });
         }
@@ -50,7 +50,7 @@ impl Address {
 
     /// The same address with this port, unless it has one.
     #[must_use]
-    pub fn or_port(self, port: Option<u16>) -> Address {
+    pub fn with_default_port(self, port: Option<u16>) -> Address {
         Address { port: self.port.or(port), ..self }
     }
 }
@@ -69,10 +69,10 @@ impl fmt::Display for Address {
 ///
 /// # Errors
 /// An item is none of these, or there are too many addresses.
-pub fn sweep(lists: &[String]) -> Result<BTreeSet<Address>, String> {
+pub fn expand_addresses(lists: &[String]) -> Result<BTreeSet<Address>, String> {
     let mut all = BTreeSet::new();
-    for item in lists.iter().flat_map(|list| hostlist::items(list)) {
-        let texts = match (item.parse::<IpNet>(), Address::read(item)) {
+    for item in lists.iter().flat_map(|list| hostlist::split_items(list)) {
+        let texts = match (item.parse::<IpNet>(), Address::try_parse(item)) {
             (Ok(net), _) => net.hosts().take(SWEPT_MAX + 1).map(|ip| ip.to_string()).collect(),
             (_, Some(_)) => vec![item.to_owned()],
             _ => hostlist::expand(item)?,
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_nothing_else() {
+    fn only_valid_addresses_parse() {
         for (text, shown) in
             [("N1-bmc:8443", "n1-bmc:8443"), ("::1", "[::1]"), ("[0::1]:2", "[::1]:2")]
         {
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_sweep_is_bounded() {
-        let count = |list: &str| sweep(&[list.to_owned()]).map(|all| all.len()).ok();
+        let count = |list: &str| expand_addresses(&[list.to_owned()]).map(|all| all.len()).ok();
         assert_eq!(count("10.2.0.0/24,10.2.[0-1].7,[::1]:443"), Some(256));
         assert_eq!((count("10.0.0.0/8"), count("::/0")), (None, None));
     }

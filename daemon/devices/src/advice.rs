@@ -1,8 +1,8 @@
 //! Advice rules, which suggest an action for a device's status, and their success counts.
 
-use crate::entry::read_fields;
-use crate::registry::Registry;
-use crate::table::Filter;
+use crate::device_config::read_fields;
+use crate::registry::DeviceRegistry;
+use crate::table::RowFilter;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tiebeam_core::act::{DAY_US, PastAct};
@@ -11,7 +11,7 @@ use tiebeam_proto::{Outcome, RpcError};
 /// An entry of the section `advice`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Rule {
+pub struct AdviceRule {
     when: Map<String, Value>,
     /// The job that the rule advises.
     #[serde(rename = "do")]
@@ -25,16 +25,20 @@ pub struct Rule {
     pub name: String,
     /// The conditions of `when`.
     #[serde(skip)]
-    pub filter: Filter,
+    pub filter: RowFilter,
 }
 
-impl Rule {
+impl AdviceRule {
     /// Reads one entry.
     ///
     /// # Errors
     /// Names the field.
-    pub fn read(registry: &Registry, name: &str, fields: &Value) -> Result<Rule, RpcError> {
-        let rule: Rule = read_fields(fields)?;
+    pub fn parse(
+        registry: &DeviceRegistry,
+        name: &str,
+        fields: &Value,
+    ) -> Result<AdviceRule, RpcError> {
+        let rule: AdviceRule = read_fields(fields)?;
         if rule.when.is_empty() {
             return Err(RpcError::invalid("when", "give conditions, such as {state: hung}"));
         }
@@ -42,15 +46,18 @@ impl Rule {
             return Err(RpcError::invalid("do", "give either a job as `do` or a text as `say`"));
         }
         if let Some(program) = rule.with.get("program").and_then(Value::as_str) {
-            registry.task("with", program)?;
+            registry.action_program("with", program)?;
         }
-        let filter = Filter::read(registry, "when", &fields["when"])?;
-        Ok(Rule { name: name.to_owned(), filter, ..rule })
+        let filter = RowFilter::parse(registry, "when", &fields["when"])?;
+        Ok(AdviceRule { name: name.to_owned(), filter, ..rule })
     }
 
     /// Counts the actions that followed this rule, and those that worked. `devices` has each
     /// device's last actions.
-    pub fn record<'a>(&self, devices: impl Iterator<Item = &'a [PastAct]>) -> (usize, usize) {
+    pub fn success_counts<'a>(
+        &self,
+        devices: impl Iterator<Item = &'a [PastAct]>,
+    ) -> (usize, usize) {
         let (mut worked, mut all) = (0, 0);
         for acts in devices {
             for (at, act) in acts.iter().enumerate() {
@@ -65,12 +72,12 @@ impl Rule {
     }
 }
 
-impl Registry {
+impl DeviceRegistry {
     /// The rules in the order in which they are tried.
-    pub fn rules(&self) -> Vec<Rule> {
+    pub fn advice_rules(&self) -> Vec<AdviceRule> {
         self.advice
             .iter()
-            .filter_map(|(name, fields)| Rule::read(self, name, fields).ok())
+            .filter_map(|(name, fields)| AdviceRule::parse(self, name, fields).ok())
             .collect()
     }
 }

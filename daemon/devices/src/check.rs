@@ -29,7 +29,7 @@ pub enum Check {
 }
 
 /// The checks without an argument.
-pub const NAMED: [(&str, Check); 14] = [
+pub const SIMPLE_CHECKS: [(&str, Check); 14] = [
     ("state", Check::State),
     ("echo", Check::Echo),
     ("bmc", Check::Bmc),
@@ -56,8 +56,8 @@ const ALIASES: [(&str, Check); 4] = [
 
 impl Check {
     /// The check of this name.
-    pub fn named(name: &str) -> Check {
-        let plain = NAMED.into_iter().chain(ALIASES).find(|(known, _)| *known == name);
+    pub fn from_name(name: &str) -> Check {
+        let plain = SIMPLE_CHECKS.into_iter().chain(ALIASES).find(|(known, _)| *known == name);
         let is_path = |path: &str| {
             // Users who may only look name paths, so quoting is not the only guard.
             let is_odd = |c: char| c.is_control() || "'\"\\".contains(c);
@@ -76,13 +76,13 @@ impl Check {
     }
 
     /// Whether the one ssh login answers this check.
-    pub const fn logs_in(&self) -> bool {
+    pub const fn uses_ssh(&self) -> bool {
         use Check::{Boot, Df, Jobs, Load, Mount, Ssh, Uptime, Users};
         matches!(self, Ssh | Boot | Uptime | Load | Users | Jobs | Df(_) | Mount(_))
     }
 
     /// Whether the one `sinfo` answers this check.
-    pub const fn asks_slurm(&self) -> bool {
+    pub const fn uses_slurm(&self) -> bool {
         matches!(self, Check::Slurm | Check::Reason | Check::Since)
     }
 }
@@ -95,7 +95,7 @@ impl fmt::Display for Check {
             Check::Mount(path) => write!(out, "mount:{path}"),
             Check::Program(name) => out.write_str(name),
             plain => {
-                let found = NAMED.into_iter().find(|(_, check)| check == plain);
+                let found = SIMPLE_CHECKS.into_iter().find(|(_, check)| check == plain);
                 out.write_str(found.map_or("", |(name, _)| name))
             }
         }
@@ -104,7 +104,7 @@ impl fmt::Display for Check {
 
 impl From<String> for Check {
     fn from(name: String) -> Check {
-        Check::named(&name)
+        Check::from_name(&name)
     }
 }
 

@@ -49,9 +49,9 @@ impl TryFrom<Value> for Condition {
 
 impl Condition {
     /// Whether a cell with this value meets the condition.
-    pub fn holds(&self, value: &Value) -> bool {
+    pub fn matches(&self, value: &Value) -> bool {
         match (self, value) {
-            (Condition::Any(all), _) => all.iter().any(|one| one.holds(value)),
+            (Condition::Any(all), _) => all.iter().any(|one| one.matches(value)),
             (Condition::Is(wanted), Value::String(text)) => wanted == text,
             (Condition::Is(wanted), Value::Bool(flag)) => wanted.parse() == Ok(*flag),
             (Condition::Is(wanted), Value::Number(number)) => {
@@ -95,7 +95,7 @@ mod tests {
             json!([["hung", "off"], "off", "up"]),
         ] {
             let condition = Condition::try_from(row[0].clone()).unwrap();
-            assert!(condition.holds(&row[1]) && !condition.holds(&row[2]), "{row}");
+            assert!(condition.matches(&row[1]) && !condition.matches(&row[2]), "{row}");
         }
         assert!(Condition::try_from(json!("<=1")).is_err());
     }

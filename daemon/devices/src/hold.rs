@@ -16,7 +16,7 @@ pub struct Hold {
     pub job: Option<String>,
     /// The steps that `device_return` undoes. Each is recorded before it is done.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub undo: BTreeSet<Undo>,
+    pub undo: BTreeSet<EvacuationStep>,
     /// `up`, `on` or `off`: what `device_return` waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was: Option<String>,
@@ -28,7 +28,7 @@ pub struct Hold {
 /// A way in which a machine was taken out of service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Undo {
+pub enum EvacuationStep {
     /// Maintenance mode.
     Vcenter,
     /// A drain.
@@ -39,13 +39,13 @@ pub enum Undo {
 
 impl Hold {
     /// The hold on a device.
-    pub fn on(config: &Tree, device: &str) -> Option<Hold> {
+    pub fn for_device(config: &Tree, device: &str) -> Option<Hold> {
         let node = config.at(&["devices", device, "held"])?;
         let mut hold: Hold = serde_json::from_value(node.to_value()).ok()?;
         // A later account of the holder's name must not pass the hold.
         let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };
         if let Some(Hold { by, .. }) = personal
-            && account::created_in(config, by) > Some(node.revision())
+            && account::creation_revision(config, by) > Some(node.revision())
         {
             by.push_str(" (deleted)");
         }
@@ -53,19 +53,19 @@ impl Hold {
     }
 
     /// The part of the hold that a person made.
-    pub fn personal(&self) -> Option<&Hold> {
+    pub fn user_hold(&self) -> Option<&Hold> {
         if self.job.is_some() { self.over.as_deref() } else { Some(self) }
     }
 
     /// Whether a job of this user may act. `whole` is its parent job, if any.
-    pub fn admits(&self, user: &str, whole: Option<&str>) -> bool {
-        self.job.as_deref().map_or(self.by == user, |job| Some(job) == whole)
+    pub fn allows_action(&self, user: &str, parent: Option<&str>) -> bool {
+        self.job.as_deref().map_or(self.by == user, |job| Some(job) == parent)
     }
 }
 
 impl std::fmt::Display for Hold {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "held by {}: {}", self.by, crate::cell::line(&self.why))?;
+        write!(out, "held by {}: {}", self.by, crate::check_result::sanitize_line(&self.why))?;
         self.job.iter().try_for_each(|job| write!(out, " (job {job})"))
     }
 }

@@ -1,11 +1,11 @@
 //! Pure rules for devices: machines that the cluster manages, and that need not run the daemon.
 //!
-//! The [`registry`] holds each device's [`entry`]; [`select`] and [`hostlist`] choose among the
+//! The [`registry`] holds each device's [`device_config`]; [`select`] and [`hostlist`] choose among the
 //! devices. Jobs send an [`probe_protocol`] to the probe, the
-//! process that talks to devices. The probe answers with a [`cell`] for each [`check`]; [`state`]
+//! process that talks to devices. The probe answers with a [`check_result`] for each [`check`]; [`state`]
 //! and [`table`] draw the conclusions, and [`advice`] names what to do.
 //!
-//! An [`act`] is one request that changes something. The `ladder` chooses among such requests by
+//! An [`act`] is one request that changes something. The `escalation` chooses among such requests by
 //! a [`machine_status`] of the machine, and the [`restart_watch`] says whether the machine has
 //! restarted.
 //!
@@ -14,13 +14,14 @@
 pub mod act;
 pub mod address;
 pub mod advice;
-pub mod cell;
 pub mod check;
+pub mod check_result;
 pub mod condition;
-pub mod entry;
+pub mod device_config;
+mod escalation;
+pub mod escalation_step;
 pub mod firmware;
 pub mod hold;
-mod ladder;
 pub mod machine_status;
 mod outlet;
 pub mod pdu;
@@ -28,7 +29,6 @@ pub mod probe_protocol;
 pub mod program;
 pub mod registry;
 pub mod restart_watch;
-pub mod rung;
 pub mod select;
 pub mod slurm;
 pub mod state;

@@ -1,7 +1,7 @@
 //! A machine's status from one poll. Jobs record it, so the fields are a stored format.
 
-use crate::cell::{CheckFailure, CheckFailureKind};
 use crate::check::Check;
+use crate::check_result::{CheckFailure, CheckFailureKind};
 use crate::probe_protocol::DeviceReport;
 use crate::state::DeviceState;
 use serde::{Deserialize, Serialize};
@@ -24,16 +24,16 @@ pub struct MachineStatus {
 
 impl MachineStatus {
     /// Reads the cells of [`CHECKS`].
-    pub fn of(finding: &DeviceReport) -> MachineStatus {
-        let text = |check: Check, part: &str| match finding.cells.get(&check) {
+    pub fn from_report(report: &DeviceReport) -> MachineStatus {
+        let text = |check: Check, part: &str| match report.cells.get(&check) {
             Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
             Some(Err(failure)) => Err(failure.clone()),
-            _ => Err(CheckFailureKind::Skipped.because(format!("the device has no {part}"))),
+            _ => Err(CheckFailureKind::Skipped.with_reason(format!("the device has no {part}"))),
         };
         // A poll that ran out of time gives the last known state.
-        let is_fresh = !matches!(finding.cells.get(&Check::State), Some(Err(_)));
+        let is_fresh = !matches!(report.cells.get(&Check::State), Some(Err(_)));
         MachineStatus {
-            state: finding.state.filter(|_| is_fresh),
+            state: report.state.filter(|_| is_fresh),
             power: text(Check::Power, "BMC"),
             login: text(Check::Ssh, "ssh").map(drop),
             boot: text(Check::Boot, "ssh").ok(),
@@ -46,7 +46,7 @@ impl MachineStatus {
     }
 
     /// Whether anything of the machine itself answers.
-    pub fn answers(&self) -> bool {
+    pub fn is_responsive(&self) -> bool {
         matches!(self.state, Some(DeviceState::Up | DeviceState::Partly))
     }
 
@@ -56,7 +56,7 @@ impl MachineStatus {
     }
 
     /// Whether sshd runs and the keys do not fit. No restart mends that.
-    pub fn denies(&self) -> bool {
+    pub fn has_ssh_key_problem(&self) -> bool {
         self.login.as_ref().is_err_and(|failure| match failure.fault {
             CheckFailureKind::Refused => !failure.why.contains("closed"),
             fault => fault == CheckFailureKind::Changed,

@@ -1,29 +1,29 @@
 //! Finds the PDU outlets that power a device, and whether other devices share them.
 
 use crate::address::Address;
-use crate::entry::Device;
+use crate::device_config::Device;
 use crate::pdu::PowerFeed;
-use crate::registry::{Registry, find};
-use crate::select::texts;
+use crate::registry::{DeviceRegistry, find_entry};
+use crate::select::string_items;
 use tiebeam_proto::RpcError;
 
 /// `pdu7` of `pdu7:12`.
-fn unit(outlet: &str) -> &str {
+fn pdu_name(outlet: &str) -> &str {
     outlet.split_once(':').map_or(outlet, |(unit, _)| unit)
 }
 
-impl Registry {
+impl DeviceRegistry {
     /// The outlet of this name.
     ///
     /// # Errors
     /// The name is malformed, or its device is no power distribution unit.
-    pub fn feed(&self, name: &str) -> Result<PowerFeed, RpcError> {
+    pub fn power_feed(&self, name: &str) -> Result<PowerFeed, RpcError> {
         let form = || RpcError::invalid("outlets", "write DEVICE:NUMBER, of a device with `pdu`");
         let (unit, outlet) = name.split_once(':').ok_or_else(form)?;
-        find(&self.devices, ("outlets", "device"), unit)?;
+        find_entry(&self.devices, ("outlets", "device"), unit)?;
         let Device { entry, target } = self.device(unit)?;
         let pdu = entry.pdu.ok_or_else(form)?;
-        let (control, status) = pdu.switches(outlet).ok_or_else(form)?;
+        let (control, status) = pdu.outlet_switches(outlet).ok_or_else(form)?;
         let address = Address { port: pdu.port.or(Some(161)), ..target.address };
         let credential = pdu.credential.unwrap_or_default();
         Ok(PowerFeed { name: name.to_owned(), address, credential, control, status })
@@ -32,18 +32,22 @@ impl Registry {
     /// The registry with only the devices that an act on `device` looks up: its units, and what
     /// else hangs on those. Hundreds of acts run at once, each with its own copy.
     #[must_use]
-    pub fn around(mut self, device: &Device) -> Registry {
-        let is_near = |name: &str| device.entry.outlets.iter().any(|own| unit(own) == unit(name));
-        self.devices.retain(|name, entry| is_near(name) || texts(&entry["outlets"]).any(is_near));
+    pub fn retain_pdu_neighbors(mut self, device: &Device) -> DeviceRegistry {
+        let is_near =
+            |name: &str| device.entry.outlets.iter().any(|own| pdu_name(own) == pdu_name(name));
+        self.devices
+            .retain(|name, entry| is_near(name) || string_items(&entry["outlets"]).any(is_near));
         self
     }
 
     /// Whether a device other than `device` hangs on this outlet, however it writes the number.
-    pub fn is_shared(&self, feed: &PowerFeed, device: &str) -> bool {
+    pub fn is_outlet_shared(&self, feed: &PowerFeed, device: &str) -> bool {
         let others = self.devices.iter().filter(|(name, _)| *name != device);
-        let outlets = others.flat_map(|(_, entry)| texts(&entry["outlets"]));
-        let of_unit = outlets.filter(|name| unit(name) == unit(&feed.name));
-        of_unit.filter_map(|name| self.feed(name).ok()).any(|other| other.control == feed.control)
+        let outlets = others.flat_map(|(_, entry)| string_items(&entry["outlets"]));
+        let of_unit = outlets.filter(|name| pdu_name(name) == pdu_name(&feed.name));
+        of_unit
+            .filter_map(|name| self.power_feed(name).ok())
+            .any(|other| other.control == feed.control)
     }
 }
 
@@ -59,12 +63,15 @@ mod tests {
             "pdu7": pdu, "pdu8": pdu, "n1": {"outlets": ["pdu7:12", "pdu7:13"]},
             "n2": {"outlets": ["pdu7:1.1.012"]}, "n3": {"outlets": ["pdu8:13"]},
         });
-        let all =
-            Registry { devices: serde_json::from_value(devices).unwrap(), ..Registry::default() };
-        let near = all.clone().around(&all.device("n1").unwrap());
+        let all = DeviceRegistry {
+            devices: serde_json::from_value(devices).unwrap(),
+            ..DeviceRegistry::default()
+        };
+        let near = all.clone().retain_pdu_neighbors(&all.device("n1").unwrap());
         assert!(near.devices.keys().eq(["n1", "n2", "pdu7"]));
         for registry in [all, near] {
-            let is_shared = |name| registry.is_shared(&registry.feed(name).unwrap(), "n1");
+            let is_shared =
+                |name| registry.is_outlet_shared(&registry.power_feed(name).unwrap(), "n1");
             assert_eq!(["pdu7:12", "pdu7:13"].map(is_shared), [true, false]);
         }
     }

@@ -15,7 +15,7 @@ const SENTRY_STATUS: &str = "1.3.6.1.4.1.1718.3.2.3.1.5";
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a map such as {kind: apc, credential: pdus}")]
 pub struct Pdu {
-    kind: Option<Make>,
+    kind: Option<PduKind>,
     /// The name of the write community.
     pub credential: Option<String>,
     pub(crate) port: Option<u16>,
@@ -25,12 +25,12 @@ pub struct Pdu {
     /// The object to which `off` is written, if that is not `oid`.
     off_oid: Option<String>,
     /// The object that is read, if that is not `oid`.
-    status: Option<Status>,
+    status: Option<PduStatusObject>,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a map such as {oid: 1.3.6.1.4.1.9, on: 7, off: 8}")]
-struct Status {
+struct PduStatusObject {
     oid: String,
     on: i64,
     off: i64,
@@ -38,7 +38,7 @@ struct Status {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Make {
+enum PduKind {
     Apc,
     Sentry3,
     Oid,
@@ -46,7 +46,7 @@ enum Make {
 
 /// An SNMP object and the values that stand for on and off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Switch {
+pub struct SnmpSwitch {
     /// The object.
     pub oid: Vec<u64>,
     /// Its value for on.
@@ -67,24 +67,27 @@ pub struct PowerFeed {
     pub address: Address,
     /// The name of the write community.
     pub credential: String,
-    pub control: Switch,
-    pub status: Switch,
+    pub control: SnmpSwitch,
+    pub status: SnmpSwitch,
 }
 
 impl Pdu {
     /// Control and status of one outlet.
-    pub(crate) fn switches(&self, outlet: &str) -> Option<(Switch, Switch)> {
+    pub(crate) fn outlet_switches(&self, outlet: &str) -> Option<(SnmpSwitch, SnmpSwitch)> {
         let object = |column: &str| {
             let numbers = column.trim_matches('.').split('.').chain(outlet.split('.'));
             numbers.map(|n| n.parse::<u32>().ok().map(u64::from)).collect::<Option<Vec<_>>>()
         };
-        let switch =
-            |column: &str, on, off| Some(Switch { oid: object(column)?, on, off, off_oid: None });
+        let switch = |column: &str, on, off| {
+            Some(SnmpSwitch { oid: object(column)?, on, off, off_oid: None })
+        };
         match self.kind? {
-            Make::Apc => switch(APC_CONTROL, 1, 2).zip(switch(APC_CONTROL, 1, 2)),
-            Make::Sentry3 if !outlet.contains('.') => self.switches(&format!("1.1.{outlet}")),
-            Make::Sentry3 => switch(SENTRY_CONTROL, 1, 2).zip(switch(SENTRY_STATUS, 1, 0)),
-            Make::Oid => {
+            PduKind::Apc => switch(APC_CONTROL, 1, 2).zip(switch(APC_CONTROL, 1, 2)),
+            PduKind::Sentry3 if !outlet.contains('.') => {
+                self.outlet_switches(&format!("1.1.{outlet}"))
+            }
+            PduKind::Sentry3 => switch(SENTRY_CONTROL, 1, 2).zip(switch(SENTRY_STATUS, 1, 0)),
+            PduKind::Oid => {
                 let mut control = switch(self.oid.as_ref()?, self.on?, self.off?)?;
                 let status = match &self.status {
                     Some(status) => switch(&status.oid, status.on, status.off)?,
@@ -105,10 +108,10 @@ impl Pdu {
     pub fn check(&self) -> Result<(), RpcError> {
         let form =
             "give `kind` and `credential`; with kind oid also a numeric `oid`, `on` and `off`";
-        if self.kind != Some(Make::Oid) && (self.status.is_some() || self.off_oid.is_some()) {
+        if self.kind != Some(PduKind::Oid) && (self.status.is_some() || self.off_oid.is_some()) {
             return Err(RpcError::invalid("pdu", "`status` and `off_oid` need `kind: oid`"));
         }
-        let is_whole = self.credential.is_some() && self.switches("1").is_some();
-        if is_whole { Ok(()) } else { Err(RpcError::invalid("pdu", form)) }
+        let is_complete = self.credential.is_some() && self.outlet_switches("1").is_some();
+        if is_complete { Ok(()) } else { Err(RpcError::invalid("pdu", form)) }
     }
 }

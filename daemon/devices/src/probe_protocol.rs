@@ -3,13 +3,13 @@
 //! These types travel as JSON between members of two versions, and to a program on disk that may be
 //! newer than the daemon. Fields are therefore only added, each with a default.
 
-use crate::cell::{Cell, CheckFailure};
 use crate::check::Check;
-use crate::entry::{MachineIdentity, Pins, ProbeTarget};
-use crate::firmware::inventory::{Depth, Inventory};
-use crate::program::Program;
+use crate::check_result::{Cell, CheckFailure};
+use crate::device_config::{MachineIdentity, Pins, ProbeTarget};
+use crate::firmware::inventory::{Inventory, PollDepth};
+use crate::program::SiteProgram;
 use crate::state::DeviceState;
-use crate::vcenter::Host;
+use crate::vcenter::VcenterHost;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ pub struct DeviceCredential {
 
 impl DeviceCredential {
     /// A foreign text without the opened secret, also where the text quotes it as JSON.
-    pub fn mask(&self, text: &str) -> String {
+    pub fn mask_secret(&self, text: &str) -> String {
         let quoted = Value::from(self.secret.as_str()).to_string();
         text.replace(&quoted[1..quoted.len() - 1], "[secret]").replace(&self.secret, "[secret]")
     }
@@ -50,14 +50,14 @@ pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
 /// A look at devices that changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Survey {
+pub struct DeviceSurvey {
     pub question: SurveyKind,
     /// The devices, each with its checks.
     pub targets: Vec<(ProbeTarget, Vec<Check>)>,
     /// The credentials that devices and programs name.
     pub logins: DeviceCredentials,
     /// The programs that checks name.
-    pub programs: BTreeMap<String, Program>,
+    pub programs: BTreeMap<String, SiteProgram>,
     /// Seconds for the whole survey.
     pub timeout_s: u64,
     /// Seconds for which an earlier answer is good enough.
@@ -82,14 +82,14 @@ pub enum SurveyKind {
     /// Every system behind a Redfish service, by the first of these credentials that is taken.
     Discover(Vec<String>),
     /// The machine and its firmware.
-    Firmware(Depth),
+    Firmware(PollDepth),
     /// One host of a vCenter, or all hosts. The target is the vCenter.
     Hosts(Option<String>),
 }
 
 impl SurveyKind {
     /// Seconds for one machine. A BMC needs about a second for each firmware item.
-    pub const fn seconds(&self) -> u64 {
+    pub const fn timeout_s(&self) -> u64 {
         if matches!(self, SurveyKind::Firmware(_)) { 300 } else { 60 }
     }
 }
@@ -97,7 +97,7 @@ impl SurveyKind {
 /// A node's permission to run a site's program.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Grant {
+pub struct ExecGrant {
     /// The file that `exec.allow` names.
     pub program: PathBuf,
     /// The user and group to change to.
@@ -111,9 +111,9 @@ pub struct ProbeRequest {
     /// Tells the answers apart.
     pub number: u64,
     /// With opened secrets.
-    pub survey: Survey,
+    pub survey: DeviceSurvey,
     /// For each program, what this member's own settings say.
-    pub grants: BTreeMap<String, Result<Grant, String>>,
+    pub grants: BTreeMap<String, Result<ExecGrant, String>>,
 }
 
 /// Findings by device, or why there are none.
@@ -131,7 +131,7 @@ pub struct DeviceReport {
     /// The keys that were seen.
     pub pins: Pins,
     /// The device's system; in a discovery, all systems.
-    pub systems: Vec<System>,
+    pub systems: Vec<BmcSystem>,
     /// The credential that a discovered BMC took.
     pub credential: Option<String>,
     /// The IP addresses of the device.
@@ -141,12 +141,12 @@ pub struct DeviceReport {
     pub firmware: Option<Inventory>,
     /// The answer to [`SurveyKind::Hosts`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<VcenterHost>,
 }
 
 impl DeviceReport {
     /// The finding of a device at which no member could look.
-    pub fn missed(checks: &[Check], failure: &CheckFailure) -> DeviceReport {
+    pub fn all_failed(checks: &[Check], failure: &CheckFailure) -> DeviceReport {
         DeviceReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
             state: checks.contains(&Check::State).then_some(DeviceState::Unknown),
@@ -155,7 +155,7 @@ impl DeviceReport {
     }
 
     /// The failures of checks that gave no value.
-    pub fn misses(&self) -> impl Iterator<Item = &CheckFailure> {
+    pub fn failures(&self) -> impl Iterator<Item = &CheckFailure> {
         self.cells.values().filter_map(|cell| cell.as_ref().err())
     }
 
@@ -168,7 +168,7 @@ impl DeviceReport {
 /// A computer as its BMC describes it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct System {
+pub struct BmcSystem {
     /// Its id in Redfish; the enclosure of a controller without systems has none.
     pub system: Option<String>,
     #[serde(flatten)]

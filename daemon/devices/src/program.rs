@@ -1,6 +1,6 @@
 //! A site's own check or task: its definition, and how its output is read.
 
-use crate::cell::{self, Cell, CheckFailureKind};
+use crate::check_result::{self, Cell, CheckFailureKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 use tiebeam_proto::RpcError;
@@ -11,10 +11,10 @@ const DETAILS_MAX: usize = 32;
 /// An entry of the section `programs`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Program {
+pub struct SiteProgram {
     /// The program and its arguments, with placeholders.
     pub argv: Vec<String>,
-    pub on: RunOn,
+    pub on: ProgramLocation,
     /// The form of its output.
     pub reads: OutputFormat,
     /// Seconds that it may take.
@@ -31,7 +31,7 @@ pub struct Program {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum RunOn {
+pub enum ProgramLocation {
     /// On the member that looks.
     #[default]
     Member,
@@ -55,11 +55,11 @@ pub enum OutputFormat {
 }
 
 /// A program's cell, and further values by name.
-pub type Reading = (Cell, Map<String, Value>);
+pub type ProgramResult = (Cell, Map<String, Value>);
 
-impl Program {
+impl SiteProgram {
     /// Seconds that the program gets. Nagios plug-ins expect 10.
-    pub fn seconds(&self) -> u64 {
+    pub fn effective_timeout_s(&self) -> u64 {
         self.timeout_s.unwrap_or(if self.acts { 600 } else { 10 }).into()
     }
 
@@ -71,13 +71,13 @@ impl Program {
         let first = self.argv.first().map_or("", String::as_str);
         let (field, why) = if first.is_empty() || first.contains('{') {
             ("argv", "begin with the program, without a placeholder")
-        } else if self.on == RunOn::Member && !first.starts_with('/') {
+        } else if self.on == ProgramLocation::Member && !first.starts_with('/') {
             ("argv", "give the program's absolute path, as exec.allow has it")
-        } else if !(1..=if self.acts { 86_400 } else { 50 }).contains(&self.seconds()) {
+        } else if !(1..=if self.acts { 86_400 } else { 50 }).contains(&self.effective_timeout_s()) {
             ("timeout_s", "give 1 to 50 seconds; with `acts: true` up to 86400")
         } else if self.rekeys && !self.acts {
             ("rekeys", "only a program with `acts: true` changes keys")
-        } else if self.on == RunOn::Device && self.credential.is_some() {
+        } else if self.on == ProgramLocation::Device && self.credential.is_some() {
             ("credential", "only a program with `on: member` gets a credential")
         } else {
             return Ok(());
@@ -88,50 +88,55 @@ impl Program {
 
 impl OutputFormat {
     /// Reads how a program ended; `status` is `None` after a signal.
-    pub fn read(self, status: Option<i32>, output: &str, errors: &str) -> Reading {
+    pub fn parse_output(self, status: Option<i32>, output: &str, errors: &str) -> ProgramResult {
         let first = output.lines().next().unwrap_or_default();
-        let said = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
+        let message = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
         let unreadable =
-            |form: &str| CheckFailureKind::Failed.because(format!("no {form}: {first}"));
+            |form: &str| CheckFailureKind::Failed.with_reason(format!("no {form}: {first}"));
         let cell = match (self, status) {
-            (OutputFormat::Nagios, Some(0)) => cell::ok(),
+            (OutputFormat::Nagios, Some(0)) => check_result::ok(),
             (OutputFormat::Nagios, Some(1)) => {
-                Err(CheckFailureKind::Bad.because(format!("warning: {said}")))
+                Err(CheckFailureKind::Bad.with_reason(format!("warning: {message}")))
             }
             (OutputFormat::Nagios, Some(2)) => {
-                Err(CheckFailureKind::Bad.because(format!("critical: {said}")))
+                Err(CheckFailureKind::Bad.with_reason(format!("critical: {message}")))
             }
-            (OutputFormat::Text, Some(0)) => Ok(cell::line(first).into()),
-            (OutputFormat::Number, Some(0)) => number(first).ok_or_else(|| unreadable("number")),
+            (OutputFormat::Text, Some(0)) => Ok(check_result::sanitize_line(first).into()),
+            (OutputFormat::Number, Some(0)) => {
+                parse_number(first).ok_or_else(|| unreadable("number"))
+            }
             (OutputFormat::Json, Some(0)) => match serde_json::from_str(output) {
                 Ok(Value::Object(members)) => {
-                    let flat = members.iter().map(|(key, value)| (cell::line(key), scalar(value)));
-                    return (cell::ok(), flat.take(DETAILS_MAX).collect());
+                    let flat = members
+                        .iter()
+                        .map(|(key, value)| (check_result::sanitize_line(key), to_scalar(value)));
+                    return (check_result::ok(), flat.take(DETAILS_MAX).collect());
                 }
-                Ok(value) => Ok(scalar(&value)),
+                Ok(value) => Ok(to_scalar(&value)),
                 Err(_) => Err(unreadable("JSON")),
             },
             (_, Some(status)) => {
-                Err(CheckFailureKind::Failed.because(format!("exit status {status}: {said}")))
+                Err(CheckFailureKind::Failed
+                    .with_reason(format!("exit status {status}: {message}")))
             }
-            (_, None) => Err(CheckFailureKind::Failed.because("a signal ended the program")),
+            (_, None) => Err(CheckFailureKind::Failed.with_reason("a signal ended the program")),
         };
         (cell, if self == OutputFormat::Nagios { performance_data(output) } else { Map::new() })
     }
 }
 
 /// A number that every protocol can carry: XML-RPC has no integer beyond 64 bits with a sign.
-pub fn number(text: &str) -> Option<Value> {
-    let whole = text.trim().parse::<i64>().ok().map(Number::from);
-    whole.or_else(|| Number::from_f64(text.trim().parse().ok()?)).map(Value::Number)
+pub fn parse_number(text: &str) -> Option<Value> {
+    let integer = text.trim().parse::<i64>().ok().map(Number::from);
+    integer.or_else(|| Number::from_f64(text.trim().parse().ok()?)).map(Value::Number)
 }
 
-fn scalar(value: &Value) -> Value {
+fn to_scalar(value: &Value) -> Value {
     match value {
         Value::Null | Value::Bool(_) => value.clone(),
-        Value::Number(given) => number(&given.to_string()).into(),
-        Value::String(text) => cell::line(text).into(),
-        nested => cell::line(&nested.to_string()).into(),
+        Value::Number(given) => parse_number(&given.to_string()).into(),
+        Value::String(text) => check_result::sanitize_line(text).into(),
+        nested => check_result::sanitize_line(&nested.to_string()).into(),
     }
 }
 
@@ -149,7 +154,7 @@ fn performance_data(output: &str) -> Map<String, Value> {
     let read = |item: &str| {
         let (label, value) = item.rsplit_once('=')?;
         let value = value.split(';').next()?.trim_end_matches(|c: char| !c.is_ascii_digit());
-        Some((cell::line(label.trim_matches('\'')), number(value)?))
+        Some((check_result::sanitize_line(label.trim_matches('\'')), parse_number(value)?))
     };
     items.filter_map(read).take(DETAILS_MAX).collect()
 }
@@ -162,13 +167,13 @@ mod tests {
     #[test]
     fn a_plug_in_is_read_by_status_line_and_performance_data() {
         let output = "DISK low | '/my disk'=2643MB;5;6 x=U\nmore text\n| time=0.25s\nn=-3%";
-        let (cell, details) = OutputFormat::Nagios.read(Some(1), output, "");
-        assert_eq!(cell, Err(CheckFailureKind::Bad.because("warning: DISK low")));
+        let (cell, details) = OutputFormat::Nagios.parse_output(Some(1), output, "");
+        assert_eq!(cell, Err(CheckFailureKind::Bad.with_reason("warning: DISK low")));
         assert_eq!(json!(details), json!({"/my disk": 2643, "time": 0.25, "n": -3}));
     }
 
     #[test]
-    fn output_that_is_not_what_it_should_be_is_never_ok() {
+    fn unexpected_output_is_never_ok() {
         for (form, status, output) in [
             (OutputFormat::Nagios, Some(3), "UNKNOWN"),
             (OutputFormat::Nagios, None, "OK"),
@@ -177,11 +182,11 @@ mod tests {
             (OutputFormat::Json, Some(0), "{"),
         ] {
             assert_eq!(
-                form.read(status, output, "").0.unwrap_err().fault,
+                form.parse_output(status, output, "").0.unwrap_err().fault,
                 CheckFailureKind::Failed
             );
         }
-        assert_eq!(OutputFormat::Number.read(Some(0), " 4\n", "").0, Ok(json!(4)));
-        assert_eq!(OutputFormat::Json.read(Some(0), r#"{"a": [1]}"#, "").1["a"], "[1]");
+        assert_eq!(OutputFormat::Number.parse_output(Some(0), " 4\n", "").0, Ok(json!(4)));
+        assert_eq!(OutputFormat::Json.parse_output(Some(0), r#"{"a": [1]}"#, "").1["a"], "[1]");
     }
 }

@@ -1,13 +1,13 @@
 //! The sections of the configuration that describe devices.
 //!
-//! A job reads a [`Registry`], edits the copy, has [`Registry::check`] look at the whole, and
+//! A job reads a [`DeviceRegistry`], edits the copy, has [`DeviceRegistry::check`] look at the whole, and
 //! writes the difference.
 
 use crate::check::{self, Check};
-use crate::entry::{Device, DeviceEntry, read_fields};
+use crate::device_config::{Device, DeviceEntry, read_fields};
 use crate::firmware::image_requests::RemoteVolume;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
-use crate::program::Program;
+use crate::program::SiteProgram;
 use crate::vcenter::Vcenter;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -19,22 +19,22 @@ use tiebeam_proto::RpcError;
 pub use tiebeam_inventory::fields::STRING_FIELDS;
 
 /// Entries by name, as they are stored.
-pub type Section = BTreeMap<String, Value>;
+pub type RegistrySection = BTreeMap<String, Value>;
 
 /// The profile that lies under all others.
 const DEFAULT_PROFILE: &str = "default";
 
 /// The registry at one revision.
 #[derive(Clone, Debug, Default)]
-pub struct Registry {
+pub struct DeviceRegistry {
     /// Each device's own fields.
-    pub devices: Section,
+    pub devices: RegistrySection,
     /// Fields that devices share.
-    pub profiles: Section,
+    pub profiles: RegistrySection,
     /// The site's own checks and tasks.
-    pub programs: Section,
+    pub programs: RegistrySection,
     /// Rules that name an act for a row.
-    pub advice: Section,
+    pub advice: RegistrySection,
     /// With sealed secrets.
     pub credentials: DeviceCredentials,
     /// The vCenters that `host` may name.
@@ -47,7 +47,7 @@ pub struct Registry {
 ///
 /// # Errors
 /// Names `field`.
-pub fn find<'a, T>(
+pub fn find_entry<'a, T>(
     entries: &'a BTreeMap<String, T>,
     (field, kind): (&str, &str),
     name: &str,
@@ -57,7 +57,7 @@ pub fn find<'a, T>(
 }
 
 /// The entries below a path, by name.
-pub fn entries<T: DeserializeOwned>(config: &Tree, path: &[&str]) -> BTreeMap<String, T> {
+pub fn parse_entries<T: DeserializeOwned>(config: &Tree, path: &[&str]) -> BTreeMap<String, T> {
     let nodes =
         config.at(path).and_then(|node| node.as_map()).into_iter().flat_map(|map| map.iter());
     nodes
@@ -65,20 +65,20 @@ pub fn entries<T: DeserializeOwned>(config: &Tree, path: &[&str]) -> BTreeMap<St
         .collect()
 }
 
-impl Registry {
+impl DeviceRegistry {
     /// Reads the sections.
-    pub fn of(config: &Tree) -> Registry {
-        Registry::with(config, |_| true)
+    pub fn from_config(config: &Tree) -> DeviceRegistry {
+        DeviceRegistry::from_config_filtered(config, |_| true)
     }
 
     /// A registry with only this device, if `name` is a device's name. Parsing a whole fleet would
     /// be slow.
-    pub fn for_one(config: &Tree, name: &str) -> Registry {
+    pub fn for_device(config: &Tree, name: &str) -> DeviceRegistry {
         let is_own = config.at(&["devices", name]).is_some();
-        Registry::with(config, |device| !is_own || device == name)
+        DeviceRegistry::from_config_filtered(config, |device| !is_own || device == name)
     }
 
-    fn with(config: &Tree, keeps: impl Fn(&str) -> bool) -> Registry {
+    fn from_config_filtered(config: &Tree, keeps: impl Fn(&str) -> bool) -> DeviceRegistry {
         let nodes = |section: &str| {
             let map = config.at(&[section]).and_then(|node| node.as_map());
             map.into_iter().flat_map(|map| map.iter()).map(|(name, node)| (name.to_string(), node))
@@ -87,7 +87,7 @@ impl Registry {
         let credentials = nodes("credentials").map(|(name, node)| {
             let entry = node.to_sealed_value();
             let login = DeviceCredential {
-                user: node.text("user").unwrap_or_default().to_owned(),
+                user: node.string_field("user").unwrap_or_default().to_owned(),
                 // A restore without keys takes the secrets out.
                 secret: sealed_text(&entry["secret"]).unwrap_or_default().to_owned(),
                 ipmi: entry["ipmi"] == true,
@@ -95,13 +95,13 @@ impl Registry {
             };
             (name, login)
         });
-        Registry {
+        DeviceRegistry {
             devices: nodes("devices")
                 .filter(|(name, _)| keeps(name))
                 .map(|(name, node)| (name, node.to_value()))
                 .collect(),
-            vcenters: entries(config, &["vcenters"]),
-            volumes: entries(config, &["remote_volumes"]),
+            vcenters: parse_entries(config, &["vcenters"]),
+            volumes: parse_entries(config, &["remote_volumes"]),
             profiles: values("profiles"),
             programs: values("programs"),
             advice: values("advice"),
@@ -114,9 +114,9 @@ impl Registry {
     /// # Errors
     /// There is no such device, or its fields do not fit together.
     pub fn device(&self, name: &str) -> Result<Device, RpcError> {
-        let own = find(&self.devices, ("devices", "device"), name)?;
+        let own = find_entry(&self.devices, ("devices", "device"), name)?;
         let profile = own["profile"].as_str();
-        let profile = profile.map(|name| find(&self.profiles, ("profile", "profile"), name));
+        let profile = profile.map(|name| find_entry(&self.profiles, ("profile", "profile"), name));
         let layers = [self.profiles.get(DEFAULT_PROFILE), profile.transpose()?, Some(own)];
         let merge = |below, layer| merge_patch(Some(below), layer);
         read_fields::<DeviceEntry>(&layers.into_iter().flatten().fold(json!({}), merge))?
@@ -124,7 +124,7 @@ impl Registry {
     }
 
     /// The program of this name.
-    pub fn program(&self, name: &str) -> Option<Program> {
+    pub fn program(&self, name: &str) -> Option<SiteProgram> {
         read_fields(self.programs.get(name)?).ok()
     }
 
@@ -139,7 +139,7 @@ impl Registry {
     ///
     /// # Errors
     /// Names `field`.
-    pub fn task(&self, field: &str, name: &str) -> Result<Program, RpcError> {
+    pub fn action_program(&self, field: &str, name: &str) -> Result<SiteProgram, RpcError> {
         let none = || RpcError::no_such(field, "acting program", name, self.program_names(true));
         self.program(name).filter(|program| program.acts).ok_or_else(none)
     }
@@ -148,10 +148,10 @@ impl Registry {
     ///
     /// # Errors
     /// The name is neither built in nor a program's.
-    pub fn check_named(&self, field: &str, name: &str) -> Result<Check, RpcError> {
-        let check = Check::named(name);
+    pub fn resolve_check(&self, field: &str, name: &str) -> Result<Check, RpcError> {
+        let check = Check::from_name(name);
         if matches!(check, Check::Program(_)) && !self.program_names(false).any(|own| own == name) {
-            let built_in = check::NAMED.map(|(name, _)| name).into_iter();
+            let built_in = check::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
             let known = built_in.chain(["port:N", "df:/PATH", "mount:/PATH"]);
             let own = self.program_names(false);
             return Err(RpcError::no_such(field, "check", name, known.chain(own)));
@@ -160,7 +160,10 @@ impl Registry {
     }
 
     /// The credentials of these names.
-    pub fn logins<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> DeviceCredentials {
+    pub fn select_credentials<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a String>,
+    ) -> DeviceCredentials {
         let found = names.into_iter().filter_map(|name| self.credentials.get_key_value(name));
         found.map(|(name, login)| (name.clone(), login.clone())).collect()
     }
@@ -168,7 +171,7 @@ impl Registry {
 
 /// Makes strings of the numbers that arrive where fields want strings, as in `labels: {rack: 7}`.
 /// The parameters in a rule's `with` are left to their own job's admission.
-pub fn numbers_as_texts(fields: &mut Value) {
+pub fn stringify_scalars(fields: &mut Value) {
     fn convert(value: &mut Value) {
         match value {
             Value::Number(_) | Value::Bool(_) => *value = value.to_string().into(),
@@ -177,7 +180,7 @@ pub fn numbers_as_texts(fields: &mut Value) {
             Value::Null | Value::String(_) => {}
         }
     }
-    for place in STRING_FIELDS.iter().filter(|place| !place.starts_with("/with")) {
-        fields.pointer_mut(place).into_iter().for_each(convert);
+    for pointer in STRING_FIELDS.iter().filter(|pointer| !pointer.starts_with("/with")) {
+        fields.pointer_mut(pointer).into_iter().for_each(convert);
     }
 }

@@ -1,6 +1,6 @@
 //! Detects a restart from polls alone: the machine was down, and then up again.
 
-use crate::entry::Device;
+use crate::device_config::Device;
 use crate::machine_status::MachineStatus;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub struct RestartWatch<'a> {
     device: &'a Device,
     before: &'a MachineStatus,
     /// Whether the request cut the power, so that nothing comes up by itself while that is off.
-    pub has_cut: bool,
+    pub has_cut_power: bool,
     /// Whether the power may still be cut, so that a machine that shows nothing needs an `on`.
     pub may_be_off: bool,
     /// Seconds from the request until the machine was seen down.
@@ -44,7 +44,7 @@ impl<'a> RestartWatch<'a> {
         RestartWatch {
             device,
             before,
-            has_cut: false,
+            has_cut_power: false,
             may_be_off: false,
             down_after_s: None,
             silence: None,
@@ -52,10 +52,10 @@ impl<'a> RestartWatch<'a> {
     }
 
     /// Takes a poll from so many seconds after the request. `None` if another look is needed.
-    pub fn observe(&mut self, seen: &MachineStatus, after_s: u64) -> Option<RestartOutcome> {
-        let is_same_boot = self.before.boot.as_ref().zip(seen.boot.as_ref()).map(|(a, b)| a == b);
-        let is_silent = self.stays_silent(seen, after_s);
-        if is_silent || seen.has_power("off") || is_same_boot == Some(false) {
+    pub fn observe(&mut self, status: &MachineStatus, after_s: u64) -> Option<RestartOutcome> {
+        let is_same_boot = self.before.boot.as_ref().zip(status.boot.as_ref()).map(|(a, b)| a == b);
+        let is_silent = self.track_silence(status, after_s);
+        if is_silent || status.has_power("off") || is_same_boot == Some(false) {
             self.down_after_s.get_or_insert(after_s);
         }
         let was_alive = self.is_alive(self.before);
@@ -63,12 +63,12 @@ impl<'a> RestartWatch<'a> {
         let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
         let (down_s, up_s) = (self.device.entry.down_s(), self.device.entry.up_s());
         // If ssh is gone, the machine is restarting, and the next step would disturb it.
-        let is_under_way = was_down || !self.is_alive(seen);
-        let is_dark = seen.power.is_err() && !seen.answers();
+        let is_under_way = was_down || !self.is_alive(status);
+        let is_unreachable = status.power.is_err() && !status.is_responsive();
         match () {
-            () if self.may_be_off && is_dark => Some(RestartOutcome::Off),
-            () if self.has_cut && seen.has_power("off") => Some(RestartOutcome::Off),
-            () if was_down && self.is_alive(seen) && !seen.has_power("off") => {
+            () if self.may_be_off && is_unreachable => Some(RestartOutcome::Off),
+            () if self.has_cut_power && status.has_power("off") => Some(RestartOutcome::Off),
+            () if was_down && self.is_alive(status) && !status.has_power("off") => {
                 Some(RestartOutcome::Up)
             }
             () if !is_under_way => (after_s >= down_s).then_some(RestartOutcome::NotDown),
@@ -79,54 +79,54 @@ impl<'a> RestartWatch<'a> {
     }
 
     /// The best sign of life that the device can give.
-    fn is_alive(&self, seen: &MachineStatus) -> bool {
-        match (self.device.target.can_be_up(), self.before.answers()) {
-            (true, _) => seen.is_up(),
-            (false, true) => seen.answers(),
-            (false, false) => seen.answers() || seen.has_power("on"),
+    fn is_alive(&self, status: &MachineStatus) -> bool {
+        match (self.device.target.has_liveness_check(), self.before.is_responsive()) {
+            (true, _) => status.is_up(),
+            (false, true) => status.is_responsive(),
+            (false, false) => status.is_responsive() || status.has_power("on"),
         }
     }
 
-    fn stays_silent(&mut self, seen: &MachineStatus, after_s: u64) -> bool {
-        if !self.before.answers() || seen.answers() || seen.state.is_none() {
+    fn track_silence(&mut self, status: &MachineStatus, after_s: u64) -> bool {
+        if !self.before.is_responsive() || status.is_responsive() || status.state.is_none() {
             self.silence = None;
             return false;
         }
-        let (since_s, looks) = self.silence.get_or_insert((after_s, 0));
-        *looks += 1;
-        *looks >= SILENT_POLLS && after_s >= *since_s + SILENT_S
+        let (since_s, polls) = self.silence.get_or_insert((after_s, 0));
+        *polls += 1;
+        *polls >= SILENT_POLLS && after_s >= *since_s + SILENT_S
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cell::CheckFailureKind;
-    use crate::entry::{DeviceEntry, read_fields};
+    use crate::check_result::CheckFailureKind;
+    use crate::device_config::{DeviceEntry, read_fields};
     use serde_json::json;
 
     /// A sight from `state power boot`, with `-` for what is not known.
-    fn sight(words: &str) -> MachineStatus {
+    fn parse_status(words: &str) -> MachineStatus {
         let mut words = words.split(' ').map(|word| Some(word.to_owned()).filter(|w| w != "-"));
         let mut next = || words.next().flatten();
         let state = serde_json::from_value(json!(next())).unwrap();
-        let power = next().ok_or(CheckFailureKind::Silent.because(""));
+        let power = next().ok_or(CheckFailureKind::Silent.with_reason(""));
         MachineStatus { state, power, login: Ok(()), boot: next() }
     }
 
     /// The verdict on looks 5 s apart; the first poll is the one before the request.
-    fn verdict(checks: &[&str], looks: &str) -> Option<RestartOutcome> {
+    fn outcome_of(checks: &[&str], polls: &str) -> Option<RestartOutcome> {
         let fields = json!({"checks": checks, "down_s": 15, "up_s": 25});
         let device = read_fields::<DeviceEntry>(&fields).unwrap().into_device("n1").unwrap();
-        let looks: Vec<MachineStatus> = looks.split(", ").map(sight).collect();
-        let mut watch = RestartWatch::new(&device, &looks[0]);
-        looks[1..].iter().zip(1..).find_map(|(seen, nth)| watch.observe(seen, 5 * nth))
+        let polls: Vec<MachineStatus> = polls.split(", ").map(parse_status).collect();
+        let mut watch = RestartWatch::new(&device, &polls[0]);
+        polls[1..].iter().zip(1..).find_map(|(seen, nth)| watch.observe(seen, 5 * nth))
     }
 
     #[test]
     fn a_restart_is_down_and_up_again() {
         use RestartOutcome::{NotDown, NotUp, Up};
-        for (looks, expected) in [
+        for (polls, expected) in [
             ("up on a, up on b", Some(Up)),
             ("up on a, up on a, up on a", None),
             ("up on a, up on a, up on a, up on a", Some(NotDown)),
@@ -139,17 +139,17 @@ mod tests {
             ("hung on, up on b", Some(Up)),
             ("hung on, hung on, hung on, hung on, hung on, hung on", Some(NotUp)),
         ] {
-            assert_eq!(verdict(&["port:22"], looks), expected, "{looks}");
+            assert_eq!(outcome_of(&["port:22"], polls), expected, "{polls}");
         }
     }
 
     #[test]
     fn where_only_the_bmc_answers_the_power_must_have_been_off() {
         assert_eq!(
-            verdict(&[], "hung on, hung on, hung on, hung on"),
+            outcome_of(&[], "hung on, hung on, hung on, hung on"),
             Some(RestartOutcome::NotDown)
         );
-        assert_eq!(verdict(&[], "hung on, off off, unknown PoweringOn"), None);
-        assert_eq!(verdict(&[], "hung on, off off, hung on"), Some(RestartOutcome::Up));
+        assert_eq!(outcome_of(&[], "hung on, off off, unknown PoweringOn"), None);
+        assert_eq!(outcome_of(&[], "hung on, off off, hung on"), Some(RestartOutcome::Up));
     }
 }

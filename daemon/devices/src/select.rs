@@ -1,7 +1,7 @@
 //! Selects devices by names, ranges, groups, labels and makers. `!` excludes.
 
 use crate::hostlist;
-use crate::registry::Section;
+use crate::registry::RegistrySection;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_proto::RpcError;
@@ -12,8 +12,8 @@ pub const SINFO: &str = "group:sinfo";
 const SELECTORS_MAX: usize = 256;
 
 /// Chooses among the entries of devices.
-pub struct Selector<'a> {
-    devices: &'a Section,
+pub struct DeviceSelector<'a> {
+    devices: &'a RegistrySection,
     /// A device's own name by each of its names, in lower case.
     names: BTreeMap<String, &'a str>,
     /// The parameter that errors name.
@@ -21,23 +21,23 @@ pub struct Selector<'a> {
     /// The devices of [`SINFO`], where the scheduler was asked.
     pub sinfo: Option<Vec<&'a str>>,
     /// Whether an unknown name stands for a new device.
-    pub takes_new: bool,
+    pub accepts_new: bool,
     /// Whether what names nothing is passed over: a permit outlives some of its devices.
     pub skips_unknown: bool,
 }
 
 /// The texts in a list of an entry.
-pub fn texts(list: &Value) -> impl Iterator<Item = &str> {
+pub fn string_items(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
 /// The single selectors of a parameter.
-pub fn items(lists: &[String]) -> impl Iterator<Item = &str> {
-    lists.iter().flat_map(|list| hostlist::items(list))
+pub fn split_selectors(lists: &[String]) -> impl Iterator<Item = &str> {
+    lists.iter().flat_map(|list| hostlist::split_items(list))
 }
 
 /// Whether a text fits a pattern in which `*` is any text.
-pub(crate) fn fits(pattern: &str, text: &str) -> bool {
+pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
     let (middle, end) = tail.rsplit_once('*').unwrap_or(("", tail));
     let between = text.strip_prefix(head).and_then(|rest| rest.strip_suffix(end));
@@ -46,26 +46,26 @@ pub(crate) fn fits(pattern: &str, text: &str) -> bool {
     between.and_then(walk).is_some()
 }
 
-impl<'a> Selector<'a> {
+impl<'a> DeviceSelector<'a> {
     /// A selector for the parameter `devices`.
-    pub fn new(devices: &'a Section) -> Selector<'a> {
+    pub fn new(devices: &'a RegistrySection) -> DeviceSelector<'a> {
         let names = devices.iter().flat_map(|(name, entry)| {
-            let all = texts(&entry["also"]).chain([name.as_str()]);
+            let all = string_items(&entry["also"]).chain([name.as_str()]);
             all.map(move |alias| (alias.to_ascii_lowercase(), name.as_str()))
         });
         let names = names.collect();
-        Selector {
+        DeviceSelector {
             devices,
             names,
             field: "devices",
             sinfo: None,
-            takes_new: false,
+            accepts_new: false,
             skips_unknown: false,
         }
     }
 
     /// The own name of the device that is called so, case aside.
-    pub fn own_name(&self, name: &str) -> Option<&'a str> {
+    pub fn canonical_name(&self, name: &str) -> Option<&'a str> {
         self.names.get(&name.to_ascii_lowercase()).copied()
     }
 
@@ -73,19 +73,21 @@ impl<'a> Selector<'a> {
     ///
     /// # Errors
     /// A selector is malformed or names nothing.
-    pub fn choose(&self, lists: &[String]) -> Result<BTreeSet<String>, RpcError> {
-        if items(lists).all(|item| item.starts_with('!')) {
+    pub fn select(&self, lists: &[String]) -> Result<BTreeSet<String>, RpcError> {
+        if split_selectors(lists).all(|item| item.starts_with('!')) {
             return Err(RpcError::invalid(self.field, "name some devices, or begin with `all`"));
         }
-        if items(lists).filter(|item| self.own_name(item).is_none()).count() > SELECTORS_MAX {
+        if split_selectors(lists).filter(|item| self.canonical_name(item).is_none()).count()
+            > SELECTORS_MAX
+        {
             let why = format!("give {SELECTORS_MAX} ranges, groups, labels or new names at most");
             return Err(RpcError::invalid(self.field, why));
         }
         let (mut chosen, mut excluded) = (BTreeSet::new(), BTreeSet::new());
-        for item in items(lists) {
+        for item in split_selectors(lists) {
             match item.strip_prefix('!') {
-                Some(item) => excluded.extend(self.matching(item)?),
-                None => chosen.extend(self.matching(item)?),
+                Some(item) => excluded.extend(self.expand_selector(item)?),
+                None => chosen.extend(self.expand_selector(item)?),
             }
             if chosen.len().max(excluded.len()) > hostlist::NAMES_MAX {
                 return Err(RpcError::invalid(self.field, "these are too many names"));
@@ -94,7 +96,7 @@ impl<'a> Selector<'a> {
         Ok(&chosen - &excluded)
     }
 
-    fn matching(&self, item: &str) -> Result<Vec<String>, RpcError> {
+    fn expand_selector(&self, item: &str) -> Result<Vec<String>, RpcError> {
         if item == "all" {
             return Ok(self.devices.keys().cloned().collect());
         }
@@ -103,38 +105,39 @@ impl<'a> Selector<'a> {
             return Ok(self.sinfo.as_ref().ok_or_else(only)?.iter().map(|n| (*n).into()).collect());
         }
         if let Some(group) = item.strip_prefix("group:") {
-            return self.having("group", group, |entry| texts(&entry["groups"]).collect());
+            return self
+                .filter_by_value("group", group, |entry| string_items(&entry["groups"]).collect());
         }
         if let Some((key, pattern)) = item.split_once('=') {
             let fact =
                 |entry: &'a Value| entry["is"][key].as_str().or(entry["labels"][key].as_str());
             let kind = format!("device with the {key:.63}");
-            return self.having(&kind, pattern, |entry| fact(entry).into_iter().collect());
+            return self.filter_by_value(&kind, pattern, |entry| fact(entry).into_iter().collect());
         }
         let names = hostlist::expand(item).map_err(|why| RpcError::invalid(self.field, why))?;
-        let counts = |name: &String| !self.skips_unknown || self.own_name(name).is_some();
-        names.into_iter().filter(counts).map(|name| self.named(name)).collect()
+        let counts = |name: &String| !self.skips_unknown || self.canonical_name(name).is_some();
+        names.into_iter().filter(counts).map(|name| self.resolve_name(name)).collect()
     }
 
-    fn named(&self, name: String) -> Result<String, RpcError> {
+    fn resolve_name(&self, name: String) -> Result<String, RpcError> {
         let known = self.devices.keys().map(String::as_str);
-        match self.own_name(&name) {
+        match self.canonical_name(&name) {
             // The registry refuses a new name that differs from another one in case alone.
-            Some(own) if self.takes_new && own.eq_ignore_ascii_case(&name) => Ok(name),
+            Some(own) if self.accepts_new && own.eq_ignore_ascii_case(&name) => Ok(name),
             Some(own) => Ok(own.to_owned()),
-            None if self.takes_new => Ok(name),
+            None if self.accepts_new => Ok(name),
             None => Err(RpcError::no_such(self.field, "device", &name, known)),
         }
     }
 
     /// The devices that have a value which fits the pattern.
-    fn having(
+    fn filter_by_value(
         &self,
         kind: &str,
         pattern: &str,
         values: impl Fn(&'a Value) -> Vec<&'a str>,
     ) -> Result<Vec<String>, RpcError> {
-        let has = |entry| values(entry).iter().any(|value| fits(pattern, value));
+        let has = |entry| values(entry).iter().any(|value| glob_matches(pattern, value));
         let found = self.devices.iter().filter(|(_, entry)| has(*entry));
         let found: Vec<String> = found.map(|(name, _)| name.clone()).collect();
         if found.is_empty() && !self.skips_unknown {
@@ -152,13 +155,13 @@ mod tests {
 
     #[test]
     fn selectors_add_up_and_one_unknown_name_refuses_all() {
-        let devices: Section = serde_json::from_value(json!({
+        let devices: RegistrySection = serde_json::from_value(json!({
             "n1": {"groups": ["gpu"], "also": ["worker-1"], "is": {"maker": "GIGABYTE"}},
             "n2": {"groups": ["gpu"], "labels": {"rack": "r1"}},
             "n3": {"labels": {"rack": "r12"}},
         }))
         .unwrap();
-        let choose = |list: &str| Selector::new(&devices).choose(&[list.to_owned()]);
+        let choose = |list: &str| DeviceSelector::new(&devices).select(&[list.to_owned()]);
         for (list, names) in [
             ("all,!n2", "n1 n3"),
             ("!group:gpu, n[1-3]", "n3"),

@@ -1,21 +1,21 @@
 //! The meaning of Slurm's words for a node's state and reason, as `sinfo -o %T` prints them.
 
-use crate::act::{DRAIN_MARK, NOT_RESPONDING};
+use crate::act::{DRAIN_REASON_PREFIX, NOT_RESPONDING};
 
 /// Signs behind a state's word, such as `*` for a node that does not respond.
-const SIGNS: [char; 9] = ['*', '~', '#', '!', '%', '$', '@', '^', '-'];
+const STATE_FLAGS: [char; 9] = ['*', '~', '#', '!', '%', '$', '@', '^', '-'];
 /// Reasons that Slurm gives by itself to a machine that restarts.
 const RESTART_REASONS: [&str; 2] = [NOT_RESPONDING, "Node unexpectedly rebooted"];
 /// Further texts that Slurm appends to a reason during a restart, each behind ` : `.
 const RESTART_ADDITIONS: [&str; 3] = ["Reboot ASAP", "reboot issued", "reboot timed out"];
-const FORMER_MARK: &str = " (was: ";
+const FORMER_REASON_PREFIX: &str = " (was: ";
 
-fn word(state: &str) -> &str {
-    state.trim_end_matches(SIGNS).trim_end_matches('+')
+fn base_state(state: &str) -> &str {
+    state.trim_end_matches(STATE_FLAGS).trim_end_matches('+')
 }
 
 /// Whether the word shows jobs. Other words may hide some, such as `idle` with a suspended job.
-pub fn shows_jobs(state: &str) -> bool {
+pub fn has_visible_jobs(state: &str) -> bool {
     ["alloc", "mix", "completing", "draining", "failing"].iter().any(|word| state.contains(word))
 }
 
@@ -25,30 +25,30 @@ pub fn is_not_responding(state: &str) -> bool {
 }
 
 /// Whether the node certainly is not drained. It may have a reason all the same.
-pub fn takes_jobs(state: &str) -> bool {
-    ["allocated", "completing", "idle", "mixed", "planned", "reserved"].contains(&word(state))
+pub fn is_in_service(state: &str) -> bool {
+    ["allocated", "completing", "idle", "mixed", "planned", "reserved"].contains(&base_state(state))
 }
 
 /// Whether the node certainly gets no new job. Words such as `reboot` and `maint` hide a drain.
 pub fn is_out_of_service(state: &str) -> bool {
-    ["down", "drained", "draining", "fail", "failing", "inval"].contains(&word(state))
+    ["down", "drained", "draining", "fail", "failing", "inval"].contains(&base_state(state))
 }
 
 /// Tiebeam's reason for a node that had another one, which stays readable.
 pub fn with_former_reason(ours: &str, former: &str) -> String {
-    format!("{ours}{FORMER_MARK}{former})")
+    format!("{ours}{FORMER_REASON_PREFIX}{former})")
 }
 
 /// The job id in a reason that Tiebeam gave, unless a person has edited that reason since.
-pub fn drain_job(reason: &str) -> Option<&str> {
+pub fn drain_job_id(reason: &str) -> Option<&str> {
     // Some of Slurm's programs end a reason with its author and time: ` [root@2026-12-26T01:00]`.
     let stamp = reason
         .rsplit_once(" [")
         .filter(|(_, stamp)| stamp.ends_with(']') && stamp.contains('@') && !stamp.contains(' '));
-    let marked = stamp.map_or(reason, |(text, _)| text).strip_prefix(DRAIN_MARK)?;
+    let marked = stamp.map_or(reason, |(text, _)| text).strip_prefix(DRAIN_REASON_PREFIX)?;
     let (job, mut rest) = marked.split_at(marked.find(' ').unwrap_or(marked.len()));
     tiebeam_core::job::parse_job_id(job)?;
-    if let Some(former) = rest.strip_prefix(FORMER_MARK) {
+    if let Some(former) = rest.strip_prefix(FORMER_REASON_PREFIX) {
         rest = former.rsplit_once(')')?.1;
     }
     let mut parts = rest.split(" : ");
@@ -59,8 +59,8 @@ pub fn drain_job(reason: &str) -> Option<&str> {
 }
 
 /// Whether `resume` may lift this reason.
-pub fn is_of_restart(reason: &str) -> bool {
-    drain_job(reason).is_some() || RESTART_REASONS.contains(&reason)
+pub fn is_restart_reason(reason: &str) -> bool {
+    drain_job_id(reason).is_some() || RESTART_REASONS.contains(&reason)
 }
 
 #[cfg(test)]
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unedited_mark_is_lifted() {
+    fn only_an_unedited_reason_is_cleared() {
         for (reason, is_lifted) in [
             ("tiebeam job 1.5", true),
             ("tiebeam job 1.5 : Not responding", true),
@@ -81,7 +81,7 @@ mod tests {
             ("tiebeam job 1.5 : Low RealMemory", false),
             ("tiebeam job failed", false),
         ] {
-            assert_eq!(is_of_restart(reason), is_lifted, "{reason}");
+            assert_eq!(is_restart_reason(reason), is_lifted, "{reason}");
         }
     }
 
@@ -96,7 +96,11 @@ mod tests {
             ("reboot^", false, false),
             ("maint", false, false),
         ] {
-            assert_eq!((takes_jobs(state), is_out_of_service(state)), (takes, is_out), "{state}");
+            assert_eq!(
+                (is_in_service(state), is_out_of_service(state)),
+                (takes, is_out),
+                "{state}"
+            );
         }
     }
 }

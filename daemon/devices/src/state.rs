@@ -1,7 +1,7 @@
 //! Derives a device's state from its checks. A device that does not respond is never reported as
 //! off.
 
-use crate::cell::{Cell, CheckFailureKind};
+use crate::check_result::{Cell, CheckFailureKind};
 use serde::{Deserialize, Serialize};
 
 /// The states, worst first.
@@ -22,7 +22,7 @@ pub enum DeviceState {
 
 /// The state of a device that is not up. `signs` are the cells of echo, ports and ssh. `None` if
 /// the survey ended before there was enough evidence.
-pub fn judge(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
+pub fn derive_state(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
     let fault = |cell: &Cell| cell.as_ref().err().map(|failure| failure.fault);
     let any = |wanted: CheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
     let answers = signs.iter().flatten().any(|value| !value.is_null());
@@ -46,10 +46,10 @@ mod tests {
     #[test]
     fn a_state_needs_evidence() {
         let cell = |word: &str| match word {
-            "silent" => Err(CheckFailureKind::Silent.because("")),
-            "refused" => Err(CheckFailureKind::Refused.because("")),
-            "failed" => Err(CheckFailureKind::Failed.because("")),
-            "late" => Err(CheckFailureKind::Late.because("")),
+            "silent" => Err(CheckFailureKind::Silent.with_reason("")),
+            "refused" => Err(CheckFailureKind::Refused.with_reason("")),
+            "failed" => Err(CheckFailureKind::Failed.with_reason("")),
+            "late" => Err(CheckFailureKind::Late.with_reason("")),
             word => Ok(word.into()),
         };
         for (echo, ssh, power, state) in [
@@ -64,7 +64,7 @@ mod tests {
             ("silent", "silent", "late", None),
         ] {
             assert_eq!(
-                judge(&[cell(echo), cell(ssh)], &cell(power)),
+                derive_state(&[cell(echo), cell(ssh)], &cell(power)),
                 state,
                 "{echo} {ssh} {power}"
             );

@@ -1,11 +1,11 @@
 //! Builds the status table of devices: its columns, and flat rows with the worst first.
 
-use crate::cell::CheckFailureKind;
 use crate::check::Check;
+use crate::check_result::CheckFailureKind;
 use crate::condition::Condition;
-use crate::entry::Device;
+use crate::device_config::Device;
 use crate::probe_protocol::DeviceReport;
-use crate::registry::Registry;
+use crate::registry::DeviceRegistry;
 use crate::state::DeviceState;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,37 +15,41 @@ use tiebeam_proto::{RpcError, natural, rows};
 const CHECKS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
-pub struct Query {
-    words: Vec<CheckSelector>,
-    filter: Filter,
+pub struct StatusQuery {
+    selectors: Vec<CheckSelector>,
+    filter: RowFilter,
     /// Checks that are made for the rows and are no columns.
-    pub unlisted: Vec<Check>,
+    pub hidden_checks: Vec<Check>,
 }
 
 /// Conditions on a row, all of which must hold.
 #[derive(Clone, Debug, Default)]
-pub struct Filter {
+pub struct RowFilter {
     /// By the keys of a row.
     conditions: Vec<(String, Condition)>,
     /// The checks that give these keys.
     pub checks: Vec<Check>,
 }
 
-impl Filter {
+impl RowFilter {
     /// Reads a map of conditions.
     ///
     /// # Errors
     /// A check is unknown, or a condition is malformed; names `field`.
-    pub fn read(registry: &Registry, field: &str, map: &Value) -> Result<Filter, RpcError> {
-        let mut filter = Filter::default();
+    pub fn parse(
+        registry: &DeviceRegistry,
+        field: &str,
+        map: &Value,
+    ) -> Result<RowFilter, RpcError> {
+        let mut filter = RowFilter::default();
         for (key, condition) in map.as_object().into_iter().flatten() {
             let condition = Condition::try_from(condition.clone());
             let condition = condition.map_err(|why| RpcError::invalid(field, why))?;
             let mut key = key.clone();
             if let Some((program, _)) = key.split_once('.').filter(|_| !key.contains(':')) {
-                filter.checks.push(registry.check_named(field, program)?);
+                filter.checks.push(registry.resolve_check(field, program)?);
             } else if !["bad", "device", "why"].contains(&key.as_str()) {
-                let check = registry.check_named(field, &key)?;
+                let check = registry.resolve_check(field, &key)?;
                 key = check.to_string();
                 filter.checks.push(check);
             }
@@ -62,14 +66,14 @@ impl Filter {
     }
 
     /// Whether a row meets the conditions.
-    pub fn keeps(&self, row: &Value) -> bool {
-        self.cells(row).all(|(_, condition, cell)| condition.holds(&cell))
+    pub fn matches(&self, row: &Value) -> bool {
+        self.cells(row).all(|(_, condition, cell)| condition.matches(&cell))
     }
 
     /// The cells that the conditions are about, in words.
     pub fn explain(&self, row: &Value) -> String {
-        let said = self.cells(row).map(|(key, _, cell)| format!("{key} is {}", rows::cell(&cell)));
-        Vec::from_iter(said).join(", ")
+        let parts = self.cells(row).map(|(key, _, cell)| format!("{key} is {}", rows::cell(&cell)));
+        Vec::from_iter(parts).join(", ")
     }
 }
 
@@ -83,7 +87,7 @@ enum CheckSelector {
 }
 
 /// The usual checks that apply to a device, and its own.
-fn own_checks(Device { entry, target }: &Device) -> impl Iterator<Item = Check> {
+fn device_checks(Device { entry, target }: &Device) -> impl Iterator<Item = Check> {
     let usual = [
         (Check::State, true),
         (Check::Echo, target.ssh.is_none()),
@@ -92,30 +96,34 @@ fn own_checks(Device { entry, target }: &Device) -> impl Iterator<Item = Check> 
         (Check::Slurm, entry.scheduler.is_some()),
         (Check::Reason, entry.scheduler.is_some()),
     ];
-    let own = entry.checks.iter().chain(entry.want.keys()).map(|name| Check::named(name));
+    let own = entry.checks.iter().chain(entry.want.keys()).map(|name| Check::from_name(name));
     usual.into_iter().filter_map(|(check, applies)| applies.then_some(check)).chain(own)
 }
 
-impl Query {
+impl StatusQuery {
     /// Reads the parameters `checks` and `where`.
     ///
     /// # Errors
     /// A check is unknown, or a condition is malformed.
-    pub fn read(registry: &Registry, checks: &[String], filter: &Value) -> Result<Query, RpcError> {
-        let mut query = Query::default();
-        for name in crate::select::items(checks) {
-            query.words.push(match name {
+    pub fn parse(
+        registry: &DeviceRegistry,
+        checks: &[String],
+        filter: &Value,
+    ) -> Result<StatusQuery, RpcError> {
+        let mut query = StatusQuery::default();
+        for name in crate::select::split_selectors(checks) {
+            query.selectors.push(match name {
                 "all" => CheckSelector::All,
                 "df" => CheckSelector::Disks,
-                name => CheckSelector::One(registry.check_named("checks", name)?),
+                name => CheckSelector::One(registry.resolve_check("checks", name)?),
             });
         }
-        if query.words.is_empty() {
-            query.words.push(CheckSelector::All);
+        if query.selectors.is_empty() {
+            query.selectors.push(CheckSelector::All);
         }
-        query.filter = Filter::read(registry, "where", filter)?;
-        query.words.extend(query.filter.checks.iter().cloned().map(CheckSelector::One));
-        if query.words.len() > CHECKS_MAX {
+        query.filter = RowFilter::parse(registry, "where", filter)?;
+        query.selectors.extend(query.filter.checks.iter().cloned().map(CheckSelector::One));
+        if query.selectors.len() > CHECKS_MAX {
             return Err(RpcError::invalid("checks", format!("name {CHECKS_MAX} checks at most")));
         }
         Ok(query)
@@ -123,21 +131,21 @@ impl Query {
 
     /// Whether the call asks for the usual columns.
     pub fn is_overview(&self) -> bool {
-        self.words.iter().any(|word| matches!(word, CheckSelector::All))
+        self.selectors.iter().any(|word| matches!(word, CheckSelector::All))
     }
 
     /// All checks of these devices.
     pub fn checks(&self, devices: &[Device]) -> Vec<Check> {
         let mut checks = self.columns(devices);
-        let more = self.unlisted.iter().filter(|check| !checks.contains(check));
+        let more = self.hidden_checks.iter().filter(|check| !checks.contains(check));
         checks.extend(more.cloned().collect::<BTreeSet<Check>>());
         checks
     }
 
     fn columns(&self, devices: &[Device]) -> Vec<Check> {
-        let own: BTreeSet<Check> = devices.iter().flat_map(own_checks).collect();
+        let own: BTreeSet<Check> = devices.iter().flat_map(device_checks).collect();
         let mut checks = Vec::new();
-        for word in &self.words {
+        for word in &self.selectors {
             match word {
                 CheckSelector::All => checks.extend(&own),
                 CheckSelector::Disks => {
@@ -146,7 +154,7 @@ impl Query {
                 CheckSelector::One(check) => checks.push(check),
             }
         }
-        if checks.iter().any(|check| check.logs_in()) {
+        if checks.iter().any(|check| check.uses_ssh()) {
             checks.insert(0, &Check::State);
         }
         let mut seen = BTreeSet::new();
@@ -154,7 +162,7 @@ impl Query {
     }
 
     /// The output of `device_status`. `annotate` adds the last act and the advice to a row.
-    pub fn table(
+    pub fn build_table(
         &self,
         devices: &[Device],
         mut findings: BTreeMap<String, DeviceReport>,
@@ -165,10 +173,10 @@ impl Query {
         for device in devices {
             let finding = findings.remove(&device.target.name).unwrap_or_default();
             let state = finding.state.unwrap_or(DeviceState::Up);
-            let mut row = row(device, &checks, finding);
+            let mut row = build_row(device, &checks, finding);
             annotate(device, &mut row);
-            let is_fine = state == DeviceState::Up && !needs_poll(&row);
-            if self.filter.keeps(&row) {
+            let is_fine = state == DeviceState::Up && !has_problem(&row);
+            if self.filter.matches(&row) {
                 rows.push(((state, is_fine, natural::key(&device.target.name)), row));
             }
         }
@@ -188,21 +196,23 @@ impl Query {
 }
 
 /// Whether something is wrong in a row, whatever its state. Slurm marks silent nodes with a star.
-fn needs_poll(row: &Value) -> bool {
+fn has_problem(row: &Value) -> bool {
     let marks = ["*", "down", "drain", "fail", "inval", "unknown"];
     let slurm = row["slurm"].as_str().unwrap_or_default();
     ["why", "reason", "advice.rule"].iter().any(|key| !row[key].is_null())
         || marks.iter().any(|m| slurm.contains(m))
 }
 
-fn row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Value {
+fn build_row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Value {
     let mut row: Map<String, Value> = finding.details;
     let (mut why, mut bad) = (Vec::new(), 0);
     for check in checks {
         let mut value = match finding.cells.remove(check).unwrap_or(Ok(Value::Null)) {
             Ok(value) => {
-                let want = device.entry.want.iter().find(|(name, _)| Check::named(name) == *check);
-                if let Some((_, want)) = want.filter(|(_, w)| !value.is_null() && !w.holds(&value))
+                let want =
+                    device.entry.want.iter().find(|(name, _)| Check::from_name(name) == *check);
+                if let Some((_, want)) =
+                    want.filter(|(_, w)| !value.is_null() && !w.matches(&value))
                 {
                     why.push(format!("{check}: should be {want}"));
                     bad += 1;
@@ -211,7 +221,7 @@ fn row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Value {
             }
             Err(failure) => {
                 // Checks that share a login or an sinfo share the explanation.
-                if !why.iter().any(|said: &String| said.ends_with(&failure.why)) {
+                if !why.iter().any(|line: &String| line.ends_with(&failure.why)) {
                     why.push(format!("{check}: {}", failure.why));
                 }
                 bad += usize::from(failure.fault == CheckFailureKind::Bad);

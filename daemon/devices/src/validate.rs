@@ -1,45 +1,46 @@
 //! Validates the rules that span several entries of the device registry.
 
-use crate::advice::Rule;
+use crate::advice::AdviceRule;
 use crate::check::Check;
-use crate::entry::{Device, DeviceEntry, OWN_FIELDS, Protocol, check_name, read_fields};
+use crate::device_config::{BmcProtocol, Device, DeviceEntry, OWN_FIELDS, check_name, read_fields};
+use crate::escalation_step::LadderStep;
 use crate::pdu::Pdu;
-use crate::program::Program;
-use crate::registry::{Registry, find};
-use crate::rung::Rung;
+use crate::program::SiteProgram;
+use crate::registry::{DeviceRegistry, find_entry};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_proto::RpcError;
 
 /// Keys of a row and words of `checks`, which no program may have as its name.
-const TAKEN: [&str; 8] =
+const RESERVED_NAMES: [&str; 8] =
     ["acts", "advice", "bad", "device", "df", "last_act", "state_age_s", "why"];
 
 /// An error that says which entry it is about.
-fn of(name: &str) -> impl Fn(RpcError) -> RpcError {
+fn in_entry(name: &str) -> impl Fn(RpcError) -> RpcError {
     move |error| RpcError { message: format!("{name}: {}", error.message), ..error }
 }
 
-impl Registry {
+impl DeviceRegistry {
     /// Checks every entry, and that no two devices are one machine.
     ///
     /// # Errors
     /// Names the entry and its field.
-    pub fn check(&self) -> Result<(), RpcError> {
+    pub fn validate(&self) -> Result<(), RpcError> {
         for (name, fields) in &self.programs {
-            self.check_program(name, fields).map_err(of(name))?;
+            self.check_program(name, fields).map_err(in_entry(name))?;
         }
         for (name, fields) in &self.profiles {
-            self.check_profile(fields).map_err(of(name))?;
+            self.check_profile(fields).map_err(in_entry(name))?;
         }
         for (name, fields) in &self.advice {
-            Rule::read(self, name, fields).map_err(of(name))?;
+            AdviceRule::parse(self, name, fields).map_err(in_entry(name))?;
         }
         for name in self.vcenters.keys() {
-            self.vcenter("name", name).map_err(of(name))?;
+            self.vcenter_device("name", name).map_err(in_entry(name))?;
         }
         for (name, volume) in &self.volumes {
-            self.check_credential("credential", volume.credential.as_ref()).map_err(of(name))?;
+            self.check_credential("credential", volume.credential.as_ref())
+                .map_err(in_entry(name))?;
         }
         self.check_devices()
     }
@@ -49,9 +50,9 @@ impl Registry {
         let mut bmcs: BTreeMap<_, Vec<(Option<String>, &String)>> = BTreeMap::new();
         for name in self.devices.keys() {
             check_name("devices", name)?;
-            let Device { entry, target } = self.device(name).map_err(of(name))?;
-            self.check_entry(&entry).map_err(of(name))?;
-            entry.pdu.iter().try_for_each(Pdu::check).map_err(of(name))?;
+            let Device { entry, target } = self.device(name).map_err(in_entry(name))?;
+            self.check_entry(&entry).map_err(in_entry(name))?;
+            entry.pdu.iter().try_for_each(Pdu::check).map_err(in_entry(name))?;
             for alias in entry.also.iter().chain([name]) {
                 let other = names.insert(alias.to_ascii_lowercase(), name);
                 if let Some(other) = other.filter(|other| *other != name) {
@@ -61,11 +62,11 @@ impl Registry {
             }
             let Some(bmc) = target.bmc else { continue };
             let login = bmc.credential.and_then(|name| self.credentials.get(&name));
-            if bmc.kind == Protocol::Ipmi && login.is_some_and(|login| !login.ipmi) {
+            if bmc.kind == BmcProtocol::Ipmi && login.is_some_and(|login| !login.ipmi) {
                 let why = "IPMI lets others guess a password; the credential must say `ipmi: true`";
-                return Err(of(name)(RpcError::invalid("bmc", why)));
+                return Err(in_entry(name)(RpcError::invalid("bmc", why)));
             }
-            let system = bmc.system.filter(|_| bmc.kind == Protocol::Redfish);
+            let system = bmc.system.filter(|_| bmc.kind == BmcProtocol::Redfish);
             let behind = bmcs.entry(bmc.address).or_default();
             let same =
                 |other: &Option<String>| other.is_none() || system.is_none() || *other == system;
@@ -79,11 +80,11 @@ impl Registry {
     }
 
     fn check_program(&self, name: &str, fields: &Value) -> Result<(), RpcError> {
-        let is_built_in = !matches!(Check::named(name), Check::Program(_));
-        if is_built_in || TAKEN.contains(&name) || name.contains('.') {
+        let is_built_in = !matches!(Check::from_name(name), Check::Program(_));
+        if is_built_in || RESERVED_NAMES.contains(&name) || name.contains('.') {
             return Err(RpcError::invalid("name", "take a name without `.` that no column has"));
         }
-        let program: Program = read_fields(fields)?;
+        let program: SiteProgram = read_fields(fields)?;
         program.check()?;
         self.check_credential("credential", program.credential.as_ref())
     }
@@ -97,32 +98,36 @@ impl Registry {
 
     fn check_entry(&self, entry: &DeviceEntry) -> Result<(), RpcError> {
         entry.check()?;
-        entry.host.iter().try_for_each(|host| self.host(host).map(drop))?;
+        entry.host.iter().try_for_each(|host| self.resolve_host(host).map(drop))?;
         entry.ladder.iter().try_for_each(|rungs| self.check_ladder(rungs))?;
-        entry.outlets.iter().try_for_each(|name| self.feed(name).map(drop))?;
+        entry.outlets.iter().try_for_each(|name| self.power_feed(name).map(drop))?;
         self.check_credential("pdu", entry.pdu.as_ref().and_then(|pdu| pdu.credential.as_ref()))?;
-        entry.checks.iter().try_for_each(|name| self.check_named("checks", name).map(drop))?;
-        entry.want.keys().try_for_each(|name| self.check_named("want", name).map(drop))?;
+        entry.checks.iter().try_for_each(|name| self.resolve_check("checks", name).map(drop))?;
+        entry.want.keys().try_for_each(|name| self.resolve_check("want", name).map(drop))?;
         self.check_credential("bmc", entry.bmc.as_ref().and_then(|bmc| bmc.credential.as_ref()))?;
         self.check_credential("ssh", entry.ssh.as_ref().and_then(|ssh| ssh.credential.as_ref()))
     }
 
     fn check_credential(&self, field: &str, name: Option<&String>) -> Result<(), RpcError> {
-        name.map_or(Ok(()), |name| find(&self.credentials, (field, "credential"), name).map(drop))
+        name.map_or(Ok(()), |name| {
+            find_entry(&self.credentials, (field, "credential"), name).map(drop)
+        })
     }
 
     /// Refuses a ladder that restarts nothing, repeats a rung, or names an unknown program.
     ///
     /// # Errors
     /// Names the field `ladder`.
-    pub fn check_ladder(&self, rungs: &[Rung]) -> Result<(), RpcError> {
-        let restarts = rungs.strip_suffix(&[Rung::Tell]).unwrap_or(rungs);
+    pub fn check_ladder(&self, rungs: &[LadderStep]) -> Result<(), RpcError> {
+        let restarts = rungs.strip_suffix(&[LadderStep::Tell]).unwrap_or(rungs);
         let form =
             || RpcError::invalid("ladder", "name some rungs, each once, and tell as the last");
         for (at, rung) in restarts.iter().enumerate() {
             match rung {
-                _ if *rung == Rung::Tell || restarts[..at].contains(rung) => return Err(form()),
-                Rung::Program(name) => drop(self.task("ladder", name)?),
+                _ if *rung == LadderStep::Tell || restarts[..at].contains(rung) => {
+                    return Err(form());
+                }
+                LadderStep::Program(name) => drop(self.action_program("ladder", name)?),
                 _ => {}
             }
         }

@@ -1,8 +1,10 @@
 //! A vCenter, and the devices that are its hosts.
 
 use crate::address::Address;
-use crate::entry::{Bmc, Device, DeviceEntry, MachineIdentity, Pins, ProbeTarget};
-use crate::registry::{Registry, find};
+use crate::device_config::{
+    BmcConnection, Device, DeviceEntry, MachineIdentity, Pins, ProbeTarget,
+};
+use crate::registry::{DeviceRegistry, find_entry};
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::RpcError;
 
@@ -22,7 +24,7 @@ pub struct Vcenter {
 /// A host as its vCenter sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Host {
+pub struct VcenterHost {
     /// vCenter's name.
     pub name: String,
     /// UUID and serial number.
@@ -41,18 +43,18 @@ pub struct Host {
     pub failure: Option<String>,
 }
 
-impl Registry {
+impl DeviceRegistry {
     /// A vCenter in the form of a device: the probe reaches it like a BMC, by a pinned key.
     ///
     /// # Errors
     /// Names `field`, or the vCenter's own field that is wrong.
-    pub fn vcenter(&self, field: &str, name: &str) -> Result<Device, RpcError> {
+    pub fn vcenter_device(&self, field: &str, name: &str) -> Result<Device, RpcError> {
         let Vcenter { address, credential, pin } =
-            find(&self.vcenters, (field, "vCenter"), name)?.clone();
-        find(&self.credentials, ("credential", "credential"), &credential)?;
+            find_entry(&self.vcenters, (field, "vCenter"), name)?.clone();
+        find_entry(&self.credentials, ("credential", "credential"), &credential)?;
         let address = Address::parse(&address).map_err(|why| RpcError::invalid("address", why))?;
-        let (address, credential) = (address.or_port(Some(443)), Some(credential));
-        let bmc = Some(Bmc { address, credential, ..Bmc::default() });
+        let (address, credential) = (address.with_default_port(Some(443)), Some(credential));
+        let bmc = Some(BmcConnection { address, credential, ..BmcConnection::default() });
         let pins = Pins { bmc: pin, ..Pins::default() };
         let target = ProbeTarget { name: name.to_owned(), bmc, pins, ..ProbeTarget::default() };
         Ok(Device { entry: DeviceEntry::default(), target })
@@ -62,10 +64,10 @@ impl Registry {
     ///
     /// # Errors
     /// Names that field.
-    pub fn host(&self, host: &str) -> Result<(Device, String), RpcError> {
+    pub fn resolve_host(&self, host: &str) -> Result<(Device, String), RpcError> {
         let parts = host.split_once('/').filter(|(_, name)| !name.is_empty());
         let (vcenter, name) =
             parts.ok_or_else(|| RpcError::invalid("host", "give VCENTER/HOST"))?;
-        Ok((self.vcenter("host", vcenter)?, name.to_owned()))
+        Ok((self.vcenter_device("host", vcenter)?, name.to_owned()))
     }
 }

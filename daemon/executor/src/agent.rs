@@ -6,17 +6,17 @@
 //! Which master asked does not matter to it.
 
 use crate::command_result::{CommandEnd, CommandResult, CommandState};
-use crate::fault_injection::{Faults, NoFaults, SkippableStep};
-use crate::run;
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
+use crate::job_runner;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::job::Command;
 use tiebeam_core::proposal::CommandEnded;
 
 /// Delay before a report is repeated while there is no master, in microseconds.
-pub const REPORT_AGAIN_US: u64 = 500_000;
+pub const REPORT_RETRY_US: u64 = 500_000;
 /// Delay before a command in doubt is checked again, in microseconds.
-const DOUBT_AGAIN_US: u64 = 5_000_000;
+const DOUBT_RETRY_US: u64 = 5_000_000;
 /// The reason that a fenced command gets.
 const STOPPED: &str = "the job was stopped";
 
@@ -25,22 +25,22 @@ pub type CommandId = (u64, String);
 
 /// The commands that this node tracks.
 #[derive(Clone, Debug, Default)]
-pub struct Agent<F = NoFaults> {
+pub struct CommandAgent<F = NoFaults> {
     faults: F,
     own: u32,
     tracked: BTreeSet<CommandId>,
 }
 
-impl<F: Faults> Agent<F> {
+impl<F: FaultInjector> CommandAgent<F> {
     /// An agent for the node `own`, without commands.
-    pub fn new(own: u32, faults: F) -> Agent<F> {
-        Agent { faults, own, tracked: BTreeSet::new() }
+    pub fn new(own: u32, faults: F) -> CommandAgent<F> {
+        CommandAgent { faults, own, tracked: BTreeSet::new() }
     }
 
     /// Commands that State holds open for this node and that nobody looks after yet. `caught_up`
     /// tells whether the node has applied what was committed at its start; `term` is the newest
     /// that it knows.
-    pub fn untracked_commands(
+    pub fn track_new_commands(
         &mut self,
         state: &State,
         caught_up: bool,
@@ -56,12 +56,12 @@ impl<F: Faults> Agent<F> {
                 if self.tracked.insert(name.clone()) {
                     found.push(CommandTracker {
                         faults: self.faults,
-                        name,
-                        id: job.record.job.to_string(),
+                        command_id: name,
+                        job_id: job.record.job.to_string(),
                         node: self.own,
                         epoch: command.epoch,
                         command: Some(command.clone()),
-                        stage: Stage::Ask,
+                        stage: TrackerStage::Query,
                     });
                 }
             }
@@ -72,12 +72,12 @@ impl<F: Faults> Agent<F> {
                 if self.tracked.insert(name.clone()) {
                     found.push(CommandTracker {
                         faults: self.faults,
-                        name,
-                        id: doubt.job.clone(),
+                        command_id: name,
+                        job_id: doubt.job.clone(),
                         node: self.own,
                         epoch: term,
                         command: None,
-                        stage: Stage::Fence,
+                        stage: TrackerStage::Fence,
                     });
                 }
             }
@@ -87,36 +87,36 @@ impl<F: Faults> Agent<F> {
 
     /// Stops tracking a command. One in doubt stays tracked, because its journal will not say more
     /// later.
-    pub fn left(&mut self, tracker: &CommandTracker<F>) {
+    pub fn untrack(&mut self, tracker: &CommandTracker<F>) {
         if tracker.command.is_some() {
-            self.tracked.remove(&tracker.name);
+            self.tracked.remove(&tracker.command_id);
         }
     }
 }
 
 #[derive(Clone, Debug)]
-enum Stage {
-    Ask,
+enum TrackerStage {
+    Query,
     Start,
     Wait,
     Fence,
     Stop,
     WaitForEnd,
     /// The start failed. The command must be fenced before that is reported.
-    Settle(Box<CommandEnd>),
+    FenceUnstarted(Box<CommandEnd>),
     Report(Box<CommandEnd>),
-    Rest(Box<CommandEnd>),
+    ReportBackoff(Box<CommandEnd>),
     /// The journal of a command in doubt could not be read or written, so it is tried again later.
-    Later,
-    Over,
+    RetryLater,
+    Done,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum AgentAction {
-    /// Query the command's state. The result is [`ActionResult::Where`] or
+    /// Query the command's state. The result is [`ActionResult::State`] or
     /// [`ActionResult::Failed`].
-    Ask,
-    /// Start it, journal first: [`ActionResult::Started`], [`ActionResult::Unrun`] or
+    Query,
+    /// Start it, journal first: [`ActionResult::Started`], [`ActionResult::StartFailed`] or
     /// [`ActionResult::Sealed`].
     Start,
     /// Wait for its end: [`ActionResult::Ended`], or [`ActionResult::Failed`].
@@ -126,10 +126,10 @@ pub enum AgentAction {
     Fence(String),
     /// Ask it to end: [`ActionResult::Done`].
     Stop,
-    /// Tell the cluster how it ended: [`ActionResult::Told`].
+    /// Tell the cluster how it ended: [`ActionResult::Reported`].
     Report(Box<CommandEnded>),
     /// Wait for so many microseconds: [`ActionResult::Done`].
-    Rest(u64),
+    Sleep(u64),
     /// Nothing more.
     Leave,
 }
@@ -137,11 +137,11 @@ pub enum AgentAction {
 #[derive(Clone, Debug, PartialEq)]
 pub enum ActionResult {
     /// It is there.
-    Where(CommandState),
+    State(CommandState),
     /// The command was started, was already running, or its start is unknown.
     Started,
     /// It could not be started and did not run.
-    Unrun(String),
+    StartFailed(String),
     /// Its arguments cannot be opened with this node's keys.
     Sealed,
     /// It ended so.
@@ -153,31 +153,31 @@ pub enum ActionResult {
     /// That is done.
     Done,
     /// Whether the report is in the log.
-    Told(bool),
+    Reported(bool),
 }
 
 /// One command that a node looks after.
 #[derive(Clone, Debug)]
 pub struct CommandTracker<F = NoFaults> {
     faults: F,
-    name: CommandId,
-    id: String,
+    command_id: CommandId,
+    job_id: String,
     node: u32,
     epoch: u64,
     /// `None` for one whose job has ended without knowing of it.
     command: Option<Command>,
-    stage: Stage,
+    stage: TrackerStage,
 }
 
-impl<F: Faults> CommandTracker<F> {
+impl<F: FaultInjector> CommandTracker<F> {
     /// Job and key.
-    pub fn name(&self) -> &CommandId {
-        &self.name
+    pub fn command_id(&self) -> &CommandId {
+        &self.command_id
     }
 
     /// The job's id.
-    pub fn id(&self) -> &str {
-        &self.id
+    pub fn job_id(&self) -> &str {
+        &self.job_id
     }
 
     /// The epoch of the intent, or of the master that gave the command up.
@@ -191,82 +191,94 @@ impl<F: Faults> CommandTracker<F> {
     }
 
     /// The next action for the command.
-    pub fn next(&self, state: &State) -> AgentAction {
+    pub fn next_action(&self, state: &State) -> AgentAction {
         match &self.stage {
-            Stage::Ask => AgentAction::Ask,
-            Stage::Start => AgentAction::Start,
-            Stage::Wait | Stage::WaitForEnd => AgentAction::Wait,
-            Stage::Fence => AgentAction::Fence(STOPPED.to_owned()),
-            Stage::Settle(end) => AgentAction::Fence(end.evidence.clone().unwrap_or_default()),
-            Stage::Stop => AgentAction::Stop,
-            Stage::Report(end) => {
-                let in_doubt = state.doubts.contains_key(&self.name.0);
+            TrackerStage::Query => AgentAction::Query,
+            TrackerStage::Start => AgentAction::Start,
+            TrackerStage::Wait | TrackerStage::WaitForEnd => AgentAction::Wait,
+            TrackerStage::Fence => AgentAction::Fence(STOPPED.to_owned()),
+            TrackerStage::FenceUnstarted(end) => {
+                AgentAction::Fence(end.evidence.clone().unwrap_or_default())
+            }
+            TrackerStage::Stop => AgentAction::Stop,
+            TrackerStage::Report(end) => {
+                let in_doubt = state.doubts.contains_key(&self.command_id.0);
                 if in_doubt && end.result == CommandResult::Indeterminate {
                     // Only an end that is known ends a doubt.
                     return AgentAction::Leave;
                 }
-                let (job, key) = self.name.clone();
-                let record = end.record(&key, self.node);
+                let (job, key) = self.command_id.clone();
+                let record = end.to_record(&key, self.node);
                 AgentAction::Report(Box::new(CommandEnded { job, key, record }))
             }
-            Stage::Rest(_) => AgentAction::Rest(REPORT_AGAIN_US),
-            Stage::Later if self.is_in_doubt(state) => AgentAction::Rest(DOUBT_AGAIN_US),
-            Stage::Later => AgentAction::Leave,
-            Stage::Over => AgentAction::Leave,
+            TrackerStage::ReportBackoff(_) => AgentAction::Sleep(REPORT_RETRY_US),
+            TrackerStage::RetryLater if self.is_in_doubt(state) => {
+                AgentAction::Sleep(DOUBT_RETRY_US)
+            }
+            TrackerStage::RetryLater => AgentAction::Leave,
+            TrackerStage::Done => AgentAction::Leave,
         }
     }
 
-    /// Takes the result of the last [`CommandTracker::next`].
+    /// Takes the result of the last [`CommandTracker::next_action`].
     pub fn on_result(&mut self, saw: ActionResult) {
         let none = |result, evidence| Box::new(CommandEnd::without_run(result, evidence));
-        let stage = std::mem::replace(&mut self.stage, Stage::Over);
+        let stage = std::mem::replace(&mut self.stage, TrackerStage::Done);
         self.stage = match (stage, saw) {
-            (Stage::Ask, ActionResult::Where(CommandState::NotStarted)) => Stage::Start,
+            (TrackerStage::Query, ActionResult::State(CommandState::NotStarted)) => {
+                TrackerStage::Start
+            }
             (
-                Stage::Ask,
-                ActionResult::Where(CommandState::Unknown { .. } | CommandState::Starting),
-            ) if self.faults.skips(SkippableStep::ReadJournal) => Stage::Start,
-            (Stage::Ask, ActionResult::Where(_)) => Stage::Wait,
-            (Stage::Start, ActionResult::Started) => Stage::Wait,
-            (Stage::Start, ActionResult::Unrun(why))
+                TrackerStage::Query,
+                ActionResult::State(CommandState::Unknown { .. } | CommandState::Starting),
+            ) if self.faults.skips(SkippableStep::ReadJournal) => TrackerStage::Start,
+            (TrackerStage::Query, ActionResult::State(_)) => TrackerStage::Wait,
+            (TrackerStage::Start, ActionResult::Started) => TrackerStage::Wait,
+            (TrackerStage::Start, ActionResult::StartFailed(why))
                 if self.faults.skips(SkippableStep::FenceFirst) =>
             {
-                Stage::Report(none(CommandResult::Failed, why))
+                TrackerStage::Report(none(CommandResult::Failed, why))
             }
             // Before the report is in the log this process may end; the next one finds the command
             // open, and must not start what was said not to have run.
-            (Stage::Start, ActionResult::Unrun(why)) => {
-                Stage::Settle(none(CommandResult::Failed, why))
+            (TrackerStage::Start, ActionResult::StartFailed(why)) => {
+                TrackerStage::FenceUnstarted(none(CommandResult::Failed, why))
             }
-            (Stage::Start, ActionResult::Sealed) => {
+            (TrackerStage::Start, ActionResult::Sealed) => {
                 let why = "the command cannot be opened with this node's keys".to_owned();
-                Stage::Settle(none(CommandResult::Refused, why))
+                TrackerStage::FenceUnstarted(none(CommandResult::Refused, why))
             }
-            (Stage::Settle(end), ActionResult::Fenced(true)) => Stage::Report(end),
-            (Stage::Settle(_), ActionResult::Fenced(false)) => Stage::Wait,
+            (TrackerStage::FenceUnstarted(end), ActionResult::Fenced(true)) => {
+                TrackerStage::Report(end)
+            }
+            (TrackerStage::FenceUnstarted(_), ActionResult::Fenced(false)) => TrackerStage::Wait,
             // No fence, no "not run".
-            (Stage::Settle(end), ActionResult::Failed(error)) => {
+            (TrackerStage::FenceUnstarted(end), ActionResult::Failed(error)) => {
                 let why = end.evidence.unwrap_or_default();
                 let why = format!("{why}; and it could not be fenced: {error}");
-                Stage::Report(none(CommandResult::Indeterminate, why))
+                TrackerStage::Report(none(CommandResult::Indeterminate, why))
             }
-            (Stage::Wait | Stage::WaitForEnd, ActionResult::Ended(mut end)) => {
+            (TrackerStage::Wait | TrackerStage::WaitForEnd, ActionResult::Ended(mut end)) => {
                 let doubt = end.result == CommandResult::Indeterminate;
                 if doubt && self.faults.skips(SkippableStep::AdmitDoubt) {
                     end.result = CommandResult::Failed;
                 }
-                Stage::Report(end)
+                TrackerStage::Report(end)
             }
             // A failed fence or stop is already logged, and the journal still decides the result.
-            (Stage::Fence, _) => Stage::Stop,
-            (Stage::Stop, _) => Stage::WaitForEnd,
-            (Stage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => Stage::Later,
-            (Stage::Later, _) => Stage::Fence,
-            (Stage::Report(end), ActionResult::Told(false)) => Stage::Rest(end),
-            (Stage::Report(_), _) => Stage::Over,
-            (Stage::Rest(end), _) => Stage::Report(end),
+            (TrackerStage::Fence, _) => TrackerStage::Stop,
+            (TrackerStage::Stop, _) => TrackerStage::WaitForEnd,
+            (TrackerStage::WaitForEnd, ActionResult::Failed(_)) if self.command.is_none() => {
+                TrackerStage::RetryLater
+            }
+            (TrackerStage::RetryLater, _) => TrackerStage::Fence,
+            (TrackerStage::Report(end), ActionResult::Reported(false)) => {
+                TrackerStage::ReportBackoff(end)
+            }
+            (TrackerStage::Report(_), _) => TrackerStage::Done,
+            (TrackerStage::ReportBackoff(end), _) => TrackerStage::Report(end),
             (_, ActionResult::Failed(why)) => {
-                Stage::Report(none(CommandResult::Indeterminate, why))
+                TrackerStage::Report(none(CommandResult::Indeterminate, why))
             }
             (stage, _) => stage,
         };
@@ -274,24 +286,24 @@ impl<F: Faults> CommandTracker<F> {
 
     /// Whether the command is to be stopped: its job is gone, cancelled or past its deadline, and
     /// its end is not known yet.
-    pub fn is_to_stop(&self, state: &State, clock_us: u64) -> bool {
-        self.can_be_stopped() && run::should_stop(state, self.name.0, clock_us)
+    pub fn should_stop(&self, state: &State, clock_us: u64) -> bool {
+        self.can_be_stopped() && job_runner::should_stop(state, self.command_id.0, clock_us)
     }
 
     /// Whether cancel and deadline end the command. A cycle that was stopped would leave its
     /// machine off.
     pub fn can_be_stopped(&self) -> bool {
-        self.is_under_way() && !self.command.as_ref().is_some_and(|command| command.terms.expires)
+        self.is_in_progress() && !self.command.as_ref().is_some_and(|command| command.terms.expires)
     }
 
     /// Whether how the command ended is not known yet, and nobody has given it up.
-    pub fn is_under_way(&self) -> bool {
-        matches!(self.stage, Stage::Ask | Stage::Start | Stage::Wait)
+    pub fn is_in_progress(&self) -> bool {
+        matches!(self.stage, TrackerStage::Query | TrackerStage::Start | TrackerStage::Wait)
     }
 
     /// Whether State still asks this node how the command ended.
     fn is_in_doubt(&self, state: &State) -> bool {
-        let (job, key) = &self.name;
+        let (job, key) = &self.command_id;
         state.doubts.get(job).is_some_and(|doubt| {
             let asked = doubt.commands.iter().any(|(of, node)| of == key && *node == self.node);
             asked && !doubt.gone.contains(&self.node)
@@ -300,13 +312,16 @@ impl<F: Faults> CommandTracker<F> {
 
     /// Whether all that is left is to report the end, or to try again later: a node that stops
     /// does so after its next start.
-    pub fn can_be_left(&self) -> bool {
-        matches!(self.stage, Stage::Report(_) | Stage::Rest(_) | Stage::Later)
+    pub fn can_resume_later(&self) -> bool {
+        matches!(
+            self.stage,
+            TrackerStage::Report(_) | TrackerStage::ReportBackoff(_) | TrackerStage::RetryLater
+        )
     }
 
     /// Begins to stop it, whatever was under way.
     pub fn stop(&mut self) {
-        self.stage = Stage::Fence;
+        self.stage = TrackerStage::Fence;
     }
 }
 
@@ -317,12 +332,12 @@ mod tests {
     fn tracker() -> CommandTracker {
         CommandTracker {
             faults: NoFaults,
-            name: (7, "run-n11".to_owned()),
-            id: "11.7".to_owned(),
+            command_id: (7, "run-n11".to_owned()),
+            job_id: "11.7".to_owned(),
             node: 11,
             epoch: 3,
             command: None,
-            stage: Stage::Ask,
+            stage: TrackerStage::Query,
         }
     }
 
@@ -330,22 +345,22 @@ mod tests {
         Box::new(CommandEnd::without_run(result, "why".to_owned()))
     }
 
-    fn after(saws: &[ActionResult]) -> CommandTracker {
+    fn tracker_after(results: &[ActionResult]) -> CommandTracker {
         let mut tracker = tracker();
-        saws.iter().for_each(|saw| tracker.on_result(saw.clone()));
+        results.iter().for_each(|saw| tracker.on_result(saw.clone()));
         tracker
     }
 
     fn reported(tracker: &CommandTracker) -> String {
-        match tracker.next(&State::default()) {
+        match tracker.next_action(&State::default()) {
             AgentAction::Report(ended) => ended.record.result,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn only_what_nothing_has_run_of_is_started() {
-        let next = |at| after(&[ActionResult::Where(at)]).next(&State::default());
+    fn only_an_unstarted_command_is_started() {
+        let next = |at| tracker_after(&[ActionResult::State(at)]).next_action(&State::default());
         assert_eq!(next(CommandState::NotStarted), AgentAction::Start);
         assert_eq!(next(CommandState::Starting), AgentAction::Wait);
         assert_eq!(next(CommandState::Running), AgentAction::Wait);
@@ -354,23 +369,26 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_looked_at_is_not_called_failed() {
+    fn unreadable_command_state_is_indeterminate() {
         let failed = || ActionResult::Failed("the disk is gone".to_owned());
-        let not_started = || ActionResult::Where(CommandState::NotStarted);
-        assert_eq!(reported(&after(&[failed()])), "indeterminate");
+        let not_started = || ActionResult::State(CommandState::NotStarted);
+        assert_eq!(reported(&tracker_after(&[failed()])), "indeterminate");
         let waits = [not_started(), ActionResult::Started, failed()];
-        assert_eq!(reported(&after(&waits)), "indeterminate");
+        assert_eq!(reported(&tracker_after(&waits)), "indeterminate");
     }
 
     #[test]
-    fn what_could_not_be_started_is_fenced_before_that_is_told() {
+    fn failed_start_is_fenced_before_it_is_reported() {
         let unrun = || {
-            after(&[
-                ActionResult::Where(CommandState::NotStarted),
-                ActionResult::Unrun("no room".to_owned()),
+            tracker_after(&[
+                ActionResult::State(CommandState::NotStarted),
+                ActionResult::StartFailed("no room".to_owned()),
             ])
         };
-        assert_eq!(unrun().next(&State::default()), AgentAction::Fence("no room".to_owned()));
+        assert_eq!(
+            unrun().next_action(&State::default()),
+            AgentAction::Fence("no room".to_owned())
+        );
         let then = |saw| {
             let mut tracker = unrun();
             tracker.on_result(saw);
@@ -379,31 +397,32 @@ mod tests {
         assert_eq!(reported(&then(ActionResult::Fenced(true))), "failed");
         assert_eq!(reported(&then(ActionResult::Failed("no room".to_owned()))), "indeterminate");
         assert_eq!(
-            then(ActionResult::Fenced(false)).next(&State::default()),
+            then(ActionResult::Fenced(false)).next_action(&State::default()),
             AgentAction::Wait,
             "it runs"
         );
-        let sealed = after(&[ActionResult::Where(CommandState::NotStarted), ActionResult::Sealed]);
-        assert!(matches!(sealed.next(&State::default()), AgentAction::Fence(_)));
+        let sealed =
+            tracker_after(&[ActionResult::State(CommandState::NotStarted), ActionResult::Sealed]);
+        assert!(matches!(sealed.next_action(&State::default()), AgentAction::Fence(_)));
     }
 
     #[test]
     fn a_report_is_made_until_the_log_has_it() {
         let state = State::default();
-        let mut tracker = after(&[ActionResult::Where(CommandState::Running)]);
+        let mut tracker = tracker_after(&[ActionResult::State(CommandState::Running)]);
         tracker.on_result(ActionResult::Ended(end(CommandResult::Ok)));
         for _ in 0..3 {
             assert_eq!(reported(&tracker), "ok");
-            tracker.on_result(ActionResult::Told(false));
-            assert_eq!(tracker.next(&state), AgentAction::Rest(REPORT_AGAIN_US));
+            tracker.on_result(ActionResult::Reported(false));
+            assert_eq!(tracker.next_action(&state), AgentAction::Sleep(REPORT_RETRY_US));
             tracker.on_result(ActionResult::Done);
         }
-        tracker.on_result(ActionResult::Told(true));
-        assert_eq!(tracker.next(&state), AgentAction::Leave);
+        tracker.on_result(ActionResult::Reported(true));
+        assert_eq!(tracker.next_action(&state), AgentAction::Leave);
     }
 
     #[test]
-    fn a_doubt_whose_fence_failed_is_looked_at_again() {
+    fn failed_fence_of_in_doubt_command_is_retried() {
         let mut state = State::default();
         let doubt = tiebeam_core::state::InDoubtLocks {
             job: "11.7".to_owned(),
@@ -414,20 +433,24 @@ mod tests {
             record_from: 1,
         };
         state.doubts.insert(7, doubt);
-        let mut agent = Agent::new(11, NoFaults);
-        let mut found = agent.untracked_commands(&state, true, 3);
+        let mut agent = CommandAgent::new(11, NoFaults);
+        let mut found = agent.track_new_commands(&state, true, 3);
         let mut tracker = found.pop().expect("it is in doubt");
         let no_room = || ActionResult::Failed("no room for the line".to_owned());
         for _ in 0..3 {
-            assert_eq!(tracker.next(&state), AgentAction::Fence(STOPPED.to_owned()));
+            assert_eq!(tracker.next_action(&state), AgentAction::Fence(STOPPED.to_owned()));
             tracker.on_result(no_room());
-            assert_eq!(tracker.next(&state), AgentAction::Stop);
+            assert_eq!(tracker.next_action(&state), AgentAction::Stop);
             tracker.on_result(ActionResult::Done);
-            assert_eq!(tracker.next(&state), AgentAction::Wait);
+            assert_eq!(tracker.next_action(&state), AgentAction::Wait);
             tracker.on_result(ActionResult::Failed("it was not started on this node".to_owned()));
-            assert_eq!(tracker.next(&state), AgentAction::Rest(DOUBT_AGAIN_US));
-            assert!(tracker.can_be_left(), "a node that stops does not wait for it");
-            assert_eq!(tracker.next(&State::default()), AgentAction::Leave, "nobody asks any more");
+            assert_eq!(tracker.next_action(&state), AgentAction::Sleep(DOUBT_RETRY_US));
+            assert!(tracker.can_resume_later(), "a node that stops does not wait for it");
+            assert_eq!(
+                tracker.next_action(&State::default()),
+                AgentAction::Leave,
+                "nobody asks any more"
+            );
             tracker.on_result(ActionResult::Done);
         }
         tracker.on_result(ActionResult::Fenced(true));
@@ -435,26 +458,26 @@ mod tests {
         tracker.on_result(ActionResult::Ended(end(CommandResult::Refused)));
         assert_eq!(reported(&tracker), "refused");
         let mut lost = tracker.clone();
-        lost.stage = Stage::Report(end(CommandResult::Indeterminate));
+        lost.stage = TrackerStage::Report(end(CommandResult::Indeterminate));
         assert_eq!(
-            lost.next(&state),
+            lost.next_action(&state),
             AgentAction::Leave,
             "what the journal does not know stays so"
         );
     }
 
     #[test]
-    fn whoever_gives_up_fences_first_and_then_looks_how_it_ended() {
+    fn stop_fences_first_and_then_awaits_the_result() {
         let state = State::default();
-        let mut tracker = after(&[ActionResult::Where(CommandState::NotStarted)]);
-        assert!(tracker.is_to_stop(&state, 0), "its job is gone");
+        let mut tracker = tracker_after(&[ActionResult::State(CommandState::NotStarted)]);
+        assert!(tracker.should_stop(&state, 0), "its job is gone");
         tracker.stop();
-        assert!(!tracker.is_to_stop(&state, 0), "it is being stopped");
-        assert_eq!(tracker.next(&state), AgentAction::Fence(STOPPED.to_owned()));
+        assert!(!tracker.should_stop(&state, 0), "it is being stopped");
+        assert_eq!(tracker.next_action(&state), AgentAction::Fence(STOPPED.to_owned()));
         tracker.on_result(ActionResult::Failed("no room for the line".to_owned()));
-        assert_eq!(tracker.next(&state), AgentAction::Stop);
+        assert_eq!(tracker.next_action(&state), AgentAction::Stop);
         tracker.on_result(ActionResult::Done);
-        assert_eq!(tracker.next(&state), AgentAction::Wait);
+        assert_eq!(tracker.next_action(&state), AgentAction::Wait);
         tracker.on_result(ActionResult::Ended(end(CommandResult::Refused)));
         assert_eq!(reported(&tracker), "refused");
     }

@@ -2,7 +2,7 @@
 //! digest, and a recorded result is returned at once.
 
 use crate::Leadership;
-use crate::run::ProposalOutcome;
+use crate::job_runner::ProposalOutcome;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
@@ -13,7 +13,7 @@ use tiebeam_proto::record::CommandRecord;
 
 /// Pause before an intent, or the cancel of a child job, that the log did not take is proposed
 /// again, in microseconds.
-const INTEND_AGAIN_US: u64 = 50_000;
+const PROPOSAL_RETRY_US: u64 = 50_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandAction {
@@ -22,7 +22,7 @@ pub enum CommandAction {
     /// The command's intent is in the log, so the caller awaits its result.
     Await,
     /// The command has no intent yet. The caller proposes one, and asks again.
-    Intend,
+    ProposeIntent,
     /// Its node is offline, so it gets no intent: it could begin there at any later time. The node
     /// is waited for.
     AwaitNode,
@@ -35,22 +35,22 @@ pub enum CommandAction {
 
 /// The liveness of a command's node, as the job's master sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Presence {
+pub enum NodePresence {
     /// The node responds, or is not awaited. The log then decides whether the command may start.
     Online,
     /// It is offline, and will be waited for.
     Offline,
     /// The node is offline, and was awaited for the command's whole timeout.
-    StaysAway,
+    TimedOut,
 }
 
-impl Presence {
+impl NodePresence {
     /// The presence of a node that has been awaited for `waited_us`, of at most `timeout_us`.
-    pub fn of(online: bool, waited_us: u64, timeout_us: u64) -> Presence {
+    pub fn from_wait(online: bool, waited_us: u64, timeout_us: u64) -> NodePresence {
         match online {
-            true => Presence::Online,
-            false if waited_us < timeout_us => Presence::Offline,
-            false => Presence::StaysAway,
+            true => NodePresence::Online,
+            false if waited_us < timeout_us => NodePresence::Offline,
+            false => NodePresence::TimedOut,
         }
     }
 }
@@ -63,7 +63,7 @@ pub fn next_action(
     (job, key): (u64, &str),
     digest: &str,
     given_up: bool,
-    node: Presence,
+    node: NodePresence,
 ) -> CommandAction {
     let indeterminate =
         |text: &str| CommandAction::Refused(CommandRefusal::Indeterminate(text.to_owned()));
@@ -71,16 +71,16 @@ pub fn next_action(
         return indeterminate("the job ended before its command did");
     };
     match live.command(key) {
-        None if live.recorded.contains_key(&away_key(key)) => CommandAction::Refused(
+        None if live.recorded.contains_key(&offline_key(key)) => CommandAction::Refused(
             CommandRefusal::NotRun("was offline, and nothing was begun there".to_owned()),
         ),
         None if given_up => {
             CommandAction::Refused(CommandRefusal::Late("the job is over".to_owned()))
         }
         None => match node {
-            Presence::Online => CommandAction::Intend,
-            Presence::Offline => CommandAction::AwaitNode,
-            Presence::StaysAway => CommandAction::GiveUpNode(away_key(key)),
+            NodePresence::Online => CommandAction::ProposeIntent,
+            NodePresence::Offline => CommandAction::AwaitNode,
+            NodePresence::TimedOut => CommandAction::GiveUpNode(offline_key(key)),
         },
         Some(known) if known.digest != digest => indeterminate(
             "the job's code changed: a command has other arguments than were recorded",
@@ -90,7 +90,7 @@ pub fn next_action(
                 CommandAction::Ended(Box::new(CommandRecord::clone(record)))
             }
             _ if given_up => indeterminate("its node has not said how it ended"),
-            _ if node == Presence::StaysAway => {
+            _ if node == NodePresence::TimedOut => {
                 let text = "went offline, and has not said how the command ended";
                 CommandAction::Refused(CommandRefusal::Silent(text.to_owned()))
             }
@@ -100,43 +100,47 @@ pub fn next_action(
 }
 
 /// The key under which a job records that a command's node stayed offline.
-fn away_key(key: &str) -> String {
+fn offline_key(key: &str) -> String {
     format!("away/{key}")
 }
 
 /// The value that an earlier run of the job recorded under this key.
-pub fn recorded(state: &State, job: u64, key: &str) -> Option<Value> {
+pub fn recorded_value(state: &State, job: u64, key: &str) -> Option<Value> {
     state.jobs.get(&job)?.recorded.get(key).cloned()
 }
 
 /// A command of the job that is not among those that its function asked for. So it is found out
 /// whether this version may go on with a job that another one began. A version number would not do:
 /// every long job would end in doubt at an upgrade.
-pub fn unasked(state: &State, job: u64, asked: &BTreeSet<String>) -> Option<String> {
+pub fn unrequested_command(
+    state: &State,
+    job: u64,
+    requested: &BTreeSet<String>,
+) -> Option<String> {
     let job = state.jobs.get(&job)?;
     let mut keys = job.commands.iter().map(|command| &command.key);
-    keys.find(|key| !asked.contains(*key)).cloned()
+    keys.find(|key| !requested.contains(*key)).cloned()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IntentOutcome {
     /// [`next_action`] again, after so many microseconds: the command has its intent, or gets it by
     /// another proposal. Apply takes the second one for the first.
-    AskIn(u64),
+    RetryIn(u64),
     /// The function cannot have its command.
     Refused(CommandRefusal),
 }
 
 /// Decides the next step after an intent or a recorded value was proposed. An unknown result leaves
 /// no doubt about the job, because only commands in State ever run.
-pub fn intended(
+pub fn after_intent(
     state: &State,
     job: u64,
-    told: ProposalOutcome<'_>,
+    outcome: ProposalOutcome<'_>,
     leadership: Leadership,
 ) -> IntentOutcome {
-    match told {
-        ProposalOutcome::Answered(ApplyResult::Refused(error)) => {
+    match outcome {
+        ProposalOutcome::Applied(ApplyResult::Refused(error)) => {
             let live = state.jobs.get(&job);
             let text = error.message.clone();
             IntentOutcome::Refused(match live {
@@ -146,10 +150,10 @@ pub fn intended(
                 _ => CommandRefusal::Indeterminate(text),
             })
         }
-        ProposalOutcome::Answered(_) | ProposalOutcome::Unknown => IntentOutcome::AskIn(0),
+        ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => IntentOutcome::RetryIn(0),
         // The log is full, or leadership is being handed over and may stay.
-        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.leads => {
-            IntentOutcome::AskIn(INTEND_AGAIN_US)
+        ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.is_leader => {
+            IntentOutcome::RetryIn(PROPOSAL_RETRY_US)
         }
         // This is not the job's outcome, because the next master runs the function again.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => IntentOutcome::Refused(
@@ -160,10 +164,10 @@ pub fn intended(
 
 /// The delay in microseconds before a child job's cancel is proposed again. `None` if the cancel is
 /// in the log, or another master now runs the job.
-pub fn cancelled(told: ProposalOutcome<'_>, leadership: Leadership) -> Option<u64> {
-    match told {
-        ProposalOutcome::Answered(_) => None,
-        _ => leadership.leads.then_some(INTEND_AGAIN_US),
+pub fn cancel_retry_delay(outcome: ProposalOutcome<'_>, leadership: Leadership) -> Option<u64> {
+    match outcome {
+        ProposalOutcome::Applied(_) => None,
+        _ => leadership.is_leader.then_some(PROPOSAL_RETRY_US),
     }
 }
 
@@ -174,7 +178,7 @@ mod tests {
     use tiebeam_core::proposal::{Body, Intent, RecordedValue, Schedule};
 
     /// A State in which job 1 runs and has no commands.
-    fn running() -> State {
+    fn running_state() -> State {
         let mut state = state();
         let call = submission(&state);
         apply(&mut state, Body::Submit(Box::new(call)));
@@ -183,68 +187,75 @@ mod tests {
     }
 
     #[test]
-    fn the_cancel_of_a_part_is_proposed_until_it_is_in_the_log() {
-        let leads = Leadership { leads: true, term: 3 };
-        for told in [ProposalOutcome::TooBusy, ProposalOutcome::NotMaster, ProposalOutcome::Unknown]
+    fn child_cancel_is_proposed_until_it_is_in_the_log() {
+        let leads = Leadership { is_leader: true, term: 3 };
+        for outcome in
+            [ProposalOutcome::TooBusy, ProposalOutcome::NotMaster, ProposalOutcome::Unknown]
         {
-            assert_eq!(cancelled(told, leads), Some(INTEND_AGAIN_US));
-            assert_eq!(cancelled(told, Leadership::default()), None, "another master's");
+            assert_eq!(cancel_retry_delay(outcome, leads), Some(PROPOSAL_RETRY_US));
+            assert_eq!(
+                cancel_retry_delay(outcome, Leadership::default()),
+                None,
+                "another master's"
+            );
         }
         assert_eq!(
-            cancelled(ProposalOutcome::Answered(&ApplyResult::Cancel("stopping")), leads),
+            cancel_retry_delay(ProposalOutcome::Applied(&ApplyResult::Cancel("stopping")), leads),
             None
         );
     }
 
     #[test]
-    fn an_intent_of_which_nobody_knows_is_asked_for_again() {
+    fn intent_with_unknown_outcome_is_retried() {
         let state = State::default();
-        let leadership = Leadership { leads: true, term: 3 };
-        let told = |told| intended(&state, 7, told, leadership);
-        assert_eq!(told(ProposalOutcome::Unknown), IntentOutcome::AskIn(0));
-        assert_eq!(told(ProposalOutcome::NotMaster), IntentOutcome::AskIn(INTEND_AGAIN_US));
-        assert_eq!(told(ProposalOutcome::TooBusy), IntentOutcome::AskIn(INTEND_AGAIN_US));
-        let gone = intended(&state, 7, ProposalOutcome::NotMaster, Leadership::default());
+        let leadership = Leadership { is_leader: true, term: 3 };
+        let told = |told| after_intent(&state, 7, told, leadership);
+        assert_eq!(told(ProposalOutcome::Unknown), IntentOutcome::RetryIn(0));
+        assert_eq!(told(ProposalOutcome::NotMaster), IntentOutcome::RetryIn(PROPOSAL_RETRY_US));
+        assert_eq!(told(ProposalOutcome::TooBusy), IntentOutcome::RetryIn(PROPOSAL_RETRY_US));
+        let gone = after_intent(&state, 7, ProposalOutcome::NotMaster, Leadership::default());
         assert!(matches!(gone, IntentOutcome::Refused(CommandRefusal::Indeterminate(_))));
     }
 
     #[test]
-    fn a_command_that_came_too_late_for_its_job_makes_no_doubt() {
-        let mut state = running();
+    fn intent_after_the_deadline_is_late_not_indeterminate() {
+        let mut state = running_state();
         state.clock_us = state.jobs[&1].deadline_us;
         let answer = apply(&mut state, intent(11)).0;
-        let leadership = Leadership { leads: true, term: 1 };
-        let next = intended(&state, 1, ProposalOutcome::Answered(&answer), leadership);
+        let leadership = Leadership { is_leader: true, term: 1 };
+        let next = after_intent(&state, 1, ProposalOutcome::Applied(&answer), leadership);
         assert!(matches!(next, IntentOutcome::Refused(CommandRefusal::Late(_))), "{next:?}");
     }
 
     #[test]
-    fn a_command_that_is_not_asked_for_any_more_is_told() {
-        let mut state = running();
-        assert_eq!(unasked(&state, 1, &BTreeSet::new()), None, "it has none");
+    fn unrequested_command_is_detected() {
+        let mut state = running_state();
+        assert_eq!(unrequested_command(&state, 1, &BTreeSet::new()), None, "it has none");
         apply(&mut state, intent(11));
         let key = state.jobs[&1].commands[0].key.clone();
-        assert_eq!(unasked(&state, 1, &BTreeSet::from([key.clone()])), None);
-        assert_eq!(unasked(&state, 1, &BTreeSet::new()), Some(key));
+        assert_eq!(unrequested_command(&state, 1, &BTreeSet::from([key.clone()])), None);
+        assert_eq!(unrequested_command(&state, 1, &BTreeSet::new()), Some(key));
     }
 
     #[test]
     fn a_job_that_is_gone_has_no_commands() {
-        let asked = next_action(&State::default(), (7, "run-n11"), "d", false, Presence::Online);
+        let asked =
+            next_action(&State::default(), (7, "run-n11"), "d", false, NodePresence::Online);
         assert!(matches!(asked, CommandAction::Refused(CommandRefusal::Indeterminate(_))));
     }
 
     #[test]
-    fn an_offline_node_gets_no_intent_and_is_given_up_once_for_all() {
-        let mut state = running();
+    fn offline_node_gets_no_intent_and_stays_given_up() {
+        let mut state = running_state();
         let asks = |state: &State, node| next_action(state, (1, "run-n11"), "d", false, node);
-        assert_eq!(asks(&state, Presence::of(false, 2, 3)), CommandAction::AwaitNode);
-        let CommandAction::GiveUpNode(key) = asks(&state, Presence::of(false, 3, 3)) else {
+        assert_eq!(asks(&state, NodePresence::from_wait(false, 2, 3)), CommandAction::AwaitNode);
+        let CommandAction::GiveUpNode(key) = asks(&state, NodePresence::from_wait(false, 3, 3))
+        else {
             panic!("it was waited for long enough")
         };
         let value = Value::Null;
         apply(&mut state, Body::Recorded(RecordedValue { job: 1, key, value }));
-        for node in [Presence::Online, Presence::Offline, Presence::StaysAway] {
+        for node in [NodePresence::Online, NodePresence::Offline, NodePresence::TimedOut] {
             let asked = asks(&state, node);
             assert!(
                 matches!(asked, CommandAction::Refused(CommandRefusal::NotRun(_))),
@@ -254,29 +265,29 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_falls_silent_is_waited_for_as_long_as_the_command_may_take() {
-        let mut state = running();
+    fn silent_node_is_awaited_until_the_command_times_out() {
+        let mut state = running_state();
         let Body::Intent(begun) = intent(11) else { panic!("an intent") };
         let (key, digest) = (begun.key.clone(), begun.digest.clone());
         apply(&mut state, Body::Intent(begun));
         let asks = |state: &State, node| next_action(state, (1, &key), &digest, false, node);
-        assert_eq!(asks(&state, Presence::Offline), CommandAction::Await);
-        let asked = asks(&state, Presence::StaysAway);
+        assert_eq!(asks(&state, NodePresence::Offline), CommandAction::Await);
+        let asked = asks(&state, NodePresence::TimedOut);
         assert!(matches!(asked, CommandAction::Refused(CommandRefusal::Silent(_))), "{asked:?}");
         apply(&mut state, command_ended("ok"));
         assert!(
-            matches!(asks(&state, Presence::StaysAway), CommandAction::Ended(_)),
+            matches!(asks(&state, NodePresence::TimedOut), CommandAction::Ended(_)),
             "it had said so"
         );
     }
 
     #[test]
-    fn a_function_that_is_given_up_is_told_what_is_known_and_waits_for_nothing() {
-        let mut state = running();
+    fn given_up_job_gets_known_results_without_waiting() {
+        let mut state = running_state();
         let asks = |state: &State, key: &str, given_up| {
-            next_action(state, (1, key), "d", given_up, Presence::Online)
+            next_action(state, (1, key), "d", given_up, NodePresence::Online)
         };
-        assert_eq!(asks(&state, "run-n11", false), CommandAction::Intend);
+        assert_eq!(asks(&state, "run-n11", false), CommandAction::ProposeIntent);
         assert!(matches!(
             asks(&state, "run-n11", true),
             CommandAction::Refused(CommandRefusal::Late(_))

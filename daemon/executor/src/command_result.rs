@@ -23,7 +23,7 @@ pub enum CommandResult {
 
 impl CommandResult {
     /// The word in records.
-    pub const fn name(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             CommandResult::Ok => "ok",
             CommandResult::Failed => "failed",
@@ -37,7 +37,7 @@ impl CommandResult {
 
 /// The end of a command as the shim writes it into the journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct EndLine {
+pub struct JournalEndLine {
     pub result: CommandResult,
     /// Exit status; absent if a signal ended it or it never began.
     pub status: Option<i32>,
@@ -106,7 +106,7 @@ impl CommandEnd {
     }
 
     /// The end as the job's record keeps it: of the command `key` on this node.
-    pub fn record(&self, key: &str, node: u32) -> CommandRecord {
+    pub fn to_record(&self, key: &str, node: u32) -> CommandRecord {
         let time = |us: i64| (us != 0).then_some(Time(us));
         CommandRecord {
             log: Vec::new(),
@@ -115,7 +115,7 @@ impl CommandEnd {
             node,
             started: time(self.started_us),
             ended: time(self.ended_us),
-            result: self.result.name().to_owned(),
+            result: self.result.as_str().to_owned(),
             output: self.output.clone(),
             output_bytes: self.output_bytes,
             output_sha256: self.output_sha256.clone(),
@@ -146,7 +146,7 @@ pub enum CommandState {
 
 /// A node's answer to somebody who gives a command up.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Fence {
+pub enum FenceResult {
     /// It has not run and, from now on, cannot.
     Refused,
     /// It runs.

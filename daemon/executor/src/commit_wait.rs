@@ -7,37 +7,38 @@ use tiebeam_core::{State, settings};
 
 pub trait MemberView {
     /// Of the member with this raft id.
-    fn of(&self, raft_id: u64) -> MemberProgress;
+    fn progress(&self, raft_id: u64) -> MemberProgress;
 }
 
 impl<T: Fn(u64) -> MemberProgress> MemberView for T {
-    fn of(&self, raft_id: u64) -> MemberProgress {
+    fn progress(&self, raft_id: u64) -> MemberProgress {
         self(raft_id)
     }
 }
 
 /// The timeout for nodes to apply a change, in microseconds.
-pub fn wait_us(state: &State) -> u64 {
-    settings::integer(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
+pub fn commit_timeout_us(state: &State) -> u64 {
+    settings::integer_setting(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
 }
 
 /// Whether the master `own` hears a majority of the voters, itself included. One that does not may
 /// have lost its place without knowing it, and calls nothing committed.
-pub fn has_quorum(state: &State, own: u32, heard: &impl MemberView) -> bool {
+pub fn has_quorum(state: &State, own: u32, members: &impl MemberView) -> bool {
     let voters = || state.members.iter().filter(|(_, member)| member.voter);
-    let there = voters().filter(|(node, one)| **node == own || heard.of(one.raft_id).online);
-    there.count() > voters().count() / 2
+    let online =
+        voters().filter(|(node, one)| **node == own || members.progress(one.raft_id).online);
+    online.count() > voters().count() / 2
 }
 
 /// The index that every awaited member which is online has applied, as far as the master `own`
 /// knows; 0 if it does not hear a majority.
-pub fn applied_by_all(state: &State, own: u32, heard: &impl MemberView) -> u64 {
-    if !has_quorum(state, own, heard) {
+pub fn applied_by_all(state: &State, own: u32, members: &impl MemberView) -> u64 {
+    if !has_quorum(state, own, members) {
         return 0;
     }
     let others = state.members.iter().filter(|(node, member)| **node != own && !member.joining);
-    let heard = others.map(|(_, member)| heard.of(member.raft_id));
-    heard.filter(|heard| heard.online).map(|heard| heard.applied).min().unwrap_or(u64::MAX)
+    let progress = others.map(|(_, member)| members.progress(member.raft_id));
+    progress.filter(|heard| heard.online).map(|heard| heard.applied).min().unwrap_or(u64::MAX)
 }
 
 /// The log index of a job's change that waits for its committed stamp; `None` if the job has not
@@ -57,7 +58,7 @@ pub struct CommitWait {
 impl CommitWait {
     /// Begins to wait for the change at `index`, applied here, on the node with this leadership.
     pub fn begin(state: &State, leadership: Leadership, index: u64, now_us: u64) -> CommitWait {
-        let until_us = now_us.saturating_add(wait_us(state));
+        let until_us = now_us.saturating_add(commit_timeout_us(state));
         CommitWait { index, term: leadership.term, until_us }
     }
 
@@ -67,7 +68,7 @@ impl CommitWait {
     }
 
     /// When nobody is waited for any more, on the monotonic clock, in microseconds.
-    pub fn until_us(&self) -> u64 {
+    pub fn deadline_us(&self) -> u64 {
         self.until_us
     }
 
@@ -79,15 +80,15 @@ impl CommitWait {
 
     /// The nodes that have and have not applied the change. `None` if this node has lost its
     /// leadership or its quorum since the wait began, because it cannot know then.
-    pub fn answer(
+    pub fn status(
         &self,
         state: &State,
         own: u32,
         leadership: Leadership,
-        heard: &impl MemberView,
+        members: &impl MemberView,
     ) -> Option<CommitStatus> {
-        let may = leadership.holds(self.term) && has_quorum(state, own, heard);
-        may.then(|| state.awaited(own, self.index, |raft_id| heard.of(raft_id)))
+        let is_master = leadership.is_leader_in(self.term) && has_quorum(state, own, members);
+        is_master.then(|| state.commit_status(own, self.index, |raft_id| members.progress(raft_id)))
     }
 }
 
@@ -109,48 +110,49 @@ mod tests {
     }
 
     #[test]
-    fn who_is_online_is_awaited_and_for_no_longer_than_the_setting_says() {
+    fn online_members_are_awaited_until_the_timeout() {
         let state = cluster();
-        let leadership = Leadership { leads: true, term: 4 };
-        let heard = |raft_id| match raft_id {
+        let leadership = Leadership { is_leader: true, term: 4 };
+        let progress = |raft_id| match raft_id {
             12 => MemberProgress { applied: 7, online: true },
             _ => MemberProgress::default(),
         };
-        let reached = applied_by_all(&state, 11, &heard);
+        let reached = applied_by_all(&state, 11, &progress);
         assert_eq!(reached, 7);
         let wait = CommitWait::begin(&state, leadership, 8, 1_000);
         assert!(!wait.is_over(reached, 1_000));
-        assert!(!wait.is_over(reached, wait.until_us() - 1));
-        assert!(wait.is_over(reached, wait.until_us()));
+        assert!(!wait.is_over(reached, wait.deadline_us() - 1));
+        assert!(wait.is_over(reached, wait.deadline_us()));
         assert!(wait.is_over(8, 1_000));
     }
 
     #[test]
-    fn only_the_master_that_began_to_wait_may_say_that_it_is_over() {
+    fn status_needs_leadership_in_the_same_term() {
         let state = cluster();
-        let leadership = Leadership { leads: true, term: 4 };
-        let heard = |_| MemberProgress { applied: 9, online: true };
+        let leadership = Leadership { is_leader: true, term: 4 };
+        let progress = |_| MemberProgress { applied: 9, online: true };
         let wait = CommitWait::begin(&state, leadership, 8, 0);
-        assert_eq!(wait.answer(&state, 11, leadership, &heard).unwrap().applied, [11, 12, 13]);
-        assert!(wait.answer(&state, 11, Leadership { term: 5, ..leadership }, &heard).is_none());
+        assert_eq!(wait.status(&state, 11, leadership, &progress).unwrap().applied, [11, 12, 13]);
+        assert!(wait.status(&state, 11, Leadership { term: 5, ..leadership }, &progress).is_none());
         assert!(
-            wait.answer(&state, 11, Leadership { leads: false, ..leadership }, &heard).is_none()
+            wait.status(&state, 11, Leadership { is_leader: false, ..leadership }, &progress)
+                .is_none()
         );
     }
 
     #[test]
-    fn a_master_that_hears_no_majority_calls_nothing_committed() {
+    fn master_without_quorum_reports_nothing_committed() {
         let state = cluster();
-        let leadership = Leadership { leads: true, term: 4 };
+        let leadership = Leadership { is_leader: true, term: 4 };
         let alone = |_| MemberProgress::default();
         let wait = CommitWait::begin(&state, leadership, 8, 0);
         assert!(!wait.is_over(applied_by_all(&state, 11, &alone), 0), "it goes on waiting");
-        assert!(wait.answer(&state, 11, leadership, &alone).is_none());
+        assert!(wait.status(&state, 11, leadership, &alone).is_none());
         let one = |raft_id| match raft_id {
             12 => MemberProgress { applied: 9, online: true },
             _ => MemberProgress::default(),
         };
-        assert_eq!(wait.answer(&state, 11, leadership, &one).unwrap().applied, [11, 12]);
+        assert_eq!(wait.status(&state, 11, leadership, &one).unwrap().applied, [11, 12]);
         let roles = state.members.iter();
         let roles = roles.map(|(node, one)| (*node, Member { voter: *node == 11, ..one.clone() }));
         let single = State { members: roles.collect(), ..State::default() };

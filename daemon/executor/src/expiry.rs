@@ -1,7 +1,7 @@
 //! Deadlines of requests to devices. An expired request sends nothing, so a lost result becomes
 //! definite and no lock stays in doubt.
 
-use crate::run::should_stop;
+use crate::job_runner::should_stop;
 use tiebeam_core::State;
 
 /// Requests that one member has under way at most: half of the commands that a member runs.
@@ -9,7 +9,7 @@ const REQUESTS_MAX: usize = 128;
 
 /// Microseconds in which a member may still send a request, by the master's State and clock. The
 /// member's own will not do: a member that was cut off applies an old intent as if it were new.
-pub fn left_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
+pub fn send_window_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
     let open = state.jobs.get(&job).and_then(|job| job.open_commands().find(|one| one.key == key));
     let wanted = open.filter(|one| one.terms.restores || !should_stop(state, job, clock_us));
     wanted.map_or(0, |command| command.deadline_us.saturating_sub(clock_us))
@@ -17,9 +17,9 @@ pub fn left_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
 
 /// Cluster time at which a request is to be ended as expired; `None` if its end is known, or if
 /// there is no such request.
-pub fn due_us(state: &State, (job, key): (u64, &str)) -> Option<u64> {
+pub fn request_expiry_us(state: &State, (job, key): (u64, &str)) -> Option<u64> {
     let job = state.jobs.get(&job).filter(|job| !job.has_ended())?;
-    let (_, request) = job.unsettled_requests().find(|(_, one)| one.key == key)?;
+    let (_, request) = job.unresolved_requests().find(|(_, one)| one.key == key)?;
     Some(request.expiry_us())
 }
 
@@ -31,9 +31,9 @@ pub fn has_capacity(state: &State, node: u32) -> bool {
 }
 
 /// Whether a job that is being stopped still waits for a request, or for a child job that acts.
-pub fn is_at_work(state: &State, job: u64) -> bool {
+pub fn has_pending_requests(state: &State, job: u64) -> bool {
     let Some(job) = state.jobs.get(&job) else { return false };
     let mut running = state.running.iter().map(|part| &state.jobs[part]);
-    job.unsettled_requests().next().is_some()
-        || running.any(|part| part.aim().is_some() && part.child_key(job).is_some())
+    job.unresolved_requests().next().is_some()
+        || running.any(|part| part.act_target().is_some() && part.child_key(job).is_some())
 }

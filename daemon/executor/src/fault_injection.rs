@@ -24,7 +24,7 @@ pub enum SkippableStep {
     AdmitDoubt,
 }
 
-pub trait Faults: Copy {
+pub trait FaultInjector: Copy {
     /// Whether `step` is left out.
     fn skips(&self, step: SkippableStep) -> bool;
 }
@@ -33,7 +33,7 @@ pub trait Faults: Copy {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoFaults;
 
-impl Faults for NoFaults {
+impl FaultInjector for NoFaults {
     fn skips(&self, _: SkippableStep) -> bool {
         false
     }

@@ -9,8 +9,8 @@
 //! program did not run; `void` takes that intent back, `refused` forbids all later ones. `lost`
 //! is the daemon's finding that a shim went without an end.
 
-use crate::command_result::EndLine;
-use crate::fault_injection::{Faults, SkippableStep};
+use crate::command_result::JournalEndLine;
+use crate::fault_injection::{FaultInjector, SkippableStep};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ pub enum JournalLine<P> {
         pid: i32,
     },
     /// The program and its tree have ended.
-    Ended(Box<EndLine>),
+    Ended(Box<JournalEndLine>),
     /// The attempt was taken back before the program ran.
     Void {
         /// The attempt.
@@ -78,7 +78,7 @@ pub struct JournalSummary<P> {
     pub running: Option<(P, Option<PathBuf>, i64)>,
     /// The program's process.
     pub program: Option<i32>,
-    pub ended: Option<Box<EndLine>>,
+    pub ended: Option<Box<JournalEndLine>>,
     pub refused: Option<String>,
     /// The evidence about a shim that vanished.
     pub lost: Option<String>,
@@ -90,20 +90,20 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
     /// Reads a journal's bytes: the summary and the length of the part that ends in whole lines. A
     /// last line without its line feed was torn by a crash and counts as never written.
     pub fn parse(bytes: &[u8]) -> (JournalSummary<P>, u64) {
-        let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let mut summary = JournalSummary::default();
-        for line in bytes.get(..whole).unwrap_or_default().split(|byte| *byte == b'\n') {
+        for line in bytes.get(..complete).unwrap_or_default().split(|byte| *byte == b'\n') {
             match decode(line) {
                 _ if line.is_empty() => {}
-                Some(line) => summary.take(line),
+                Some(line) => summary.add_line(line),
                 None => summary.damaged += 1,
             }
         }
-        (summary, whole as u64)
+        (summary, complete as u64)
     }
 
     /// Adds a line.
-    pub fn take(&mut self, line: JournalLine<P>) {
+    pub fn add_line(&mut self, line: JournalLine<P>) {
         match line {
             JournalLine::Intent { nonce, epoch, digest, .. } => {
                 self.intent = Some((nonce, epoch, digest));
@@ -124,13 +124,13 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
     }
 
     /// Whether the shim of the attempt `nonce` may go on to the program.
-    pub fn may_begin(&self, nonce: &str, faults: &impl Faults) -> bool {
-        self.awaits(nonce) || faults.skips(SkippableStep::ReadJournal)
+    pub fn may_begin(&self, nonce: &str, faults: &impl FaultInjector) -> bool {
+        self.is_pending(nonce) || faults.skips(SkippableStep::ReadJournal)
     }
 
     /// Whether the attempt `nonce` stands and nothing of it has begun: only then may it be taken
     /// back.
-    pub fn awaits(&self, nonce: &str) -> bool {
+    pub fn is_pending(&self, nonce: &str) -> bool {
         self.intent.as_ref().is_some_and(|intent| intent.0 == nonce)
             && self.running.is_none()
             && self.refused.is_none()
@@ -138,7 +138,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
     }
 
     /// Decides whether the command with this digest may start.
-    pub fn admit(&self, digest: &str, faults: &impl Faults) -> StartDecision {
+    pub fn decide_start(&self, digest: &str, faults: &impl FaultInjector) -> StartDecision {
         if faults.skips(SkippableStep::ReadJournal) {
             return StartDecision::Begin;
         }
@@ -165,13 +165,13 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
 
     /// The attempt that no shim has taken over. A daemon that has just started voids it: the shim
     /// it is about was another daemon's, and finds the void if it still comes.
-    pub fn orphan(&self) -> Option<&str> {
+    pub fn orphaned_attempt(&self) -> Option<&str> {
         let nonce = self.intent.as_ref().map(|intent| intent.0.as_str());
-        nonce.filter(|nonce| self.awaits(nonce))
+        nonce.filter(|nonce| self.is_pending(nonce))
     }
 
     /// The command's status. `runs` tells whether a shim is alive.
-    pub fn status(&self, runs: impl FnOnce(&P) -> bool) -> JournalStatus<'_> {
+    pub fn status(&self, is_alive: impl FnOnce(&P) -> bool) -> JournalStatus<'_> {
         if let Some(end) = &self.ended {
             return JournalStatus::Ended(end);
         }
@@ -186,7 +186,7 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
             return JournalStatus::Refused(why);
         }
         match (&self.running, &self.intent) {
-            (Some((shim, ..)), _) if runs(shim) => JournalStatus::Running,
+            (Some((shim, ..)), _) if is_alive(shim) => JournalStatus::Running,
             (Some(_), _) => JournalStatus::Vanished,
             (None, Some(_)) => JournalStatus::Starting,
             (None, None) => JournalStatus::NotStarted,
@@ -196,10 +196,10 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
     /// Decides how to handle the failed start attempt `nonce`.
     pub fn on_failed_start(&self, nonce: &str) -> FailedStart<'_> {
         match (&self.running, &self.refused) {
-            _ if self.awaits(nonce) => FailedStart::Void,
+            _ if self.is_pending(nonce) => FailedStart::Void,
             (Some(_), _) => FailedStart::Begun,
             (None, Some(why)) => FailedStart::Refused(why),
-            (None, None) => FailedStart::Gone,
+            (None, None) => FailedStart::AlreadyVoid,
         }
     }
 }
@@ -225,7 +225,7 @@ pub enum JournalStatus<'a> {
     /// Its shim is gone and left no end: after one more look, under the lock, `lost` is written.
     Vanished,
     /// It ended.
-    Ended(&'a EndLine),
+    Ended(&'a JournalEndLine),
     /// It may have run; only a probe can tell.
     Unknown(String),
     /// It did not run and never will.
@@ -241,7 +241,7 @@ pub enum FailedStart<'a> {
     /// The command was refused meanwhile.
     Refused(&'a str),
     /// The shim took the attempt back itself; the start failed.
-    Gone,
+    AlreadyVoid,
 }
 
 /// A line as bytes: CRC-32C in hex, a space, JSON, a line feed.
@@ -277,7 +277,7 @@ mod tests {
 
     fn summary(lines: impl IntoIterator<Item = JournalLine<u8>>) -> JournalSummary<u8> {
         let mut summary = JournalSummary::default();
-        lines.into_iter().for_each(|line| summary.take(line));
+        lines.into_iter().for_each(|line| summary.add_line(line));
         summary
     }
 
@@ -286,39 +286,40 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_last_line_was_never_written_and_a_changed_one_is_damage() {
+    fn torn_line_is_ignored_and_changed_line_is_damage() {
         let mut bytes = encode(&intent("a")).unwrap();
-        let whole = bytes.len();
-        for cut in 0..whole {
+        let complete = bytes.len();
+        for cut in 0..complete {
             let (summary, length) = JournalSummary::<u8>::parse(&bytes[..cut]);
             assert_eq!((summary.intent, summary.damaged, length), (None, 0, 0), "{cut}");
         }
-        assert!(JournalSummary::<u8>::parse(&bytes).0.awaits("a"));
-        bytes[whole - 4] ^= 1;
+        assert!(JournalSummary::<u8>::parse(&bytes).0.is_pending("a"));
+        bytes[complete - 4] ^= 1;
         let (summary, _) = JournalSummary::<u8>::parse(&bytes);
         assert_eq!(summary.damaged, 1);
-        assert!(!summary.awaits("a"));
+        assert!(!summary.is_pending("a"));
         // Nobody knows what stood there: it is neither started nor called refused.
-        assert_eq!(summary.admit("d", &NoFaults), StartDecision::Known);
+        assert_eq!(summary.decide_start("d", &NoFaults), StartDecision::Known);
         assert!(!summary.may_refuse());
     }
 
     #[test]
-    fn only_the_attempt_that_stands_may_begin() {
+    fn only_the_current_attempt_may_begin() {
         let mut summary = summary([intent("a")]);
-        summary.take(JournalLine::Void { nonce: "other".into(), why: String::new() });
-        assert!(summary.awaits("a"));
-        summary.take(JournalLine::Void { nonce: "a".into(), why: String::new() });
-        assert!(!summary.awaits("a"));
-        summary.take(intent("b"));
-        assert!(summary.awaits("b") && !summary.awaits("a"));
-        summary.take(JournalLine::Refused { epoch: 4, why: "cancelled".into(), at_us: 2 });
-        assert!(!summary.awaits("b"));
+        summary.add_line(JournalLine::Void { nonce: "other".into(), why: String::new() });
+        assert!(summary.is_pending("a"));
+        summary.add_line(JournalLine::Void { nonce: "a".into(), why: String::new() });
+        assert!(!summary.is_pending("a"));
+        summary.add_line(intent("b"));
+        assert!(summary.is_pending("b") && !summary.is_pending("a"));
+        summary.add_line(JournalLine::Refused { epoch: 4, why: "cancelled".into(), at_us: 2 });
+        assert!(!summary.is_pending("b"));
     }
 
     #[test]
-    fn what_was_begun_is_not_begun_again() {
-        let begin = |lines: &[JournalLine<u8>]| summary(lines.to_vec()).admit("d", &NoFaults);
+    fn started_command_is_not_started_again() {
+        let begin =
+            |lines: &[JournalLine<u8>]| summary(lines.to_vec()).decide_start("d", &NoFaults);
         let void = JournalLine::Void { nonce: "a".into(), why: String::new() };
         let refused = JournalLine::Refused { epoch: 4, why: String::new(), at_us: 2 };
         assert_eq!(begin(&[]), StartDecision::Begin);
@@ -326,20 +327,20 @@ mod tests {
         assert_eq!(begin(&[intent("a"), void.clone()]), StartDecision::Begin);
         assert_eq!(begin(&[intent("a"), running("a"), void]), StartDecision::Known);
         assert_eq!(begin(&[refused]), StartDecision::Known);
-        let other = summary([intent("a")]).admit("another", &NoFaults);
+        let other = summary([intent("a")]).decide_start("another", &NoFaults);
         assert_eq!(other, StartDecision::OtherArguments);
     }
 
     #[test]
-    fn where_a_command_is_follows_from_its_journal_and_its_shim() {
+    fn status_follows_from_journal_and_shim() {
         let asked = summary([intent("a")]);
         assert_eq!(asked.status(|_| panic!("there is no shim")), JournalStatus::Starting);
-        assert_eq!(asked.orphan(), Some("a"));
+        assert_eq!(asked.orphaned_attempt(), Some("a"));
         assert!(asked.may_refuse());
         let begun = summary([intent("a"), running("a")]);
         assert_eq!(begun.status(|shim| *shim == 7), JournalStatus::Running);
         assert_eq!(begun.status(|_| false), JournalStatus::Vanished);
-        assert_eq!(begun.orphan(), None);
+        assert_eq!(begun.orphaned_attempt(), None);
         assert!(!begun.may_refuse() && begun.may_stop());
         assert_eq!(begun.on_failed_start("a"), FailedStart::Begun);
         assert_eq!(asked.on_failed_start("a"), FailedStart::Void);

@@ -4,7 +4,7 @@
 //! Every module is a state machine or a plain function over [`State`] and the
 //! words of its driver: no clock, no thread, no file, nothing random. There are two drivers, the
 //! daemon and the simulation; a driver carries out what it is told, says what came of it, and
-//! decides nothing. [`scheduler`] is a master's look at State, [`run`] the function of one job on
+//! decides nothing. [`scheduler`] is a master's look at State, [`job_runner`] the function of one job on
 //! it, [`command`] what that function asks the nodes for; [`agent`] is the node's side of a
 //! command, [`journal`] what it writes down of one
 //! and [`command_result`] how one ends; [`submit`] is a call's way into the log and
@@ -16,8 +16,8 @@ pub mod command_result;
 pub mod commit_wait;
 pub mod expiry;
 pub mod fault_injection;
+pub mod job_runner;
 pub mod journal;
-pub mod run;
 pub mod scheduler;
 pub mod submit;
 
@@ -27,7 +27,7 @@ use tiebeam_core::State;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// Whether it leads.
-    pub leads: bool,
+    pub is_leader: bool,
     /// The newest term it knows.
     pub term: u64,
 }
@@ -36,11 +36,11 @@ impl Leadership {
     /// Whether this node is the master: it leads, and shows the first entry of its term, so that it
     /// has applied all that was committed before.
     pub fn is_master(&self, state: &State) -> bool {
-        self.leads && state.term == self.term
+        self.is_leader && state.term == self.term
     }
 
     /// Whether this node still leads in `term`.
-    pub fn holds(&self, term: u64) -> bool {
-        self.leads && self.term == term
+    pub fn is_leader_in(&self, term: u64) -> bool {
+        self.is_leader && self.term == term
     }
 }

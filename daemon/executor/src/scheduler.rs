@@ -7,7 +7,7 @@
 
 use crate::Leadership;
 use crate::commit_wait::{self, MemberView};
-use crate::fault_injection::{Faults, NoFaults, SkippableStep};
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::commit_wait::CommitStatus;
@@ -39,7 +39,7 @@ pub struct SchedulerInput<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SchedulerAction {
     /// Proposes the end of a job that waited beyond its deadline.
-    GiveUp {
+    TimeOut {
         /// The job.
         job: u64,
     },
@@ -48,24 +48,24 @@ pub enum SchedulerAction {
     /// Runs the job's function.
     Run(u64),
     /// Proposes that the changes of these jobs are committed.
-    Stamp {
+    MarkCommitted {
         /// The jobs.
         jobs: Vec<u64>,
         /// The nodes that have and have not applied the changes.
-        parted: CommitStatus,
+        status: CommitStatus,
     },
 }
 
 impl SchedulerAction {
     /// The proposal for this action; `None` if the action needs none.
-    pub fn body(&self, time: Time) -> Option<Body> {
+    pub fn proposal_body(&self, time: Time) -> Option<Body> {
         Some(match self {
             SchedulerAction::Run(_) => return None,
             SchedulerAction::Schedule(job) => Body::Schedule(Schedule { job: *job, time }),
-            SchedulerAction::GiveUp { job } => {
+            SchedulerAction::TimeOut { job } => {
                 Body::Cancel(Cancel { job: *job, user: String::new(), time, late: true })
             }
-            SchedulerAction::Stamp { jobs, parted } => {
+            SchedulerAction::MarkCommitted { jobs, status: parted } => {
                 let CommitStatus { applied, pending } = parted.clone();
                 Body::Committed(Committed { jobs: jobs.clone(), time, applied, pending })
             }
@@ -77,7 +77,7 @@ impl SchedulerAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextWakeup {
     /// After so many microseconds and not before: stamps of many jobs share an entry.
-    For(u64),
+    After(u64),
     /// When something is due or the leadership changed, and after so many microseconds at the
     /// latest.
     OnNotify(u64),
@@ -86,9 +86,9 @@ pub enum NextWakeup {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchedulerOutput {
     /// To be done one after the other: each proposal is answered before the next is made.
-    pub acts: Vec<SchedulerAction>,
+    pub actions: Vec<SchedulerAction>,
     /// When to look again once they are done.
-    pub rest: NextWakeup,
+    pub wakeup: NextWakeup,
 }
 
 /// A master's scheduler; on other nodes it rests.
@@ -98,82 +98,97 @@ pub struct Scheduler<F = NoFaults> {
     /// Jobs whose function runs in this process.
     running: BTreeSet<u64>,
     /// When this master first saw changes that wait for their stamp, by job.
-    seen: BTreeMap<u64, u64>,
+    first_seen_us: BTreeMap<u64, u64>,
     /// When the deadlines of waiting jobs are looked at again.
-    deadlines_us: u64,
+    next_check_us: u64,
 }
 
-impl<F: Faults> Scheduler<F> {
+impl<F: FaultInjector> Scheduler<F> {
     /// One that runs nothing yet.
     pub fn new(faults: F) -> Scheduler<F> {
-        Scheduler { faults, running: BTreeSet::new(), seen: BTreeMap::new(), deadlines_us: 0 }
+        Scheduler {
+            faults,
+            running: BTreeSet::new(),
+            first_seen_us: BTreeMap::new(),
+            next_check_us: 0,
+        }
     }
 
     /// Looks at what is due.
-    pub fn step(&mut self, sight: SchedulerInput<'_>, heard: &impl MemberView) -> SchedulerOutput {
-        if !sight.leadership.is_master(sight.state) {
-            self.seen.clear();
+    pub fn step(
+        &mut self,
+        input: SchedulerInput<'_>,
+        members: &impl MemberView,
+    ) -> SchedulerOutput {
+        if !input.leadership.is_master(input.state) {
+            self.first_seen_us.clear();
             return SchedulerOutput {
-                acts: Vec::new(),
-                rest: NextWakeup::OnNotify(POLL_INTERVAL_US),
+                actions: Vec::new(),
+                wakeup: NextWakeup::OnNotify(POLL_INTERVAL_US),
             };
         }
-        let due = sight.state.due();
-        let mut acts = Vec::new();
+        let due = input.state.due();
+        let mut actions = Vec::new();
         if !self.faults.skips(SkippableStep::ScheduleWaiting) {
-            acts.extend(self.overdue(sight).into_iter().map(|job| SchedulerAction::GiveUp { job }));
-            acts.extend(due.schedule.into_iter().map(SchedulerAction::Schedule));
+            actions.extend(
+                self.overdue(input).into_iter().map(|job| SchedulerAction::TimeOut { job }),
+            );
+            actions.extend(due.schedule.into_iter().map(SchedulerAction::Schedule));
         }
         let new = due.run.into_iter().filter(|job| self.running.insert(*job));
-        acts.extend(new.map(SchedulerAction::Run));
-        acts.extend(self.stamps(sight, &due.commit, heard));
+        actions.extend(new.map(SchedulerAction::Run));
+        actions.extend(self.commit_actions(input, &due.commit, members));
         let waits = !due.commit.is_empty();
-        let rest = if waits {
-            NextWakeup::For(COMMIT_EVERY_US)
+        let wakeup = if waits {
+            NextWakeup::After(COMMIT_EVERY_US)
         } else {
             NextWakeup::OnNotify(POLL_INTERVAL_US)
         };
-        SchedulerOutput { acts, rest }
+        SchedulerOutput { actions, wakeup }
     }
 
     /// Waiting jobs that are to be given up, looked for now and then.
-    fn overdue(&mut self, sight: SchedulerInput<'_>) -> Vec<u64> {
-        if sight.now_us < self.deadlines_us {
+    fn overdue(&mut self, input: SchedulerInput<'_>) -> Vec<u64> {
+        if input.now_us < self.next_check_us {
             return Vec::new();
         }
-        let overdue = sight.state.overdue(sight.clock_us);
+        let overdue = input.state.overdue_jobs(input.clock_us);
         // There may be more of them; and some may not be taken by the log.
         let again_us = if overdue.is_empty() { POLL_INTERVAL_US } else { COMMIT_EVERY_US };
-        self.deadlines_us = sight.now_us.saturating_add(again_us);
+        self.next_check_us = input.now_us.saturating_add(again_us);
         overdue
     }
 
     /// The function of this job does not run here any more: if State still has it running, it is
     /// run again.
-    pub fn left(&mut self, job: u64) {
+    pub fn on_job_exit(&mut self, job: u64) {
         self.running.remove(&job);
     }
 
     /// Stamps for changes whose awaited members have applied them, or have been waited for long
     /// enough. Changes with the same members pending share an entry.
-    fn stamps(
+    fn commit_actions(
         &mut self,
-        sight: SchedulerInput<'_>,
+        input: SchedulerInput<'_>,
         changes: &[(u64, u64)],
-        heard: &impl MemberView,
+        members: &impl MemberView,
     ) -> Vec<SchedulerAction> {
-        self.seen.retain(|job, _| sight.state.uncommitted.contains(job));
-        let wait_us = commit_wait::wait_us(sight.state);
+        self.first_seen_us.retain(|job, _| input.state.uncommitted.contains(job));
+        let wait_us = commit_wait::commit_timeout_us(input.state);
         let mut groups: BTreeMap<CommitStatus, Vec<u64>> = BTreeMap::new();
         for (job, index) in changes.iter().take(COMMITTED_MAX) {
-            let since = *self.seen.entry(*job).or_insert(sight.now_us);
-            let parted = sight.state.awaited(sight.own, *index, |raft_id| heard.of(raft_id));
-            let lagging = parted.pending.iter().any(|(_, why)| why == "lagging");
-            let waited = sight.now_us.saturating_sub(since) >= wait_us;
+            let since = *self.first_seen_us.entry(*job).or_insert(input.now_us);
+            let status =
+                input.state.commit_status(input.own, *index, |raft_id| members.progress(raft_id));
+            let lagging = status.pending.iter().any(|(_, why)| why == "lagging");
+            let waited = input.now_us.saturating_sub(since) >= wait_us;
             if !lagging || waited {
-                groups.entry(parted).or_default().push(*job);
+                groups.entry(status).or_default().push(*job);
             }
         }
-        groups.into_iter().map(|(parted, jobs)| SchedulerAction::Stamp { jobs, parted }).collect()
+        groups
+            .into_iter()
+            .map(|(status, jobs)| SchedulerAction::MarkCommitted { jobs, status })
+            .collect()
     }
 }

@@ -4,16 +4,16 @@
 //! Checks are in this order: are kwargs and parameters well formed, may the caller, was the call
 //! made before. A driver brings what is secret or random: nonce, commitments, the seal.
 
-use crate::fault_injection::{Faults, NoFaults, SkippableStep};
+use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-use tiebeam_core::admit::{self, Kwargs};
 use tiebeam_core::declaration::{Declaration, ExecutionMode, Params, Secrecy};
 use tiebeam_core::deferred::{self, StartCondition};
 use tiebeam_core::effect::ApplyResult;
 use tiebeam_core::lock::{Lock, LockSet};
 use tiebeam_core::proposal::{Plan, RequestKey, RequiredRights, RunOnce, Submission};
-use tiebeam_core::request_ids::Lookup;
+use tiebeam_core::request_ids::RequestIdLookup;
+use tiebeam_core::validate_call::{self, Kwargs};
 use tiebeam_core::{State, settings};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
@@ -29,7 +29,7 @@ pub enum AdmissionError {
 
 /// A call that passed its checks.
 #[derive(Clone)]
-pub struct Admitted<F = NoFaults> {
+pub struct AdmittedCall<F = NoFaults> {
     /// The job's declaration.
     pub declaration: &'static Declaration,
     /// Its parameters, complete.
@@ -44,7 +44,7 @@ pub struct Admitted<F = NoFaults> {
     pub needs: Arc<RequiredRights>,
     pub locks: Arc<[Lock]>,
     /// The digest of the call, to detect a reused request id.
-    used_for: String,
+    call_digest: String,
     faults: F,
 }
 
@@ -66,7 +66,7 @@ pub struct RedactedParams {
     /// By name.
     pub parameters: Map<String, Value>,
     /// Whether a commitment is among them, so that the record keeps the nonce.
-    pub committed: bool,
+    pub has_commitment: bool,
 }
 
 /// Checks a call. `needs` tells what a caller needs for a job with these parameters; `digest` tells
@@ -74,7 +74,7 @@ pub struct RedactedParams {
 ///
 /// # Errors
 /// [`AdmissionError`].
-pub fn admit<F: Faults>(
+pub fn admit<F: FaultInjector>(
     state: &State,
     declaration: &'static Declaration,
     caller: CallContext,
@@ -84,13 +84,13 @@ pub fn admit<F: Faults>(
         impl FnOnce(&Value) -> String,
         F,
     ),
-) -> Result<Admitted<F>, AdmissionError> {
-    admit::check_kwargs(declaration, &kwargs).map_err(AdmissionError::Malformed)?;
+) -> Result<AdmittedCall<F>, AdmissionError> {
+    validate_call::check_kwargs(declaration, &kwargs).map_err(AdmissionError::Malformed)?;
     if kwargs.not_before.is_some() && state.feature_level < tiebeam_core::level::FIRMWARE {
         return Err(AdmissionError::Malformed(RpcError::not_in_this_version("not_before")));
     }
-    let params =
-        admit::check_params(declaration, &kwargs.params).map_err(AdmissionError::Malformed)?;
+    let params = validate_call::check_params(declaration, &kwargs.params)
+        .map_err(AdmissionError::Malformed)?;
     let needs = needs(declaration, &params);
     let CallContext { user, request, nonce, submitted } = caller;
     state.authorize(&user, &needs).map_err(|denied| AdmissionError::Denied(denied.to_string()))?;
@@ -98,10 +98,10 @@ pub fn admit<F: Faults>(
         None => request,
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
     };
-    let is_read_only = kwargs.dry_run && declaration.previews;
+    let is_read_only = kwargs.dry_run && declaration.supports_dry_run;
     let locks = if is_read_only { Vec::new() } else { (declaration.locks)(state, &params) };
     let (needs, locks) = (Arc::new(needs), locks.into());
-    let used_for = match kwargs.request_id {
+    let call_digest = match kwargs.request_id {
         None => String::new(),
         Some(_) if faults.skips(SkippableStep::DigestCall) => String::new(),
         Some(_) => {
@@ -109,7 +109,7 @@ pub fn admit<F: Faults>(
             digest(&call.into_iter().chain(kwargs.not_before.map(|time| json!(time))).collect())
         }
     };
-    Ok(Admitted {
+    Ok(AdmittedCall {
         declaration,
         params,
         kwargs,
@@ -119,25 +119,25 @@ pub fn admit<F: Faults>(
         submitted,
         needs,
         locks,
-        used_for,
+        call_digest,
         faults,
     })
 }
 
-impl<F: Faults> Admitted<F> {
+impl<F: FaultInjector> AdmittedCall<F> {
     /// The idempotency key and what it is used for: job name and parameters, in one digest.
     pub fn request_key(&self) -> Option<RequestKey> {
         let key = self.kwargs.request_id.clone()?;
         if self.faults.skips(SkippableStep::SendRequestId) {
             return None;
         }
-        Some(RequestKey { key, digest: self.used_for.clone() })
+        Some(RequestKey { key, digest: self.call_digest.clone() })
     }
 
     /// The id of the job that the same call made before.
-    pub fn made_before(&self, state: &State) -> Option<String> {
+    pub fn existing_job_id(&self, state: &State) -> Option<String> {
         match state.requests.look_up(&self.user, &self.request_key()?) {
-            Lookup::Same(id) => Some(id),
+            RequestIdLookup::Same(id) => Some(id),
             _ => None,
         }
     }
@@ -147,26 +147,26 @@ impl<F: Faults> Admitted<F> {
     ///
     /// # Errors
     /// What `commit` says.
-    pub fn shown<E>(
+    pub fn redacted_params<E>(
         &self,
         state: &State,
         commit: impl Fn(&str, &[u8]) -> Result<String, E>,
     ) -> Result<RedactedParams, E> {
-        let concealed = (self.declaration.conceal)(state, &self.params);
-        let mut shown = RedactedParams::default();
+        let concealed = (self.declaration.extra_secrets)(state, &self.params);
+        let mut redacted = RedactedParams::default();
         for (name, value) in &self.params {
             let param = self.declaration.param(name);
             let value = match param.map_or(Secrecy::Open, |param| param.secrecy) {
                 Secrecy::Open if !concealed.contains(&name.as_str()) => value.clone(),
                 Secrecy::Password => json!({"secret": "withheld"}),
                 Secrecy::Open | Secrecy::Secret => {
-                    shown.committed = true;
+                    redacted.has_commitment = true;
                     json!({"secret": commit(name, &canonical::to_vec(value))?})
                 }
             };
-            shown.parameters.insert(name.clone(), value);
+            redacted.parameters.insert(name.clone(), value);
         }
-        Ok(shown)
+        Ok(redacted)
     }
 
     /// The submission by this master and term. `inputs` are the encrypted parameters of a queued
@@ -175,15 +175,16 @@ impl<F: Faults> Admitted<F> {
         &self,
         state: &State,
         (master, term): (u32, u64),
-        shown: RedactedParams,
+        redacted: RedactedParams,
         inputs: Option<String>,
     ) -> Submission {
         let declaration = self.declaration;
-        let default_s = || settings::integer(&state.config, "jobs", "deadline_s");
+        let default_s = || settings::integer_setting(&state.config, "jobs", "deadline_s");
         let deadline_s =
             self.kwargs.deadline_s.or(declaration.deadline_s).unwrap_or_else(default_s);
         // Without it a short record that was erased could be found by trying.
-        let is_kept = shown.committed || state.feature_level >= tiebeam_core::level::RECORDED;
+        let stores_nonce =
+            redacted.has_commitment || state.feature_level >= tiebeam_core::level::RECORDED;
         Submission {
             name: Arc::from(declaration.name),
             kind: declaration.kind,
@@ -191,8 +192,8 @@ impl<F: Faults> Admitted<F> {
             credential_revision: state.credential_revision(&self.user).unwrap_or(0),
             reason: self.kwargs.reason.clone(),
             mode: if self.kwargs.dry_run { Mode::DryRun } else { Mode::Immediate },
-            parameters: Arc::new(shown.parameters),
-            nonce: is_kept.then(|| self.nonce.clone()),
+            parameters: Arc::new(redacted.parameters),
+            nonce: stores_nonce.then(|| self.nonce.clone()),
             inputs,
             request: self.request.clone(),
             request_key: self.request_key(),
@@ -202,14 +203,14 @@ impl<F: Faults> Admitted<F> {
             term,
             deadline_us: deadline_s.saturating_mul(1_000_000),
             submitted: self.submitted,
-            start: self.start(state, deadline_s),
+            start: self.start_condition(state, deadline_s),
         }
     }
 
-    fn start(&self, state: &State, deadline_s: u64) -> Option<StartCondition> {
+    fn start_condition(&self, state: &State, deadline_s: u64) -> Option<StartCondition> {
         let (not_before, is_patient) = (self.kwargs.not_before, self.declaration.is_patient);
-        let within_s = self.kwargs.start_within_s.unwrap_or(deferred::WITHIN_S);
-        let within_us = not_before.map_or(deferred::TURN_US, |_| within_s * 1_000_000);
+        let within_s = self.kwargs.start_within_s.unwrap_or(deferred::START_WINDOW_S);
+        let within_us = not_before.map_or(deferred::QUEUE_WAIT_MAX_US, |_| within_s * 1_000_000);
         let lasts_us = deadline_s.saturating_mul(1_000_000);
         (not_before.is_some() || is_patient).then_some(StartCondition {
             not_before,
@@ -221,7 +222,7 @@ impl<F: Faults> Admitted<F> {
     }
 
     /// The one entry of a job that was planned between these two wall times.
-    pub fn run_once(
+    pub fn run_once_entry(
         &self,
         submission: Submission,
         mut plan: Plan,
@@ -242,8 +243,8 @@ impl<F: Faults> Admitted<F> {
 
     /// Whether the job may be done in one entry: it can be, and nobody holds, awaits or carries a
     /// lock in its way. Then its locks are in flight until they are released.
-    pub fn goes_once(&self, state: &State, inflight_locks: &mut InflightLocks) -> bool {
-        self.declaration.way == ExecutionMode::Once
+    pub fn try_reserve_once(&self, state: &State, inflight_locks: &mut InflightLocks) -> bool {
+        self.declaration.execution == ExecutionMode::Once
             && self.kwargs.not_before.is_none()
             && inflight_locks.reserve(state, &self.locks)
     }
@@ -259,10 +260,10 @@ pub struct InflightLocks {
 impl InflightLocks {
     /// Reserves `locks`, unless somebody holds, awaits or carries one that conflicts.
     pub fn reserve(&mut self, state: &State, locks: &[Lock]) -> bool {
-        if state.has_conflict(locks) || self.locks.conflicts(locks) {
+        if state.has_lock_conflict(locks) || self.locks.conflicts(locks) {
             return false;
         }
-        self.locks.take(locks);
+        self.locks.acquire(locks);
         true
     }
 
@@ -274,7 +275,7 @@ impl InflightLocks {
 
 /// A job that has an id.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Started {
+pub struct StartedJob {
     /// The id.
     pub id: String,
     /// Its record, if it has ended already.
@@ -284,7 +285,7 @@ pub struct Started {
 #[derive(Clone, Debug, PartialEq)]
 pub enum SubmitOutcome {
     /// It has an id.
-    Started(Started),
+    Started(StartedJob),
     /// Its plan looked at what has changed since.
     Stale,
     /// There is no job.
@@ -292,10 +293,10 @@ pub enum SubmitOutcome {
 }
 
 /// Translates apply's result for the caller.
-pub fn answered(answer: ApplyResult) -> SubmitOutcome {
+pub fn submit_outcome(answer: ApplyResult) -> SubmitOutcome {
     match answer {
-        ApplyResult::Job { id, record } => SubmitOutcome::Started(Started { id, record }),
-        ApplyResult::Existing { id } => SubmitOutcome::Started(Started { id, record: None }),
+        ApplyResult::Job { id, record } => SubmitOutcome::Started(StartedJob { id, record }),
+        ApplyResult::Existing { id } => SubmitOutcome::Started(StartedJob { id, record: None }),
         ApplyResult::Stale => SubmitOutcome::Stale,
         ApplyResult::Refused(error) => SubmitOutcome::Refused(error),
         ApplyResult::Done | ApplyResult::Cancel(_) => {
@@ -308,7 +309,7 @@ pub fn answered(answer: ApplyResult) -> SubmitOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryDecision {
     /// It plans once more, against the newest State.
-    Plan,
+    Replan,
     /// The call drops its plan and queues for its locks. Either another job took them first, or
     /// every plan was stale.
     Queue,
@@ -316,25 +317,25 @@ pub enum RetryDecision {
 
 /// Counts how often a job that needs one log entry was planned.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Attempts(u32);
+pub struct PlanAttempts(u32);
 
-impl Attempts {
+impl PlanAttempts {
     /// The end of a job whose plans were all overtaken; `None` if its function is to run.
-    pub fn conflict(&self, revision: u64) -> Option<Plan> {
+    pub fn conflict_plan(&self, revision: u64) -> Option<Plan> {
         (self.0 >= REPLANS_MAX).then(|| {
             let why =
                 format!("what the job looked at changed {REPLANS_MAX} times while it was planned");
-            Plan::ended(revision, Outcome::Conflict, why)
+            Plan::unsuccessful(revision, Outcome::Conflict, why)
         })
     }
 
     /// The plan was stale; `newest` is the State now.
-    pub fn stale(&mut self, newest: &State, locks: &[Lock]) -> RetryDecision {
-        if self.0 >= REPLANS_MAX || newest.has_conflict(locks) {
+    pub fn on_stale(&mut self, newest: &State, locks: &[Lock]) -> RetryDecision {
+        if self.0 >= REPLANS_MAX || newest.has_lock_conflict(locks) {
             return RetryDecision::Queue;
         }
         self.0 += 1;
-        RetryDecision::Plan
+        RetryDecision::Replan
     }
 }
 
@@ -343,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_flight_is_in_the_way_until_it_is_released() {
+    fn inflight_locks_conflict_until_released() {
         let (state, mut inflight_locks) = (State::default(), InflightLocks::default());
         let (one, other) = ([Lock::write("a")], [Lock::read("a"), Lock::write("b")]);
         assert!(inflight_locks.reserve(&state, &one));
@@ -353,23 +354,23 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_is_overtaken_again_and_again_ends_as_a_conflict() {
-        let (state, mut attempts) = (State::default(), Attempts::default());
+    fn repeatedly_stale_job_ends_as_a_conflict() {
+        let (state, mut attempts) = (State::default(), PlanAttempts::default());
         for _ in 0..REPLANS_MAX {
-            assert!(attempts.conflict(1).is_none());
-            assert_eq!(attempts.stale(&state, &[]), RetryDecision::Plan);
+            assert!(attempts.conflict_plan(1).is_none());
+            assert_eq!(attempts.on_stale(&state, &[]), RetryDecision::Replan);
         }
-        let plan = attempts.conflict(1).unwrap();
+        let plan = attempts.conflict_plan(1).unwrap();
         assert_eq!(plan.outcome, Outcome::Conflict);
-        assert_eq!(attempts.stale(&state, &[]), RetryDecision::Queue);
+        assert_eq!(attempts.on_stale(&state, &[]), RetryDecision::Queue);
     }
 
     #[test]
-    fn an_answer_that_does_not_fit_is_an_error_and_no_job() {
+    fn unexpected_apply_result_is_an_error() {
         let existing = ApplyResult::Existing { id: "11.4".to_owned() };
-        let started = Started { id: "11.4".to_owned(), record: None };
-        assert_eq!(answered(existing), SubmitOutcome::Started(started));
-        assert_eq!(answered(ApplyResult::Stale), SubmitOutcome::Stale);
-        assert!(matches!(answered(ApplyResult::Done), SubmitOutcome::Refused(_)));
+        let started = StartedJob { id: "11.4".to_owned(), record: None };
+        assert_eq!(submit_outcome(existing), SubmitOutcome::Started(started));
+        assert_eq!(submit_outcome(ApplyResult::Stale), SubmitOutcome::Stale);
+        assert!(matches!(submit_outcome(ApplyResult::Done), SubmitOutcome::Refused(_)));
     }
 }

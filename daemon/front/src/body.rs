@@ -18,16 +18,16 @@ use tiebeam_proto::limits::{BODY_BYTES_MAX, BODY_READ};
 const DRAIN_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
 /// Timeout for a client that expects `100 Continue` over HTTP/2. curl and Go send the body after a
 /// second anyway, and other clients never do.
-const WITHHELD_MAX: Duration = Duration::from_secs(3);
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time that such draining takes.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A body, and its charge against the bytes of all bodies.
 #[derive(Debug)]
-pub struct Charged {
+pub struct BufferedBody {
     /// The bytes.
     pub bytes: Vec<u8>,
-    _charge: BodyPermit,
+    _permit: BodyPermit,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -37,25 +37,25 @@ pub enum BodyError {
     TooLarge,
     /// It did not arrive in time.
     #[error("the body did not arrive in time")]
-    Slow,
+    TimedOut,
     /// The client waits for `100 Continue`.
     #[error("the client waits for 100-continue")]
-    Withheld,
+    AwaitsContinue,
     /// All bodies together are over their limit now.
     #[error("too many bodies are being read now")]
-    Crowded,
+    OverBudget,
     /// The connection broke inside the body.
     #[error("the body broke off")]
     Broken(#[source] hyper::Error),
 }
 
 /// The length that a request announces, if it does.
-pub fn announced(headers: &HeaderMap) -> Option<usize> {
+pub fn content_length(headers: &HeaderMap) -> Option<usize> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.trim().parse().ok()
 }
 
 /// The body's content encoding, if it has one.
-pub fn encoding(headers: &HeaderMap) -> Option<&str> {
+pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
     let encoding = headers.get(CONTENT_ENCODING)?.to_str().unwrap_or("something unknown");
     Some(encoding).filter(|encoding| !encoding.trim().eq_ignore_ascii_case("identity"))
 }
@@ -66,42 +66,42 @@ pub fn encoding(headers: &HeaderMap) -> Option<&str> {
 /// # Errors
 ///
 /// [`BodyError`]; a body whose announced length is over `max` is not touched.
-pub async fn read(
+pub async fn read_body(
     body: &mut Incoming,
     parts: &mut Parts,
     max: usize,
     admission: &Arc<ConnectionLimits>,
-) -> Result<Charged, BodyError> {
-    let length = announced(&parts.headers).unwrap_or(0);
+) -> Result<BufferedBody, BodyError> {
+    let length = content_length(&parts.headers).unwrap_or(0);
     if length > max {
         return Err(BodyError::TooLarge);
     }
     // Reading asks for it: from here on it comes, and `drain` must not take it for unsent.
     let expects = parts.headers.remove(EXPECT).is_some();
-    let mut charge = admission.body();
+    let mut permit = admission.body_permit();
     let mut bytes = Vec::new();
     let reading = async {
         // Over HTTP/1.1 reading sends `100 Continue`. Over HTTP/2 nothing does.
         let mut next = match expects && parts.version == Version::HTTP_2 {
-            true => tokio::time::timeout(WITHHELD_MAX, next_chunk(body))
+            true => tokio::time::timeout(CONTINUE_TIMEOUT, next_chunk(body))
                 .await
-                .map_err(|_silent| BodyError::Withheld)??,
+                .map_err(|_silent| BodyError::AwaitsContinue)??,
             false => next_chunk(body).await?,
         };
         while let Some(chunk) = next {
             if bytes.len() + chunk.len() > max {
                 return Err(BodyError::TooLarge);
             }
-            if !charge.add(chunk.len()) {
-                return Err(BodyError::Crowded);
+            if !permit.try_add(chunk.len()) {
+                return Err(BodyError::OverBudget);
             }
             bytes.extend_from_slice(&chunk);
             next = next_chunk(body).await?;
         }
         Ok(())
     };
-    tokio::time::timeout(BODY_READ, reading).await.map_err(|_late| BodyError::Slow)??;
-    Ok(Charged { bytes, _charge: charge })
+    tokio::time::timeout(BODY_READ, reading).await.map_err(|_late| BodyError::TimedOut)??;
+    Ok(BufferedBody { bytes, _permit: permit })
 }
 
 async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, BodyError> {
@@ -121,10 +121,10 @@ pub async fn drain(body: &mut Incoming, headers: &HeaderMap) {
         return;
     }
     let draining = async {
-        let mut seen = 0;
+        let mut drained = 0;
         while let Ok(Some(chunk)) = next_chunk(body).await {
-            seen += chunk.len();
-            if seen > DRAIN_BYTES_MAX {
+            drained += chunk.len();
+            if drained > DRAIN_BYTES_MAX {
                 return;
             }
         }

@@ -1,11 +1,11 @@
 //! Serves one connection: it identifies the peer, and runs hyper with the front's timeouts.
 //! `listen` and `unix` accept connections, and `http` handles their requests.
 
-use super::Shared;
+use super::FrontShared;
 use super::drain::IDLE_WHILE_DRAINING;
 use super::http;
-use super::idle::{Activity, TrackedStream};
-use super::service::{ClientCertificate, Source};
+use super::idle::{ConnectionActivity, TrackedStream};
+use super::service::{ClientCertificate, RequestSource};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -45,7 +45,7 @@ pub enum Peer {
 
 impl Peer {
     /// As the record names it: `address:port`, or `unix:<node>:<uid>:<pid>`.
-    pub fn recorded(&self, node_id: u32) -> String {
+    pub fn record_address(&self, node_id: u32) -> String {
         match self {
             Peer::Tcp { address, .. } => address.to_string(),
             Peer::Unix { uid, pid } => format!("unix:{node_id}:{uid}:{pid}"),
@@ -61,10 +61,10 @@ impl Peer {
     }
 
     /// The source under which this peer's failed logins are counted.
-    pub fn source(&self) -> Source {
+    pub fn login_source(&self) -> RequestSource {
         match self {
-            Peer::Tcp { address, .. } => Source::Address(address.ip().to_canonical()),
-            Peer::Unix { .. } => Source::Unix,
+            Peer::Tcp { address, .. } => RequestSource::Address(address.ip().to_canonical()),
+            Peer::Unix { .. } => RequestSource::Unix,
         }
     }
 
@@ -76,7 +76,7 @@ impl Peer {
 
 /// The version of HTTP that the handshake settled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Version {
+pub enum HttpVersion {
     /// HTTP/1.0 and HTTP/1.1.
     Http1,
     /// HTTP/2.
@@ -84,7 +84,7 @@ pub enum Version {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum ConnectionRole {
     /// Everything.
     Rpc,
     /// `GET /metrics` without a login, on loopback (`metrics.listen`).
@@ -95,27 +95,27 @@ pub enum Role {
 
 /// The two limits on a connection without a whole request.
 #[derive(Clone, Copy, Debug)]
-pub struct Timers {
+pub struct ConnectionTimeouts {
     /// From the first byte of a head to its last.
     pub head: Duration,
     /// Without any request.
     pub idle: Duration,
 }
 
-impl Default for Timers {
+impl Default for ConnectionTimeouts {
     /// The wire's limits.
-    fn default() -> Timers {
-        Timers { head: HEAD_READ, idle: IDLE }
+    fn default() -> ConnectionTimeouts {
+        ConnectionTimeouts { head: HEAD_READ, idle: IDLE }
     }
 }
 
 #[derive(Debug)]
 pub struct Connection {
     /// The front.
-    pub shared: Arc<Shared>,
+    pub shared: Arc<FrontShared>,
     /// The other end.
     pub peer: Peer,
-    pub role: Role,
+    pub role: ConnectionRole,
     /// Its place among the connections; a `/ws` that outlives hyper's loop keeps it too.
     pub permit: OwnedSemaphorePermit,
 }
@@ -124,21 +124,21 @@ pub struct Connection {
 ///
 /// hyper treats the end of the client's stream as its going away and drops the request: a client
 /// that dies in a `job_wait` must not keep its place among the waiting calls for minutes.
-pub async fn serve<S>(stream: S, version: Version, connection: Arc<Connection>)
+pub async fn serve<S>(stream: S, version: HttpVersion, connection: Arc<Connection>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let timers = connection.shared.timers;
-    let head_limit = (version == Version::Http1).then_some(timers.head);
-    let activity = Activity::new(timers.idle, head_limit);
+    let head_limit = (version == HttpVersion::Http1).then_some(timers.head);
+    let activity = ConnectionActivity::new(timers.idle, head_limit);
     let io = TokioIo::new(TrackedStream::new(stream, Arc::clone(&activity)));
-    let stop = connection.shared.drain.stop().clone();
+    let stop = connection.shared.drain.stop_token().clone();
     let requests = Arc::clone(&activity);
     let service = service_fn(move |request| {
-        let open = requests.open();
+        let open = requests.begin_request();
         let connection = Arc::clone(&connection);
         async move {
-            let answer = http::answer(&connection, request).await;
+            let answer = http::handle_request(&connection, request).await;
             drop(open);
             Ok::<_, Infallible>(answer)
         }
@@ -147,7 +147,7 @@ where
     let mut serving = std::pin::pin!(builder.serve_connection_with_upgrades(io, service));
     tokio::select! {
         biased;
-        ended = serving.as_mut() => return note_end(ended),
+        ended = serving.as_mut() => return log_connection_end(ended),
         () = stop.cancelled() => {}
         () = activity.expired() => {}
     }
@@ -155,17 +155,17 @@ where
     serving.as_mut().graceful_shutdown();
     tokio::select! {
         biased;
-        ended = serving => note_end(ended),
+        ended = serving => log_connection_end(ended),
         () = activity.idle_for(IDLE_WHILE_DRAINING) => {}
     }
 }
 
-fn builder(version: Version) -> Builder<TokioExecutor> {
+fn builder(version: HttpVersion) -> Builder<TokioExecutor> {
     let mut builder = match version {
-        Version::Http1 => Builder::new(TokioExecutor::new()).http1_only(),
-        Version::Http2 => Builder::new(TokioExecutor::new()).http2_only(),
+        HttpVersion::Http1 => Builder::new(TokioExecutor::new()).http1_only(),
+        HttpVersion::Http2 => Builder::new(TokioExecutor::new()).http2_only(),
     };
-    // The head's time limit is `Activity`'s, which does not run between requests.
+    // The head's time limit is `ConnectionActivity`'s, which does not run between requests.
     builder.http1().header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()
@@ -175,7 +175,7 @@ fn builder(version: Version) -> Builder<TokioExecutor> {
     builder
 }
 
-fn note_end(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
+fn log_connection_end(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
     if let Err(error) = ended {
         tracing::debug!(%error, "connection ended");
     }

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Streams over the limit of connections that may show that they are peers: a cluster's members all
 /// at once, and some clients that come between.
-const DOORSTEP_MAX: usize = 128;
+const PEER_RESERVE_MAX: usize = 128;
 
 /// Connections of clients at once: no more than leave three eighths of the files that this process
 /// may have open to the node itself, or the log could not open its next segment.
@@ -31,17 +31,17 @@ fn connections_max() -> usize {
 pub struct ConnectionLimits {
     connections_max: usize,
     connections: Arc<Semaphore>,
-    doorstep: Arc<Semaphore>,
+    peer_reserve: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
-    sources: Mutex<HashMap<IpAddr, SourceEntry>>,
+    sources: Mutex<HashMap<IpAddr, SourceHandshakes>>,
     bodies_bytes: AtomicUsize,
     /// Large calls and answers, by user.
     pub open_calls: Arc<crate::open_calls::OpenCalls>,
 }
 
 #[derive(Debug)]
-struct SourceEntry {
-    turns: Arc<Semaphore>,
+struct SourceHandshakes {
+    permits: Arc<Semaphore>,
     users: usize,
 }
 
@@ -50,16 +50,16 @@ struct SourceEntry {
 pub struct HandshakePermit {
     _all: OwnedSemaphorePermit,
     _own: OwnedSemaphorePermit,
-    _entry: SourceUse,
+    _entry: SourceGuard,
 }
 
 #[derive(Debug)]
-struct SourceUse {
+struct SourceGuard {
     admission: Arc<ConnectionLimits>,
     source: IpAddr,
 }
 
-impl Drop for SourceUse {
+impl Drop for SourceGuard {
     fn drop(&mut self) {
         let mut sources = self.admission.sources.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(entry) = sources.get_mut(&self.source) {
@@ -86,7 +86,7 @@ impl ConnectionLimits {
         Arc::new(ConnectionLimits {
             connections_max,
             connections: Arc::new(Semaphore::new(connections_max)),
-            doorstep: Arc::new(Semaphore::new(DOORSTEP_MAX)),
+            peer_reserve: Arc::new(Semaphore::new(PEER_RESERVE_MAX)),
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             sources: Mutex::new(HashMap::new()),
             bodies_bytes: AtomicUsize::new(0),
@@ -95,13 +95,13 @@ impl ConnectionLimits {
     }
 
     /// A place for a connection, or `None` if there is none.
-    pub fn connection(&self) -> Option<OwnedSemaphorePermit> {
+    pub fn try_acquire_connection(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.connections).try_acquire_owned().ok()
     }
 
     /// A place for a stream that has to say at once that it is a peer, for when there is no other.
-    pub fn doorstep(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.doorstep).try_acquire_owned().ok()
+    pub fn try_acquire_reserve(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.peer_reserve).try_acquire_owned().ok()
     }
 
     /// Connections that are open.
@@ -111,37 +111,37 @@ impl ConnectionLimits {
 
     /// Waits for a place in the handshakes; the caller bounds the wait. `None` never happens while
     /// the front lives (the semaphores are not closed).
-    pub async fn handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
-        let (turns, entry) = self.source(address);
+    pub async fn acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
+        let (turns, entry) = self.register_source(address);
         let own = turns.acquire_owned().await.ok()?;
         let all = Arc::clone(&self.handshakes).acquire_owned().await.ok()?;
         Some(HandshakePermit { _all: all, _own: own, _entry: entry })
     }
 
     /// A place in the handshakes if there is one now, for connections that may not wait.
-    pub fn handshake_now(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
-        let (turns, entry) = self.source(address);
+    pub fn try_acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
+        let (turns, entry) = self.register_source(address);
         let own = turns.try_acquire_owned().ok()?;
         let all = Arc::clone(&self.handshakes).try_acquire_owned().ok()?;
         Some(HandshakePermit { _all: all, _own: own, _entry: entry })
     }
 
-    fn source(self: &Arc<Self>, address: IpAddr) -> (Arc<Semaphore>, SourceUse) {
+    fn register_source(self: &Arc<Self>, address: IpAddr) -> (Arc<Semaphore>, SourceGuard) {
         let source = source_key(address);
         let turns = {
             let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-            let entry = sources.entry(source).or_insert_with(|| SourceEntry {
-                turns: Arc::new(Semaphore::new(HANDSHAKES_PER_SOURCE_MAX)),
+            let entry = sources.entry(source).or_insert_with(|| SourceHandshakes {
+                permits: Arc::new(Semaphore::new(HANDSHAKES_PER_SOURCE_MAX)),
                 users: 0,
             });
             entry.users += 1;
-            Arc::clone(&entry.turns)
+            Arc::clone(&entry.permits)
         };
-        (turns, SourceUse { admission: Arc::clone(self), source })
+        (turns, SourceGuard { admission: Arc::clone(self), source })
     }
 
     /// A charge for a body that is going to be read, empty so far.
-    pub fn body(self: &Arc<Self>) -> BodyPermit {
+    pub fn body_permit(self: &Arc<Self>) -> BodyPermit {
         BodyPermit { admission: Arc::clone(self), bytes: 0 }
     }
 }
@@ -156,7 +156,7 @@ pub struct BodyPermit {
 
 impl BodyPermit {
     /// Charges `more` bytes; false, and nothing charged, if all bodies together would be too many.
-    pub fn add(&mut self, more: usize) -> bool {
+    pub fn try_add(&mut self, more: usize) -> bool {
         let all = &self.admission.bodies_bytes;
         if all.fetch_add(more, Ordering::Relaxed) + more > BODIES_BYTES_MAX {
             all.fetch_sub(more, Ordering::Relaxed);
@@ -178,17 +178,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_source_has_sixteen_turns_and_is_forgotten_after_them() {
+    async fn source_is_limited_to_16_handshakes_and_then_removed() {
         let admission = ConnectionLimits::new();
         let address: IpAddr = [127, 0, 0, 1].into();
         let mut turns = Vec::new();
         for _ in 0..HANDSHAKES_PER_SOURCE_MAX {
-            turns.push(admission.handshake(address).await);
+            turns.push(admission.acquire_handshake(address).await);
         }
-        let mut next = Box::pin(admission.handshake(address));
+        let mut next = Box::pin(admission.acquire_handshake(address));
         assert!(futures_util::poll!(&mut next).is_pending());
-        assert!(admission.handshake_now(address).is_none());
-        let other = admission.handshake([127, 0, 0, 2].into()).await;
+        assert!(admission.try_acquire_handshake(address).is_none());
+        let other = admission.acquire_handshake([127, 0, 0, 2].into()).await;
         assert!(other.is_some());
         turns.pop();
         assert!(futures_util::poll!(&mut next).is_ready());
@@ -207,11 +207,11 @@ mod tests {
     #[test]
     fn bodies_together_are_bounded() {
         let admission = ConnectionLimits::new();
-        let (mut one, mut two) = (admission.body(), admission.body());
-        assert!(one.add(BODIES_BYTES_MAX - 10));
-        assert!(!two.add(11));
-        assert!(two.add(10));
+        let (mut one, mut two) = (admission.body_permit(), admission.body_permit());
+        assert!(one.try_add(BODIES_BYTES_MAX - 10));
+        assert!(!two.try_add(11));
+        assert!(two.try_add(10));
         drop(one);
-        assert!(two.add(11));
+        assert!(two.try_add(11));
     }
 }

@@ -1,14 +1,14 @@
 //! Dispatches one call of any protocol to a built-in method or to the service.
 //!
-//! [`Context`] is what the calls of one request share. The front's own methods are the
+//! [`RequestContext`] is what the calls of one request share. The front's own methods are the
 //! introspection of XML-RPC, `system.multicall` and `rpc.discover`; they need no state, so every
 //! node answers them. A panic in a call ends that call alone.
 
-use super::Shared;
+use super::FrontShared;
 use super::connection::Connection;
-use super::open_calls::Charge;
+use super::open_calls::CallMemoryGuard;
 use super::response::ResponseBody;
-use super::service::{Call, Caller, MethodClass, Source};
+use super::service::{Call, Caller, MethodClass, RequestSource};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde_json::{Map, Value, json};
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 /// The method that carries other calls.
 pub const MULTICALL: &str = "system.multicall";
 /// The methods that the front answers itself.
-pub const OWN: [&str; 6] = [
+pub const BUILTIN_METHODS: [&str; 6] = [
     "rpc.discover",
     "system.getCapabilities",
     "system.listMethods",
@@ -33,37 +33,41 @@ pub const OWN: [&str; 6] = [
 ];
 
 #[derive(Clone)]
-pub struct Context {
+pub struct RequestContext {
     /// The front.
-    pub shared: Arc<Shared>,
+    pub shared: Arc<FrontShared>,
     /// The caller; `None` only before a login.
     pub caller: Option<Arc<Caller>>,
     pub facts: Arc<RequestFacts>,
-    pub source: Source,
+    pub source: RequestSource,
     /// Fires when calls that wait are to answer: [`Call::stop`].
     pub stop: CancellationToken,
     /// The large answers of the request so far.
-    pub answers: Arc<Mutex<Vec<Charge>>>,
+    pub response_charges: Arc<Mutex<Vec<CallMemoryGuard>>>,
 }
 
 /// Methods that may be called without a login, alone in their request.
-pub fn is_login(method: &str) -> bool {
+pub fn is_login_method(method: &str) -> bool {
     matches!(method, "user_login" | "user_init")
 }
 
 /// The class of a call. A multicall has that of its strictest member.
-pub fn class(shared: &Shared, method: &str, params: &Params) -> MethodClass {
+pub fn call_class(shared: &FrontShared, method: &str, params: &Params) -> MethodClass {
     if method != MULTICALL {
-        return class_of_one(shared, method);
+        return method_class(shared, method);
     }
     let strictest = inner_calls(params).ok().and_then(|calls| {
-        calls.iter().map(|call| class_of_one(shared, call["methodName"].as_str()?).into()).max()?
+        calls.iter().map(|call| method_class(shared, call["methodName"].as_str()?).into()).max()?
     });
     strictest.unwrap_or(MethodClass::Here)
 }
 
-fn class_of_one(shared: &Shared, method: &str) -> MethodClass {
-    if OWN.contains(&method) { MethodClass::Here } else { shared.service.method_class(method) }
+fn method_class(shared: &FrontShared, method: &str) -> MethodClass {
+    if BUILTIN_METHODS.contains(&method) {
+        MethodClass::Here
+    } else {
+        shared.service.method_class(method)
+    }
 }
 
 /// The error for a method that does not exist.
@@ -93,16 +97,16 @@ fn inner_calls(params: &Params) -> Result<&Vec<Value>, RpcError> {
     Ok(calls)
 }
 
-impl Context {
+impl RequestContext {
     /// The context of one HTTP request.
     pub fn new(
         connection: &Connection,
         caller: Option<Arc<Caller>>,
         facts: Arc<RequestFacts>,
-    ) -> Context {
+    ) -> RequestContext {
         let shared = Arc::clone(&connection.shared);
-        let (source, stop) = (connection.peer.source(), shared.drain.stop().clone());
-        Context { shared, caller, facts, source, stop, answers: Arc::default() }
+        let (source, stop) = (connection.peer.login_source(), shared.drain.stop_token().clone());
+        RequestContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
     }
 
     /// Calls a method of the front or of the service.
@@ -114,12 +118,12 @@ impl Context {
         if method == MULTICALL {
             self.multicall(&params).await
         } else {
-            self.one(method, params).await
+            self.call_single(method, params).await
         }
     }
 
-    async fn one(&self, method: &str, params: Params) -> Result<Value, RpcError> {
-        if let Some(answer) = self.own(method, &params) {
+    async fn call_single(&self, method: &str, params: Params) -> Result<Value, RpcError> {
+        if let Some(answer) = self.call_builtin(method, &params) {
             return answer;
         }
         if self.shared.service.method_class(method) == MethodClass::Unknown {
@@ -140,7 +144,7 @@ impl Context {
         let parameters = open_calls.charge(self.user(), bytes);
         let is_read_only = self.shared.service.is_read_only(method, &params);
         let calling = self.shared.service.call(call, method.to_owned(), params);
-        let answer = guarded(method, calling).await?;
+        let answer = catch_panic(method, calling).await?;
         drop(parameters);
         let bytes = weight(&answer);
         // The calls of a batch are all admitted before the first answer is counted.
@@ -148,7 +152,7 @@ impl Context {
             open_calls.admit(self.user())?;
         }
         if let Some(charge) = open_calls.charge(self.user(), bytes) {
-            self.answers.lock().unwrap_or_else(PoisonError::into_inner).push(charge);
+            self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).push(charge);
         }
         Ok(answer)
     }
@@ -159,9 +163,9 @@ impl Context {
 
     /// Counts the body of the request's answer until the client has read it.
     pub fn charge_body(&self, body: &mut ResponseBody) {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).clear();
         if let Some(charge) = self.shared.admission.open_calls.charge(self.user(), body.len()) {
-            body.hold(charge);
+            body.attach_charge(charge);
         }
     }
 
@@ -170,7 +174,7 @@ impl Context {
         let (mut results, mut done) = (Vec::new(), false);
         let mut no_master = None;
         for call in inner_calls(params)? {
-            let outcome = self.inner(call).await;
+            let outcome = self.call_inner(call).await;
             done |= !matches!(&outcome, Err(error) if error.code == ErrorCode::NoMaster);
             results.push(match outcome {
                 Ok(value) => json!([value]),
@@ -185,7 +189,7 @@ impl Context {
         no_master.filter(|_error| !done).map_or(Ok(Value::Array(results)), Err)
     }
 
-    async fn inner(&self, call: &Value) -> Result<Value, RpcError> {
+    async fn call_inner(&self, call: &Value) -> Result<Value, RpcError> {
         let wrong = |message: &str| Err(RpcError::new(ErrorCode::InvalidRequest, message));
         let Some(method) = call["methodName"].as_str() else {
             return wrong("a call in system.multicall has a methodName");
@@ -198,11 +202,11 @@ impl Context {
             Value::Array(list) => Params::Positional(list.clone()),
             _ => return wrong("the params of a call in system.multicall are a list"),
         };
-        self.one(method, params).await
+        self.call_single(method, params).await
     }
 
     /// The front's own methods, but for multicall.
-    fn own(&self, method: &str, params: &Params) -> Option<Result<Value, RpcError>> {
+    fn call_builtin(&self, method: &str, params: &Params) -> Option<Result<Value, RpcError>> {
         let service = &self.shared.service;
         let about = |answer: &dyn Fn(&str) -> Option<Value>| {
             let name = method_argument(params)?;
@@ -217,15 +221,17 @@ impl Context {
             "system.getCapabilities" => Ok(capabilities()),
             "system.listMethods" => {
                 let mut names = service.methods();
-                names.extend(OWN);
+                names.extend(BUILTIN_METHODS);
                 names.sort_unstable();
                 Ok(json!(names))
             }
             "system.methodHelp" => about(&|name| {
-                own_help(name).map(Value::from).or_else(|| Some(service.method_help(name)?.into()))
+                builtin_help(name)
+                    .map(Value::from)
+                    .or_else(|| Some(service.method_help(name)?.into()))
             }),
             "system.methodSignature" => about(&|name| {
-                own_signature(name)
+                builtin_signature(name)
                     .map(|one| json!([one]))
                     .or_else(|| Some(json!(service.method_signatures(name)?)))
             }),
@@ -258,7 +264,7 @@ fn capabilities() -> Value {
     Value::Object(all)
 }
 
-fn own_help(method: &str) -> Option<&'static str> {
+fn builtin_help(method: &str) -> Option<&'static str> {
     Some(match method {
         "rpc.discover" => "rpc.discover(): the OpenRPC document of this service.",
         "system.getCapabilities" => "system.getCapabilities(): the specifications followed.",
@@ -276,7 +282,7 @@ fn own_help(method: &str) -> Option<&'static str> {
     })
 }
 
-fn own_signature(method: &str) -> Option<&'static [&'static str]> {
+fn builtin_signature(method: &str) -> Option<&'static [&'static str]> {
     Some(match method {
         "rpc.discover" | "system.getCapabilities" => &["struct"],
         "system.listMethods" => &["array"],
@@ -288,7 +294,7 @@ fn own_signature(method: &str) -> Option<&'static [&'static str]> {
 }
 
 /// Awaits a call of the service and answers a panic in it, which says nothing of its inside.
-async fn guarded(
+async fn catch_panic(
     method: &str,
     calling: BoxFuture<'static, Result<Value, RpcError>>,
 ) -> Result<Value, RpcError> {

@@ -29,21 +29,21 @@ impl Drain {
     }
 
     /// The signal, to be awaited or handed to a call.
-    pub fn stop(&self) -> &CancellationToken {
+    pub fn stop_token(&self) -> &CancellationToken {
         &self.stop
     }
 
     /// Whether draining has begun.
-    pub fn begun(&self) -> bool {
+    pub fn is_draining(&self) -> bool {
         self.stop.is_cancelled()
     }
 
     /// The signal for one listener, which may also be closed alone.
-    pub fn close(&self) -> CancellationToken {
+    pub fn listener_token(&self) -> CancellationToken {
         self.close.child_token()
     }
 
-    /// Spawns a listener, which ends by its [`Drain::close`] signal. The returned token is
+    /// Spawns a listener, which ends by its [`Drain::listener_token`] signal. The returned token is
     /// cancelled when the task has ended.
     pub fn spawn_listener<F>(&self, work: F) -> CancellationToken
     where
@@ -58,7 +58,7 @@ impl Drain {
         ended
     }
 
-    /// Spawns a connection, which ends some time after [`Drain::stop`].
+    /// Spawns a connection, which ends some time after [`Drain::stop_token`].
     pub fn spawn_connection<F>(&self, work: F)
     where
         F: Future<Output = ()> + Send + 'static,

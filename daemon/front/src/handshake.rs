@@ -4,8 +4,8 @@
 //! client that speaks plain HTTP gets one line that says so; a peer is handed to the peer acceptor
 //! before it has taken a turn, and before any cryptography. `listen` calls it.
 
-use super::Shared;
-use super::connection::{Peer, Role, Version};
+use super::FrontShared;
+use super::connection::{ConnectionRole, HttpVersion, Peer};
 use super::tls::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, TlsState};
 use rustls::ProtocolVersion;
 use rustls::server::Acceptor;
@@ -24,8 +24,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// A plain-HTTP client may keep sending for this long after it was told to use TLS.
 const PLAIN_LINGER: Duration = Duration::from_secs(1);
 /// A connection above the limit has this long to prove that it is a peer.
-const HELLO_WITHOUT_PLACE: Duration = Duration::from_secs(2);
-const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
+const PEER_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 48\r\nConnection: close\r\n\r\n\
     This port speaks TLS only: use https:// instead\n";
 
@@ -33,10 +33,10 @@ const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
 pub enum HandshakeError {
     /// Nothing, or not everything, arrived in time, or its turn did not come.
     #[error("the handshake took too long")]
-    Slow,
+    TimedOut,
     /// The client went away before its first byte.
     #[error("the client left before the handshake")]
-    Left,
+    Disconnected,
     /// The client spoke plain HTTP and was told.
     #[error("the client did not speak TLS")]
     Plain,
@@ -67,8 +67,8 @@ pub struct TlsConnection {
     /// The stream.
     pub stream: TlsStream<TcpStream>,
     /// The version of HTTP to speak.
-    pub version: Version,
-    pub role: Role,
+    pub version: HttpVersion,
+    pub role: ConnectionRole,
     /// The other end.
     pub peer: Peer,
 }
@@ -85,7 +85,7 @@ pub enum HandshakeOutcome {
 pub trait PeerAcceptor: Send + Sync + 'static {
     /// Takes the connection over and returns at once. Everything is up to the acceptor from here
     /// on: certificates, limits, its end.
-    fn enter(&self, hello: StartHandshake<TcpStream>, address: SocketAddr);
+    fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr);
 }
 
 /// Does the handshake, within its time. `has_place` says whether a client may come in: without a
@@ -98,15 +98,15 @@ pub async fn handshake(
     stream: TcpStream,
     address: SocketAddr,
     tls: &TlsState,
-    shared: &Arc<Shared>,
-    has_place: bool,
+    shared: &Arc<FrontShared>,
+    has_permit: bool,
 ) -> Result<HandshakeOutcome, HandshakeError> {
-    let all = async {
+    let negotiation = async {
         // Silent connections wait here without a turn: they take none from those that speak.
         let mut first = [0];
         match stream.peek(&mut first).await.map_err(HandshakeError::Stream)? {
-            0 => return Err(HandshakeError::Left),
-            _ if !has_place && first != [HANDSHAKE_RECORD] => return Err(HandshakeError::Full),
+            0 => return Err(HandshakeError::Disconnected),
+            _ if !has_permit && first != [HANDSHAKE_RECORD] => return Err(HandshakeError::Full),
             _ if first != [HANDSHAKE_RECORD] => return refuse_plain(stream).await,
             _ => {}
         }
@@ -115,40 +115,44 @@ pub async fn handshake(
         // Without an acceptor the client configuration does not offer it: the peer gets the alert
         // `no_application_protocol` and knows that this node does not take peers here.
         match shared.peers.get() {
-            Some(acceptor) if offers(&hello, ALPN_PEER) => {
-                acceptor.enter(hello, address);
+            Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
+                acceptor.accept(hello, address);
                 return Ok(HandshakeOutcome::Peer);
             }
-            _ if !has_place => return Err(HandshakeError::Full),
+            _ if !has_permit => return Err(HandshakeError::Full),
             _ => {}
         }
-        let _turn = shared.admission.handshake(address.ip()).await;
-        secure(hello, address, tls).await.map(|secured| HandshakeOutcome::Client(Box::new(secured)))
+        let _permit = shared.admission.acquire_handshake(address.ip()).await;
+        complete_handshake(hello, address, tls)
+            .await
+            .map(|secured| HandshakeOutcome::Client(Box::new(secured)))
     };
-    let limit = if has_place { HANDSHAKE } else { HELLO_WITHOUT_PLACE };
-    tokio::time::timeout(limit, all).await.map_err(|_late| HandshakeError::Slow)?
+    let limit = if has_permit { HANDSHAKE } else { PEER_HELLO_TIMEOUT };
+    tokio::time::timeout(limit, negotiation).await.map_err(|_late| HandshakeError::TimedOut)?
 }
 
-fn offers(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
+fn offers_alpn(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
     hello.client_hello().alpn().is_some_and(|mut offered| offered.any(|one| one == protocol))
 }
 
-async fn secure(
+async fn complete_handshake(
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
     tls: &TlsState,
 ) -> Result<TlsConnection, HandshakeError> {
-    let joins = offers(&hello, ALPN_JOIN);
-    let stream = hello.into_stream(tls.current(joins)).await.map_err(HandshakeError::Tls)?;
+    let joins = offers_alpn(&hello, ALPN_JOIN);
+    let stream = hello.into_stream(tls.current_config(joins)).await.map_err(HandshakeError::Tls)?;
     let (_tcp, session) = stream.get_ref();
     let version = match session.alpn_protocol() {
-        Some(protocol) if protocol == ALPN_H2 => Version::Http2,
-        _ => Version::Http1,
+        Some(protocol) if protocol == ALPN_H2 => HttpVersion::Http2,
+        _ => HttpVersion::Http1,
     };
     // A joining node is asked for no certificate, so its connection must not serve client calls.
     let role = match session.alpn_protocol() {
-        Some(protocol) if protocol == ALPN_JOIN && tls.requires_certificates() => Role::Join,
-        _ => Role::Rpc,
+        Some(protocol) if protocol == ALPN_JOIN && tls.requires_certificates() => {
+            ConnectionRole::Join
+        }
+        _ => ConnectionRole::Rpc,
     };
     let certificate = session
         .peer_certificates()
@@ -159,7 +163,7 @@ async fn secure(
         version: version_name(session.protocol_version()),
         cipher: session
             .negotiated_cipher_suite()
-            .map(|suite| standard_name(&format!("{:?}", suite.suite())))
+            .map(|suite| iana_suite_name(&format!("{:?}", suite.suite())))
             .unwrap_or_default(),
         client_certificate: certificate.as_ref().map(|read| read.subject.clone()),
     };
@@ -176,21 +180,21 @@ fn version_name(version: Option<ProtocolVersion>) -> String {
 }
 
 /// rustls writes `TLS13_AES_256_GCM_SHA384` for the suite that IANA calls `TLS_AES_…`.
-fn standard_name(suite: &str) -> String {
+fn iana_suite_name(suite: &str) -> String {
     suite.strip_prefix("TLS13_").map_or_else(|| suite.to_owned(), |rest| format!("TLS_{rest}"))
 }
 
 /// Tells a plain-HTTP client what to do, and reads a little of what it still sends: closing with
 /// unread bytes would reset the connection and lose the answer.
 async fn refuse_plain<T>(mut stream: TcpStream) -> Result<T, HandshakeError> {
-    stream.write_all(PLAIN_ANSWER).await.map_err(HandshakeError::Stream)?;
+    stream.write_all(PLAIN_HTTP_RESPONSE).await.map_err(HandshakeError::Stream)?;
     stream.shutdown().await.map_err(HandshakeError::Stream)?;
     let linger = async {
         let mut scrap = [0; 4096];
-        let mut seen = 0;
+        let mut discarded = 0;
         while let Ok(read @ 1..) = stream.read(&mut scrap).await {
-            seen += read;
-            if seen > 64 << 10 {
+            discarded += read;
+            if discarded > 64 << 10 {
                 break;
             }
         }
@@ -205,16 +209,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plain_answer_says_its_own_length() {
-        let text = std::str::from_utf8(PLAIN_ANSWER).expect("text");
+    fn plain_http_response_has_correct_content_length() {
+        let text = std::str::from_utf8(PLAIN_HTTP_RESPONSE).expect("text");
         let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
         assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{}", body.len());
     }
 
     #[test]
     fn suites_have_their_standard_names() {
-        assert_eq!(standard_name("TLS13_AES_256_GCM_SHA384"), "TLS_AES_256_GCM_SHA384");
+        assert_eq!(iana_suite_name("TLS13_AES_256_GCM_SHA384"), "TLS_AES_256_GCM_SHA384");
         let old = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
-        assert_eq!(standard_name(old), old);
+        assert_eq!(iana_suite_name(old), old);
     }
 }

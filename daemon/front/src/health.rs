@@ -11,31 +11,31 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// `/master`: the master's host, or by `?info_type=name` its name.
-pub fn master(service: &dyn Service, query: Option<&str>) -> HttpResponse {
+pub fn master_response(service: &dyn Service, query: Option<&str>) -> HttpResponse {
     let Some(master) = service.master() else {
         return response::no_master();
     };
     let wanted = query.unwrap_or("").split('&').find_map(|pair| pair.strip_prefix("info_type="));
     match wanted {
-        None | Some("" | "ip" | "address") => response::word(StatusCode::OK, &master.host),
-        Some("name") => response::word(StatusCode::OK, &master.name),
+        None | Some("" | "ip" | "address") => response::bare_text(StatusCode::OK, &master.host),
+        Some("name") => response::bare_text(StatusCode::OK, &master.name),
         Some(_) => response::text(StatusCode::BAD_REQUEST, "info_type is name, or left out"),
     }
 }
 
 /// `/is_master`: `true` only if a quorum says so.
-pub async fn is_master(service: &dyn Service) -> HttpResponse {
+pub async fn is_master_response(service: &dyn Service) -> HttpResponse {
     if service.confirm_master().await {
-        response::word(StatusCode::OK, "true")
+        response::bare_text(StatusCode::OK, "true")
     } else {
-        response::word(StatusCode::SERVICE_UNAVAILABLE, "false")
+        response::bare_text(StatusCode::SERVICE_UNAVAILABLE, "false")
     }
 }
 
 /// `/health/live` and `/health/ready`.
-pub fn health((well, about): (bool, Value)) -> HttpResponse {
-    let status = if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    response::json(status, &about)
+pub fn health_response((is_healthy, details): (bool, Value)) -> HttpResponse {
+    let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    response::json(status, &details)
 }
 
 /// `/metrics` for a caller, or for the plain loopback listener, where there is none. `Accept` says
@@ -52,13 +52,13 @@ pub fn metrics(
     let text = service.metrics_text();
     match accept.contains("application/openmetrics-text") {
         true => response::metrics(text, true),
-        false => response::metrics(older_format(&text), false),
+        false => response::metrics(to_prometheus_text(&text), false),
     }
 }
 
 /// OpenMetrics in Prometheus' older text format: a counter's family is named as its samples are,
 /// and there are neither units nor an end mark.
-fn older_format(text: &str) -> String {
+fn to_prometheus_text(text: &str) -> String {
     let type_of = |line: &str| -> Option<String> {
         let (name, kind) = line.strip_prefix("# TYPE ")?.split_once(' ')?;
         (kind == "counter").then(|| name.to_owned())
@@ -90,6 +90,6 @@ mod tests {
                     # HELP b Bytes.\n# TYPE b gauge\n# UNIT b bytes\nb 5\n# EOF\n";
         let older = "# HELP a_calls_total Calls that came.\n# TYPE a_calls_total counter\n\
                      a_calls_total{m=\"x\"} 3\n# HELP b Bytes.\n# TYPE b gauge\nb 5\n";
-        assert_eq!(older_format(open), older);
+        assert_eq!(to_prometheus_text(open), older);
     }
 }

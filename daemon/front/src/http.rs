@@ -3,20 +3,20 @@
 //! `Origin` and `Host`; then, for a call: no login, 401; the body, read and parsed under its
 //! limits; a call for the master on another node, 302 or 503 with the login not looked at; the
 //! login; the call. Whatever comes before the end of a body drains it. `connection` calls
-//! [`answer`] once per request.
+//! [`handle_request`] once per request.
 
 use super::api_v1;
-use super::body::{self, BodyError, Charged};
-use super::connection::{Connection, Role};
+use super::body::{self, BodyError, BufferedBody};
+use super::connection::{Connection, ConnectionRole};
 use super::console;
-use super::dispatch::Context;
+use super::dispatch::RequestContext;
 use super::health;
-use super::joining;
-use super::login::{Claim, challenge, claim};
-use super::message::Message;
+use super::join_endpoint;
+use super::login::{LoginClaim, challenge, extract_claim};
 use super::origin;
-use super::request_facts::facts;
+use super::request_facts::request_facts;
 use super::response::{self, HttpResponse, TIEBEAM_APPLIED};
+use super::rpc_body::RpcMessage;
 use super::service::{Caller, ClientCertificate, Credentials, LoginError, MethodClass, Routing};
 use super::ws;
 use http::header::{HeaderValue, ORIGIN};
@@ -47,7 +47,7 @@ enum Endpoint {
 }
 
 impl Endpoint {
-    fn of(path: &str) -> Option<Endpoint> {
+    fn from_path(path: &str) -> Option<Endpoint> {
         Some(match path {
             "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => Endpoint::Rpc,
             "/rest" => Endpoint::Rest,
@@ -58,9 +58,9 @@ impl Endpoint {
             "/health/live" => Endpoint::Live,
             "/health/ready" => Endpoint::Ready,
             "/metrics" => Endpoint::Metrics,
-            _ if api_v1::covers(path) => Endpoint::Facade(api_v1::methods(path)),
+            _ if api_v1::is_api_path(path) => Endpoint::Facade(api_v1::allowed_methods(path)),
             console::RPC => Endpoint::ConsoleRpc,
-            _ => Endpoint::Console(console::methods(path)?),
+            _ => Endpoint::Console(console::allowed_methods(path)?),
         })
     }
 
@@ -80,17 +80,22 @@ impl Endpoint {
 }
 
 /// Answers one request.
-pub async fn answer(connection: &Arc<Connection>, request: Request<Incoming>) -> HttpResponse {
+pub async fn handle_request(
+    connection: &Arc<Connection>,
+    request: Request<Incoming>,
+) -> HttpResponse {
     let origin = request.headers().get(ORIGIN).cloned();
     let is_head = request.method() == Method::HEAD;
     let (parts, body) = request.into_parts();
     let service = connection.shared.service.as_ref();
-    let mut answer = match origin::check(&parts, service, !connection.peer.is_unix()) {
-        Err(refusal) => refused(&parts, body, response::forbidden(refusal.line())).await,
+    let mut answer = match origin::check_origin(&parts, service, !connection.peer.is_unix()) {
+        Err(refusal) => {
+            drain_and_respond(&parts, body, response::forbidden(refusal.message())).await
+        }
         Ok(()) => {
-            let mut answer = endpoint(connection, parts, body).await;
+            let mut answer = route_request(connection, parts, body).await;
             if let Some(origin) = origin {
-                origin::permit(&mut answer, origin);
+                origin::add_cors_headers(&mut answer, origin);
             }
             answer
         }
@@ -102,7 +107,7 @@ pub async fn answer(connection: &Arc<Connection>, request: Request<Incoming>) ->
 }
 
 /// An answer that does not wait for the body's end still drains it.
-pub(super) async fn refused(
+pub(super) async fn drain_and_respond(
     parts: &Parts,
     mut body: Incoming,
     answer: HttpResponse,
@@ -111,20 +116,20 @@ pub(super) async fn refused(
     answer
 }
 
-async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) -> HttpResponse {
+async fn route_request(connection: &Arc<Connection>, parts: Parts, body: Incoming) -> HttpResponse {
     let has_console = || connection.shared.service.console_cookie().is_some();
-    let found = Endpoint::of(parts.uri.path())
+    let found = Endpoint::from_path(parts.uri.path())
         .filter(|found| {
             !matches!(found, Endpoint::Console(_) | Endpoint::ConsoleRpc) || has_console()
         })
-        .filter(|found| connection.role != Role::Metrics || *found == Endpoint::Metrics);
+        .filter(|found| connection.role != ConnectionRole::Metrics || *found == Endpoint::Metrics);
     let Some(found) = found else {
         let line = "not found; calls are POSTed to /rpc2 or /rest";
-        return refused(&parts, body, response::text(StatusCode::NOT_FOUND, line)).await;
+        return drain_and_respond(&parts, body, response::text(StatusCode::NOT_FOUND, line)).await;
     };
-    if connection.role == Role::Join && found != Endpoint::Join {
+    if connection.role == ConnectionRole::Join && found != Endpoint::Join {
         let line = "a client certificate is required here (ssl.cert_verify)";
-        return refused(&parts, body, response::forbidden(line)).await;
+        return drain_and_respond(&parts, body, response::forbidden(line)).await;
     }
     if parts.method == Method::OPTIONS
         && parts.headers.contains_key(ORIGIN)
@@ -136,38 +141,44 @@ async fn endpoint(connection: &Arc<Connection>, parts: Parts, body: Incoming) ->
         return response::redirect(console::ROOT);
     }
     if !found.allows(&parts.method) {
-        return refused(&parts, body, response::wrong_method(found.methods())).await;
+        return drain_and_respond(&parts, body, response::method_not_allowed(found.methods()))
+            .await;
     }
     let service = connection.shared.service.as_ref();
     match found {
         Endpoint::Rpc | Endpoint::Rest | Endpoint::ConsoleRpc => {
-            call(connection, parts, body, found).await
+            handle_rpc(connection, parts, body, found).await
         }
         // Boxes keep the future of every call small, which is moved several times.
-        Endpoint::Console(_) => Box::pin(console::answer(connection, parts, body)).await,
+        Endpoint::Console(_) => Box::pin(console::handle_request(connection, parts, body)).await,
         // No route reads a body.
         Endpoint::Facade(_) => {
-            refused(&parts, body, Box::pin(api_v1::answer(connection, &parts)).await).await
+            drain_and_respond(
+                &parts,
+                body,
+                Box::pin(api_v1::handle_request(connection, &parts)).await,
+            )
+            .await
         }
-        Endpoint::Join => Box::pin(joining::join(connection, parts, body)).await,
-        Endpoint::WebSocket => Box::pin(ws::open(connection, parts)).await,
-        Endpoint::Master => health::master(service, parts.uri.query()),
-        Endpoint::IsMaster => health::is_master(service).await,
-        Endpoint::Live => health::health(service.live()),
-        Endpoint::Ready => health::health(service.ready()),
+        Endpoint::Join => Box::pin(join_endpoint::handle_join(connection, parts, body)).await,
+        Endpoint::WebSocket => Box::pin(ws::handle_upgrade(connection, parts)).await,
+        Endpoint::Master => health::master_response(service, parts.uri.query()),
+        Endpoint::IsMaster => health::is_master_response(service).await,
+        Endpoint::Live => health::health_response(service.liveness()),
+        Endpoint::Ready => health::health_response(service.readiness()),
         Endpoint::Metrics => metrics(connection, &parts).await,
     }
 }
 
 async fn metrics(connection: &Connection, parts: &Parts) -> HttpResponse {
     let service = connection.shared.service.as_ref();
-    if connection.role == Role::Metrics {
+    if connection.role == ConnectionRole::Metrics {
         return health::metrics(service, None, &parts.headers);
     }
-    let Claim::Login(credentials) = claim(&parts.headers, &connection.peer) else {
+    let LoginClaim::Login(credentials) = extract_claim(&parts.headers, &connection.peer) else {
         return challenge(parts);
     };
-    match login(connection, parts, credentials).await {
+    match authenticate(connection, parts, credentials).await {
         Ok(caller) => health::metrics(service, Some(&caller), &parts.headers),
         Err(answer) => answer,
     }
@@ -178,12 +189,13 @@ async fn metrics(connection: &Connection, parts: &Parts) -> HttpResponse {
 /// # Errors
 ///
 /// The answer to give instead.
-pub(super) async fn login(
+pub(super) async fn authenticate(
     connection: &Connection,
     parts: &Parts,
     credentials: Credentials,
 ) -> Result<Arc<Caller>, HttpResponse> {
-    let verified = connection.shared.service.login(credentials, connection.peer.source()).await;
+    let verified =
+        connection.shared.service.login(credentials, connection.peer.login_source()).await;
     verified.map_err(|error| match error {
         LoginError::Wrong if connection.peer.is_unix() => {
             response::forbidden("this operating system user is no user of the cluster")
@@ -195,7 +207,7 @@ pub(super) async fn login(
 
 /// The answer to a call of `class` that does not run on this node, if so: nothing of it was
 /// proposed yet. The unix socket is never redirected.
-pub(super) fn elsewhere(
+pub(super) fn redirect_to_master(
     connection: &Connection,
     parts: &Parts,
     class: MethodClass,
@@ -205,11 +217,11 @@ pub(super) fn elsewhere(
         return None;
     }
     let service = &connection.shared.service;
-    match service.place() {
+    match service.routing() {
         Routing::Here => None,
-        Routing::NoMaster if !service.finds_master() => Some(response::no_master()),
+        Routing::NoMaster if !service.waits_for_master() => Some(response::no_master()),
         _ if connection.peer.is_unix()
-            || service.forwards()
+            || service.forwards_to_master()
             || parts.uri.path() == console::RPC =>
         {
             None
@@ -222,76 +234,86 @@ pub(super) fn elsewhere(
     }
 }
 
-async fn call(
+async fn handle_rpc(
     connection: &Arc<Connection>,
     mut parts: Parts,
     mut body: Incoming,
     endpoint: Endpoint,
 ) -> HttpResponse {
-    if let Some(encoding) = body::encoding(&parts.headers) {
-        return refused(&parts, body, response::encoded(encoding)).await;
+    if let Some(encoding) = body::content_encoding(&parts.headers) {
+        return drain_and_respond(&parts, body, response::unsupported_encoding(encoding)).await;
     }
     let claim = match endpoint {
-        Endpoint::ConsoleRpc => console::claim(&parts.headers, connection.shared.service.as_ref()),
-        _ => claim(&parts.headers, &connection.peer),
+        Endpoint::ConsoleRpc => {
+            console::session_claim(&parts.headers, connection.shared.service.as_ref())
+        }
+        _ => extract_claim(&parts.headers, &connection.peer),
     };
     let max = match claim {
-        Claim::Malformed => {
-            return refused(&parts, body, challenge(&parts)).await;
+        LoginClaim::Malformed => {
+            return drain_and_respond(&parts, body, challenge(&parts)).await;
         }
-        Claim::None => BODY_BYTES_BEFORE_LOGIN,
-        Claim::Login(_) => BODY_BYTES_MAX,
+        LoginClaim::None => BODY_BYTES_BEFORE_LOGIN,
+        LoginClaim::Login(_) => BODY_BYTES_MAX,
     };
     let shared = &connection.shared;
-    let read = body::read(&mut body, &mut parts, max, &shared.admission).await;
+    let read = body::read_body(&mut body, &mut parts, max, &shared.admission).await;
     let (message, bytes) = match (read, &claim) {
         (Ok(charged), _) => (parse(&charged, endpoint, connection), charged.bytes.len()),
         // A body that was not read may have been a login, so the request cannot be judged.
-        (Err(BodyError::Withheld), _) => return response::expectation_failed(),
-        (Err(BodyError::TooLarge | BodyError::Slow | BodyError::Broken(_)), Claim::None) => {
-            return refused(&parts, body, challenge(&parts)).await;
+        (Err(BodyError::AwaitsContinue), _) => return response::expectation_failed(),
+        (
+            Err(BodyError::TooLarge | BodyError::TimedOut | BodyError::Broken(_)),
+            LoginClaim::None,
+        ) => {
+            return drain_and_respond(&parts, body, challenge(&parts)).await;
         }
-        (Err(error), _) => return unread(&parts, body, &error, max).await,
+        (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
     };
     let credentials = match claim {
         // If TLS requires certificates, every request has one, so the call's own credentials are
         // the login.
-        Claim::Login(Credentials::Certificate(own)) if message.is_login() && is_any(&own) => None,
-        Claim::Login(credentials) => Some(credentials),
+        LoginClaim::Login(Credentials::Certificate(own))
+            if message.is_login() && is_foreign_cert(&own) =>
+        {
+            None
+        }
+        LoginClaim::Login(credentials) => Some(credentials),
         _ if message.is_login() => None,
         _ => return challenge(&parts),
     };
     let class = message.class(shared);
-    let alone = |(method, params): &(String, _)| shared.service.answers_alone(method, params);
-    if let Some(answer) = elsewhere(connection, &parts, class, "https")
-        && !message.single().is_some_and(alone)
+    let runs_locally =
+        |(method, params): &(String, _)| shared.service.can_answer_locally(method, params);
+    if let Some(answer) = redirect_to_master(connection, &parts, class, "https")
+        && !message.single_call().is_some_and(runs_locally)
     {
         return answer;
     }
     let caller = match credentials {
         None => None,
-        Some(credentials) => match login(connection, &parts, credentials).await {
+        Some(credentials) => match authenticate(connection, &parts, credentials).await {
             Ok(caller) => Some(caller),
             Err(answer) => return answer,
         },
     };
-    run(connection, &parts, message, class, caller, bytes).await
+    run_message(connection, &parts, message, class, caller, bytes).await
 }
 
 /// Whether a certificate may be that of any machine: one of a cluster names its user or node.
-fn is_any(certificate: &ClientCertificate) -> bool {
+fn is_foreign_cert(certificate: &ClientCertificate) -> bool {
     !certificate.uris.iter().any(|uri| uri.starts_with("tiebeam://"))
 }
 
-fn parse(body: &Charged, endpoint: Endpoint, connection: &Connection) -> Message {
+fn parse(body: &BufferedBody, endpoint: Endpoint, connection: &Connection) -> RpcMessage {
     match endpoint {
-        Endpoint::Rest => Message::parse_rest(&body.bytes, &connection.shared),
-        _ => Message::parse(&body.bytes),
+        Endpoint::Rest => RpcMessage::parse_rest(&body.bytes, &connection.shared),
+        _ => RpcMessage::parse(&body.bytes),
     }
 }
 
 /// The answer to a body that was not read; `max` is its limit.
-pub(super) async fn unread(
+pub(super) async fn body_error_response(
     parts: &Parts,
     body: Incoming,
     error: &BodyError,
@@ -300,20 +322,23 @@ pub(super) async fn unread(
     match error {
         BodyError::TooLarge => {
             let line = format!("a body has at most {max} bytes");
-            refused(parts, body, response::text(StatusCode::PAYLOAD_TOO_LARGE, line)).await
+            drain_and_respond(parts, body, response::text(StatusCode::PAYLOAD_TOO_LARGE, line))
+                .await
         }
-        BodyError::Crowded => refused(parts, body, response::unavailable("too busy")).await,
-        BodyError::Withheld => response::expectation_failed(),
-        BodyError::Slow | BodyError::Broken(_) => {
+        BodyError::OverBudget => {
+            drain_and_respond(parts, body, response::unavailable("too busy")).await
+        }
+        BodyError::AwaitsContinue => response::expectation_failed(),
+        BodyError::TimedOut | BodyError::Broken(_) => {
             response::text(StatusCode::BAD_REQUEST, error.to_string())
         }
     }
 }
 
-async fn run(
+async fn run_message(
     connection: &Arc<Connection>,
     parts: &Parts,
-    message: Message,
+    message: RpcMessage,
     class: MethodClass,
     caller: Option<Arc<Caller>>,
     bytes: usize,
@@ -321,18 +346,22 @@ async fn run(
     let shared = &connection.shared;
     let service = &shared.service;
     let (peer, node_id) = (&connection.peer, service.node_id());
-    let facts = facts(message.protocol(), parts, peer, node_id, caller.as_deref(), bytes);
-    let context = Arc::new(Context::new(connection, caller, Arc::new(facts)));
-    let (mut answer, every) = message.run(Arc::clone(&context)).await;
+    let facts = request_facts(message.protocol(), parts, peer, node_id, caller.as_deref(), bytes);
+    let context = Arc::new(RequestContext::new(connection, caller, Arc::new(facts)));
+    let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
     context.charge_body(answer.body_mut());
-    match every {
+    match common_error {
         // Nothing was proposed: the master may have moved while the call was looked at.
-        Some(ErrorCode::NoMaster) => elsewhere(connection, parts, MethodClass::Master, "https")
-            .unwrap_or_else(response::no_master),
+        Some(ErrorCode::NoMaster) => {
+            redirect_to_master(connection, parts, MethodClass::Master, "https")
+                .unwrap_or_else(response::no_master)
+        }
         Some(ErrorCode::LoginRequired) => challenge(parts),
         _ => {
             if class != MethodClass::Master {
-                answer.headers_mut().insert(TIEBEAM_APPLIED, HeaderValue::from(service.applied()));
+                answer
+                    .headers_mut()
+                    .insert(TIEBEAM_APPLIED, HeaderValue::from(service.applied_index()));
             }
             answer
         }

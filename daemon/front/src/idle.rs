@@ -4,7 +4,7 @@
 //! of a head to its last; hyper's own head timer starts with the wait for the next request and
 //! would close idle connections after 10 s. So the connection's bytes and requests are watched
 //! here. An answer counts as long as its bytes move: a slow reader gets all of it, one that stopped
-//! reading is idle. One `Activity` per connection, made by `connection`.
+//! reading is idle. One `ConnectionActivity` per connection, made by `connection`.
 
 use std::io;
 use std::pin::Pin;
@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 #[derive(Debug)]
-pub struct Activity {
-    now: Mutex<Now>,
+pub struct ConnectionActivity {
+    state: Mutex<ActivityState>,
     /// Longest wait without a request.
     idle: Duration,
     /// Longest time from the first byte of a head to its last; `None` for HTTP/2, where a byte
@@ -25,27 +25,27 @@ pub struct Activity {
 }
 
 #[derive(Debug)]
-struct Now {
+struct ActivityState {
     open: usize,
     idle_since: Instant,
     head_since: Option<Instant>,
 }
 
-impl Activity {
+impl ConnectionActivity {
     /// A connection that begins now, without a request.
-    pub fn new(idle: Duration, head: Option<Duration>) -> Arc<Activity> {
-        let now = Now { open: 0, idle_since: Instant::now(), head_since: None };
-        Arc::new(Activity { now: Mutex::new(now), idle, head })
+    pub fn new(idle: Duration, head: Option<Duration>) -> Arc<ConnectionActivity> {
+        let state = ActivityState { open: 0, idle_since: Instant::now(), head_since: None };
+        Arc::new(ConnectionActivity { state: Mutex::new(state), idle, head })
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut Now) -> T) -> T {
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        change(&mut now)
+    fn with_state<T>(&self, change: impl FnOnce(&mut ActivityState) -> T) -> T {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut state)
     }
 
     /// Counts a request as open until the guard is dropped, that is: until its answer is made.
-    pub fn open(self: &Arc<Self>) -> RequestGuard {
-        self.change(|now| {
+    pub fn begin_request(self: &Arc<Self>) -> RequestGuard {
+        self.with_state(|now| {
             now.open += 1;
             now.head_since = None;
         });
@@ -54,12 +54,12 @@ impl Activity {
 
     /// Whether no request is open.
     pub fn is_idle(&self) -> bool {
-        self.change(|now| now.open == 0)
+        self.with_state(|now| now.open == 0)
     }
 
-    fn bytes_arrived(&self) {
+    fn record_read(&self) {
         if self.head.is_some() {
-            self.change(|now| {
+            self.with_state(|now| {
                 if now.open == 0 {
                     now.head_since.get_or_insert_with(Instant::now);
                 }
@@ -67,12 +67,12 @@ impl Activity {
         }
     }
 
-    fn bytes_left(&self) {
-        self.change(|now| now.idle_since = Instant::now());
+    fn record_write(&self) {
+        self.with_state(|now| now.idle_since = Instant::now());
     }
 
     fn deadline(&self, idle: Duration, from: Instant) -> Option<Instant> {
-        self.change(|now| {
+        self.with_state(|now| {
             if now.open > 0 {
                 return None;
             }
@@ -105,11 +105,11 @@ impl Activity {
 
 /// An open request.
 #[derive(Debug)]
-pub struct RequestGuard(Arc<Activity>);
+pub struct RequestGuard(Arc<ConnectionActivity>);
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        self.0.change(|now| {
+        self.0.with_state(|now| {
             now.open = now.open.saturating_sub(1);
             now.idle_since = Instant::now();
         });
@@ -120,18 +120,18 @@ impl Drop for RequestGuard {
 #[derive(Debug)]
 pub struct TrackedStream<S> {
     stream: S,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
 }
 
 impl<S> TrackedStream<S> {
     /// Watches `stream` for `activity`.
-    pub fn new(stream: S, activity: Arc<Activity>) -> TrackedStream<S> {
+    pub fn new(stream: S, activity: Arc<ConnectionActivity>) -> TrackedStream<S> {
         TrackedStream { stream, activity }
     }
 
     fn note_written(&self, written: &Poll<io::Result<usize>>) {
         if matches!(written, Poll::Ready(Ok(1..))) {
-            self.activity.bytes_left();
+            self.activity.record_write();
         }
     }
 }
@@ -145,7 +145,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
         let before = into.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, into);
         if into.filled().len() > before {
-            self.activity.bytes_arrived();
+            self.activity.record_read();
         }
         read
     }

@@ -5,7 +5,7 @@
 //! a batch run at the same time; a batch over its limit is refused whole. Used by `http` and `ws`,
 //! which differ in how one call is run.
 
-use super::method_table::{MethodReply, refusal};
+use super::method_table::{MethodReply, error_reply};
 use super::response;
 use futures_util::future::join_all;
 use serde_json::{Map, Value};
@@ -41,13 +41,13 @@ pub struct Reply {
     pub json: Option<String>,
     /// The error code that all calls ended with, notifications included. A batch is redirected only
     /// if none of its calls has run.
-    pub every: Option<ErrorCode>,
+    pub common_error: Option<ErrorCode>,
 }
 
 /// Reads a body under the limits.
 pub fn parse(body: &[u8]) -> Message {
-    match read(body) {
-        Ok(value) => message(value),
+    match parse_json(body) {
+        Ok(value) => message_from_value(value),
         Err(error) => Message::Refused(error),
     }
 }
@@ -57,7 +57,7 @@ pub fn parse(body: &[u8]) -> Message {
 /// # Errors
 ///
 /// `parse_error` with the place.
-pub fn read(body: &[u8]) -> Result<Value, RpcError> {
+pub fn parse_json(body: &[u8]) -> Result<Value, RpcError> {
     json::parse(body, NESTING_MAX).map_err(|error| {
         let wrong = RpcError::new(error.code(), format!("no JSON: {error}"));
         match error.reason {
@@ -69,7 +69,7 @@ pub fn read(body: &[u8]) -> Result<Value, RpcError> {
     })
 }
 
-fn message(value: Value) -> Message {
+fn message_from_value(value: Value) -> Message {
     let refused = |code, text: &str| Message::Refused(RpcError::new(code, text));
     match value {
         Value::Array(members) if members.is_empty() => {
@@ -78,44 +78,44 @@ fn message(value: Value) -> Message {
         Value::Array(members) if members.len() > BATCH_MAX => {
             refused(ErrorCode::TooLarge, &format!("a batch has at most {BATCH_MAX} calls"))
         }
-        Value::Array(members) => Message::Batch(members.into_iter().map(member).collect()),
-        other => Message::Single(member(other)),
+        Value::Array(members) => Message::Batch(members.into_iter().map(parse_item).collect()),
+        other => Message::Single(parse_item(other)),
     }
 }
 
 /// One call from its value.
-pub fn member(value: Value) -> BatchItem {
-    let wrong = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
+pub fn parse_item(value: Value) -> BatchItem {
+    let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     let Value::Object(mut call) = value else {
-        return BatchItem { id: Some(Value::Null), call: wrong("a call is an object") };
+        return BatchItem { id: Some(Value::Null), call: invalid("a call is an object") };
     };
     let id = match call.remove("id") {
         None => None,
         Some(id @ (Value::Null | Value::Number(_) | Value::String(_))) => Some(id),
         Some(_) => {
-            let call = wrong("an id is a string, a number or null");
+            let call = invalid("an id is a string, a number or null");
             return BatchItem { id: Some(Value::Null), call };
         }
     };
-    let call = parts(call);
+    let call = method_and_params(call);
     // An invalid call is not a notification, so it gets a response with the id null.
     let id = if call.is_err() { Some(id.unwrap_or_default()) } else { id };
     BatchItem { id, call }
 }
 
-fn parts(mut call: Map<String, Value>) -> Result<(String, Params), RpcError> {
-    let wrong = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
+fn method_and_params(mut call: Map<String, Value>) -> Result<(String, Params), RpcError> {
+    let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     if call.get("jsonrpc").and_then(Value::as_str) != Some("2.0") {
-        return wrong("`jsonrpc` must be \"2.0\"");
+        return invalid("`jsonrpc` must be \"2.0\"");
     }
     let Some(Value::String(method)) = call.remove("method") else {
-        return wrong("`method` must be the name of a method");
+        return invalid("`method` must be the name of a method");
     };
     let params = match call.remove("params") {
         None | Some(Value::Null) => Params::none(),
         Some(Value::Array(list)) => Params::Positional(list),
         Some(Value::Object(map)) => Params::Named(map),
-        Some(_) => return wrong("`params` must be a list or an object"),
+        Some(_) => return invalid("`params` must be a list or an object"),
     };
     Ok((method, params))
 }
@@ -139,17 +139,17 @@ impl Message {
         R: Future<Output = Option<MethodReply>>,
     {
         match self {
-            Message::Refused(error) => reply(Some(refusal(&Value::Null, &error))),
-            Message::Single(member) => answer_member(member, &run).await,
+            Message::Refused(error) => reply(Some(error_reply(&Value::Null, &error))),
+            Message::Single(member) => run_item(member, &run).await,
             Message::Batch(members) => {
-                let running = members.into_iter().map(|member| answer_member(member, &run));
-                batch(join_all(running).await)
+                let running = members.into_iter().map(|member| run_item(member, &run));
+                combine_replies(join_all(running).await)
             }
         }
     }
 }
 
-async fn answer_member<F, R>(member: BatchItem, run: &F) -> Reply
+async fn run_item<F, R>(member: BatchItem, run: &F) -> Reply
 where
     F: Fn(Value, String, Params) -> R,
     R: Future<Output = Option<MethodReply>>,
@@ -157,22 +157,24 @@ where
     let is_notification = member.id.is_none();
     let id = member.id.unwrap_or_default();
     let answered = match member.call {
-        Err(error) => Some(refusal(&id, &error)),
+        Err(error) => Some(error_reply(&id, &error)),
         Ok((method, params)) => run(id, method, params).await,
     };
-    let Reply { json, every } = reply(answered);
-    Reply { json: json.filter(|_text| !is_notification), every }
+    let Reply { json, common_error: every } = reply(answered);
+    Reply { json: json.filter(|_text| !is_notification), common_error: every }
 }
 
 fn reply(answered: Option<MethodReply>) -> Reply {
-    answered.map_or_else(Reply::default, |one| Reply { json: Some(one.json), every: one.code })
+    answered
+        .map_or_else(Reply::default, |one| Reply { json: Some(one.json), common_error: one.code })
 }
 
-fn batch(replies: Vec<Reply>) -> Reply {
-    let first = replies.first().and_then(|one| one.every);
-    let every = first.filter(|code| replies.iter().all(|one| one.every == Some(*code)));
+fn combine_replies(replies: Vec<Reply>) -> Reply {
+    let first = replies.first().and_then(|one| one.common_error);
+    let common_error =
+        first.filter(|code| replies.iter().all(|one| one.common_error == Some(*code)));
     let texts: Vec<String> = replies.into_iter().filter_map(|one| one.json).collect();
-    Reply { json: (!texts.is_empty()).then(|| format!("[{}]", texts.join(","))), every }
+    Reply { json: (!texts.is_empty()).then(|| format!("[{}]", texts.join(","))), common_error }
 }
 
 impl From<Reply> for response::HttpResponse {
@@ -191,11 +193,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_done_is_not_sent_on_with_the_rest_of_its_batch() {
+    async fn partly_executed_batch_is_not_redirected() {
         let run = |id: Value, method: String, _params: Params| async move {
             Some(match method.as_str() {
                 "done" => MethodReply { json: "done".to_owned(), code: None },
-                _ => refusal(&id, &RpcError::new(ErrorCode::NoMaster, "not here")),
+                _ => error_reply(&id, &RpcError::new(ErrorCode::NoMaster, "not here")),
             })
         };
         let notification = |method: &str| format!(r#"{{"jsonrpc":"2.0","method":"{method}"}}"#);
@@ -207,7 +209,7 @@ mod tests {
             (notification("done"), None),
         ] {
             let reply = parse(body.as_bytes()).run(run).await;
-            assert_eq!(reply.every, every, "{body}");
+            assert_eq!(reply.common_error, every, "{body}");
             assert_eq!(reply.json.is_some(), body.contains(lost), "{body}");
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! One request, file by file: `listen` or `unix` accepts and `connection_limits` admits it;
 //! `handshake` does TLS by `tls`; `connection` runs hyper with the timers of `idle`; `http` checks
-//! `origin`, `login` and `body` in a fixed order; `message` picks the protocol, one of `jsonrpc`,
+//! `origin`, `login` and `body` in a fixed order; `rpc_body` picks the protocol, one of `jsonrpc`,
 //! `xmlrpc` and `rest`; beside them are `ws`, `api_v1` and `health`. `dispatch` and `method_table`
 //! bring the call to [`service::Service`]; `request_facts` says what its record keeps; `response`
 //! makes the response. `drain` ends all of it. Connections of other members go to the peer
@@ -22,17 +22,17 @@ pub mod handshake;
 pub mod health;
 pub mod http;
 pub mod idle;
-pub mod joining;
+pub mod join_endpoint;
 mod jsonrpc;
 pub mod listen;
 pub mod login;
-pub mod message;
 pub mod method_table;
 pub mod open_calls;
 mod origin;
 pub mod request_facts;
 pub mod response;
 pub mod rest;
+pub mod rpc_body;
 pub mod service;
 pub mod tls;
 pub mod unix;
@@ -42,7 +42,7 @@ pub mod xmlrpc;
 #[cfg(test)]
 mod tests;
 
-use connection::Timers;
+use connection::ConnectionTimeouts;
 use connection_limits::ConnectionLimits;
 use drain::Drain;
 use handshake::PeerAcceptor;
@@ -56,7 +56,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// What all connections share.
-pub struct Shared {
+pub struct FrontShared {
     /// The rest of the daemon.
     pub service: Arc<dyn Service>,
     /// The methods.
@@ -66,26 +66,27 @@ pub struct Shared {
     /// The end.
     pub drain: Drain,
     /// How long a connection may wait.
-    pub timers: Timers,
+    pub timers: ConnectionTimeouts,
     /// Numbers of `/ws` sessions given out.
     pub sessions: AtomicUsize,
     /// Where peers go; empty while this front takes clients only.
     pub peers: OnceLock<Arc<dyn PeerAcceptor>>,
 }
 
-impl Shared {
+impl FrontShared {
     /// A number that no other open `/ws` session has.
-    pub fn next_session(&self) -> usize {
+    pub fn next_session_id(&self) -> usize {
         self.sessions.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Whether this is the name of an RPC method.
     pub fn is_method(&self, name: &str) -> bool {
-        dispatch::OWN.contains(&name) || self.service.method_class(name) != MethodClass::Unknown
+        dispatch::BUILTIN_METHODS.contains(&name)
+            || self.service.method_class(name) != MethodClass::Unknown
     }
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for FrontShared {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Shared").field("admission", &self.admission).finish_non_exhaustive()
     }
@@ -105,24 +106,24 @@ pub enum FrontError {
 /// The front of one daemon. It serves from the first listener given to it until [`Front::drain`].
 #[derive(Debug)]
 pub struct Front {
-    shared: Arc<Shared>,
+    shared: Arc<FrontShared>,
 }
 
 /// A listener that serves. It goes on when this is dropped.
 #[derive(Debug)]
-pub struct Listening {
+pub struct ListenerHandle {
     close: CancellationToken,
     ended: CancellationToken,
 }
 
-impl Listening {
+impl ListenerHandle {
     /// Closes this listener; its connections go on.
     pub fn close(&self) {
         self.close.cancel();
     }
 
     /// The signal by which this listener is closed on purpose.
-    pub fn closing(&self) -> CancellationToken {
+    pub fn close_token(&self) -> CancellationToken {
         self.close.clone()
     }
 
@@ -139,7 +140,7 @@ impl Front {
     ///
     /// If the service names a method twice.
     pub fn new(service: Arc<dyn Service>) -> Result<Front, FrontError> {
-        Front::with_timers(service, Timers::default())
+        Front::with_timers(service, ConnectionTimeouts::default())
     }
 
     /// A front with other limits on waiting than the wire's: for tests.
@@ -147,9 +148,12 @@ impl Front {
     /// # Errors
     ///
     /// As [`Front::new`].
-    pub fn with_timers(service: Arc<dyn Service>, timers: Timers) -> Result<Front, FrontError> {
+    pub fn with_timers(
+        service: Arc<dyn Service>,
+        timers: ConnectionTimeouts,
+    ) -> Result<Front, FrontError> {
         let table = MethodTable::new(&service.methods()).map_err(FrontError::Methods)?;
-        let shared = Shared {
+        let shared = FrontShared {
             service,
             table,
             admission: ConnectionLimits::new(),
@@ -163,7 +167,7 @@ impl Front {
 
     /// Takes connections of other members on all TLS listeners and hands them to `door`, which the
     /// drain does not wait for. The first door stays.
-    pub fn open_to_peers(&self, acceptor: Arc<dyn PeerAcceptor>) {
+    pub fn set_peer_acceptor(&self, acceptor: Arc<dyn PeerAcceptor>) {
         if self.shared.peers.set(acceptor).is_err() {
             tracing::debug!("the front takes peers already");
         }
@@ -171,19 +175,19 @@ impl Front {
 
     /// Serves clients on `listener` with the TLS state, which may be replaced at any time. Must be
     /// called inside a tokio runtime, as the two below.
-    pub fn serve_tls(&self, listener: TcpListener, tls: Arc<TlsState>) -> Listening {
-        self.accept(listener, listen::Kind::Tls(tls))
+    pub fn serve_tls(&self, listener: TcpListener, tls: Arc<TlsState>) -> ListenerHandle {
+        self.accept(listener, listen::ListenerKind::Tls(tls))
     }
 
     /// Serves `GET /metrics` without TLS and login; the caller sees to it that this is loopback.
-    pub fn serve_metrics(&self, listener: TcpListener) -> Listening {
-        self.accept(listener, listen::Kind::Metrics)
+    pub fn serve_metrics(&self, listener: TcpListener) -> ListenerHandle {
+        self.accept(listener, listen::ListenerKind::Metrics)
     }
 
-    fn accept(&self, listener: TcpListener, kind: listen::Kind) -> Listening {
-        let close = self.shared.drain.close();
-        let work = listen::accept(listener, kind, Arc::clone(&self.shared), close.clone());
-        Listening { close, ended: self.shared.drain.spawn_listener(work) }
+    fn accept(&self, listener: TcpListener, kind: listen::ListenerKind) -> ListenerHandle {
+        let close = self.shared.drain.listener_token();
+        let work = listen::accept_loop(listener, kind, Arc::clone(&self.shared), close.clone());
+        ListenerHandle { close, ended: self.shared.drain.spawn_listener(work) }
     }
 
     /// Makes the unix socket and serves it.
@@ -191,12 +195,12 @@ impl Front {
     /// # Errors
     ///
     /// If the socket cannot be made.
-    pub fn serve_unix(&self, path: &Path) -> Result<Listening, FrontError> {
+    pub fn serve_unix(&self, path: &Path) -> Result<ListenerHandle, FrontError> {
         let listener = unix::bind(path).map_err(FrontError::Socket)?;
-        let close = self.shared.drain.close();
+        let close = self.shared.drain.listener_token();
         let shared = Arc::clone(&self.shared);
-        let work = unix::accept(listener, path.to_owned(), shared, close.clone());
-        Ok(Listening { close, ended: self.shared.drain.spawn_listener(work) })
+        let work = unix::accept_loop(listener, path.to_owned(), shared, close.clone());
+        Ok(ListenerHandle { close, ended: self.shared.drain.spawn_listener(work) })
     }
 
     /// Connections that are open, for the metrics.

@@ -3,8 +3,8 @@
 //! A loop accepts, asks `connection_limits` for a permit, and hands the stream to a task of its
 //! own; it never waits for a client. It ends by its close signal and drops its listener with that.
 
-use super::Shared;
-use super::connection::{Connection, Peer, Role, Version, serve};
+use super::FrontShared;
+use super::connection::{Connection, ConnectionRole, HttpVersion, Peer, serve};
 use super::handshake::{HandshakeError, HandshakeOutcome, TlsConnection, handshake};
 use super::tls::TlsState;
 use std::io;
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum ListenerKind {
     /// TLS and everything behind it.
     Tls(Arc<TlsState>),
     /// Metrics in plain HTTP.
@@ -27,10 +27,10 @@ pub(super) enum Kind {
 }
 
 /// Accepts until `close`.
-pub(super) async fn accept(
+pub(super) async fn accept_loop(
     listener: TcpListener,
-    kind: Kind,
-    shared: Arc<Shared>,
+    kind: ListenerKind,
+    shared: Arc<FrontShared>,
     close: CancellationToken,
 ) {
     loop {
@@ -41,7 +41,7 @@ pub(super) async fn accept(
         };
         match accepted {
             Ok((stream, address)) => admit(stream, address, &kind, &shared),
-            Err(error) if is_of_one_client(&error) => {}
+            Err(error) if is_client_error(&error) => {}
             Err(error) => {
                 tracing::warn!(%error, "accepting connections fails");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -51,7 +51,7 @@ pub(super) async fn accept(
 }
 
 /// Whether an accept failed because of the client alone.
-fn is_of_one_client(error: &io::Error) -> bool {
+fn is_client_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }
 
@@ -59,44 +59,44 @@ fn is_of_one_client(error: &io::Error) -> bool {
 enum ConnectionPermit {
     Client(OwnedSemaphorePermit),
     /// Clients have taken all of them: only a peer comes in.
-    Doorstep {
+    PeerOnly {
         _held: OwnedSemaphorePermit,
     },
 }
 
-fn place(kind: &Kind, shared: &Shared) -> Option<ConnectionPermit> {
-    if let Some(permit) = shared.admission.connection() {
+fn acquire_permit(kind: &ListenerKind, shared: &FrontShared) -> Option<ConnectionPermit> {
+    if let Some(permit) = shared.admission.try_acquire_connection() {
         return Some(ConnectionPermit::Client(permit));
     }
-    let takes_peers = matches!(kind, Kind::Tls(_)) && shared.peers.get().is_some();
-    let doorstep = takes_peers.then(|| shared.admission.doorstep()).flatten();
-    doorstep.map(|held| ConnectionPermit::Doorstep { _held: held })
+    let takes_peers = matches!(kind, ListenerKind::Tls(_)) && shared.peers.get().is_some();
+    let peer_only = takes_peers.then(|| shared.admission.try_acquire_reserve()).flatten();
+    peer_only.map(|held| ConnectionPermit::PeerOnly { _held: held })
 }
 
-fn admit(stream: TcpStream, address: SocketAddr, kind: &Kind, shared: &Arc<Shared>) {
-    let Some(place) = place(kind, shared) else {
+fn admit(stream: TcpStream, address: SocketAddr, kind: &ListenerKind, shared: &Arc<FrontShared>) {
+    let Some(slot) = acquire_permit(kind, shared) else {
         tracing::warn!(%address, "too many connections: closed");
         return;
     };
-    prepare(&stream);
+    set_socket_options(&stream);
     let (kind, shared) = (kind.clone(), Arc::clone(shared));
     let drain = shared.drain.clone();
     drain.spawn_connection(async move {
-        match (kind, place) {
-            (Kind::Tls(tls), place) => serve_tls(stream, address, &tls, shared, place).await,
-            (Kind::Metrics, ConnectionPermit::Client(permit)) => {
+        match (kind, slot) {
+            (ListenerKind::Tls(tls), slot) => serve_tls(stream, address, &tls, shared, slot).await,
+            (ListenerKind::Metrics, ConnectionPermit::Client(permit)) => {
                 let peer = Peer::Tcp { address, tls: None, certificate: None };
-                let connection = Connection { shared, peer, role: Role::Metrics, permit };
-                serve(stream, Version::Http1, Arc::new(connection)).await;
+                let connection = Connection { shared, peer, role: ConnectionRole::Metrics, permit };
+                serve(stream, HttpVersion::Http1, Arc::new(connection)).await;
             }
-            (Kind::Metrics, ConnectionPermit::Doorstep { .. }) => {}
+            (ListenerKind::Metrics, ConnectionPermit::PeerOnly { .. }) => {}
         }
     });
 }
 
 /// Answers are small and wanted at once; a peer that vanished is found by the kernel, because no
 /// timer of ours may close a connection with an open request.
-fn prepare(stream: &TcpStream) {
+fn set_socket_options(stream: &TcpStream) {
     let set = stream
         .set_nodelay(true)
         .and_then(|()| Ok(rustix::net::sockopt::set_socket_keepalive(stream, true)?))
@@ -113,21 +113,21 @@ async fn serve_tls(
     stream: TcpStream,
     address: SocketAddr,
     tls: &TlsState,
-    shared: Arc<Shared>,
-    place: ConnectionPermit,
+    shared: Arc<FrontShared>,
+    slot: ConnectionPermit,
 ) {
-    let has_place = matches!(place, ConnectionPermit::Client(_));
-    let arrival = tokio::select! {
-        () = shared.drain.stop().cancelled() => return,
-        arrival = handshake(stream, address, tls, &shared, has_place) => arrival,
+    let has_permit = matches!(slot, ConnectionPermit::Client(_));
+    let outcome = tokio::select! {
+        () = shared.drain.stop_token().cancelled() => return,
+        arrival = handshake(stream, address, tls, &shared, has_permit) => arrival,
     };
-    match (arrival, place) {
+    match (outcome, slot) {
         (Ok(HandshakeOutcome::Client(secured)), ConnectionPermit::Client(permit)) => {
             let TlsConnection { stream, version, role, peer } = *secured;
             let connection = Connection { shared, peer, role, permit };
             serve(stream, version, Arc::new(connection)).await;
         }
-        (Ok(_) | Err(HandshakeError::Left | HandshakeError::Plain), _) => {}
+        (Ok(_) | Err(HandshakeError::Disconnected | HandshakeError::Plain), _) => {}
         (Err(HandshakeError::Full), _) => {
             tracing::warn!(%address, "too many connections: closed");
         }

@@ -17,7 +17,7 @@ use http::request::Parts;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-pub enum Claim {
+pub enum LoginClaim {
     /// Nothing.
     None,
     /// Something that is no login at all: answered like a wrong password.
@@ -27,23 +27,24 @@ pub enum Claim {
 }
 
 /// The claim of a request on a connection.
-pub fn claim(headers: &HeaderMap, peer: &Peer) -> Claim {
+pub fn extract_claim(headers: &HeaderMap, peer: &Peer) -> LoginClaim {
     if let Peer::Unix { uid, pid } = peer {
         // The kernel vouches for this one; a header could only claim to be somebody else.
-        return Claim::Login(Credentials::Unix { uid: *uid, pid: *pid });
+        return LoginClaim::Login(Credentials::Unix { uid: *uid, pid: *pid });
     }
     if let Some(header) = headers.get(AUTHORIZATION) {
-        return from_header(header.as_bytes()).map_or(Claim::Malformed, Claim::Login);
+        return parse_authorization(header.as_bytes())
+            .map_or(LoginClaim::Malformed, LoginClaim::Login);
     }
     match peer {
         Peer::Tcp { certificate: Some(certificate), .. } => {
-            Claim::Login(Credentials::Certificate(Arc::clone(certificate)))
+            LoginClaim::Login(Credentials::Certificate(Arc::clone(certificate)))
         }
-        _ => Claim::None,
+        _ => LoginClaim::None,
     }
 }
 
-fn from_header(header: &[u8]) -> Option<Credentials> {
+fn parse_authorization(header: &[u8]) -> Option<Credentials> {
     let header = std::str::from_utf8(header).ok()?.trim();
     let (scheme, rest) = header.split_once(' ')?;
     let rest = rest.trim();
@@ -53,7 +54,7 @@ fn from_header(header: &[u8]) -> Option<Credentials> {
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
     }
-    let decoded = text(&Zeroizing::new(STANDARD.decode(rest).ok()?));
+    let decoded = decode_credentials(&Zeroizing::new(STANDARD.decode(rest).ok()?));
     // The first colon ends the name; the password may have more (RFC 7617).
     let (user, password) = decoded.split_once(':')?;
     Some(Credentials::Basic {
@@ -64,7 +65,7 @@ fn from_header(header: &[u8]) -> Option<Credentials> {
 
 /// A login's characters. Older clients send it in ISO-8859-1 (Python's `requests`, Java): what is
 /// no UTF-8 is read so.
-fn text(bytes: &[u8]) -> Zeroizing<String> {
+fn decode_credentials(bytes: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
         Err(_) => bytes.iter().copied().map(char::from).collect(),
@@ -84,7 +85,7 @@ pub fn challenge(parts: &Parts) -> HttpResponse {
 }
 
 /// The scheme of a verified claim, for the record: `Basic` or `Bearer`.
-pub fn scheme(headers: &HeaderMap) -> Option<&'static str> {
+pub fn auth_scheme(headers: &HeaderMap) -> Option<&'static str> {
     let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
     match header.split_once(' ')?.0 {
         scheme if scheme.eq_ignore_ascii_case("basic") => Some("Basic"),
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     fn basic(text: &str) -> Option<(String, String)> {
-        match from_header(format!("Basic {}", STANDARD.encode(text)).as_bytes())? {
+        match parse_authorization(format!("Basic {}", STANDARD.encode(text)).as_bytes())? {
             Credentials::Basic { user, password } => Some((user, password.as_str().to_owned())),
             _ => None,
         }
@@ -111,24 +112,28 @@ mod tests {
         assert_eq!(basic("jörg:pässword€"), pair("jörg", "pässword€"));
         assert_eq!(basic("admin:"), pair("admin", ""));
         assert_eq!(basic("admin"), None);
-        assert!(from_header(b"basic  YWxpY2U6 ").is_some(), "the scheme in any case, with blanks");
+        assert!(
+            parse_authorization(b"basic  YWxpY2U6 ").is_some(),
+            "the scheme in any case, with blanks"
+        );
     }
 
     #[test]
-    fn a_login_in_iso_8859_1_is_one() {
+    fn accepts_iso_8859_1_credentials() {
         let header = format!("Basic {}", STANDARD.encode(b"j\xf6rg:K\xe4se \xa7:1"));
-        let Some(Credentials::Basic { user, password }) = from_header(header.as_bytes()) else {
+        let Some(Credentials::Basic { user, password }) = parse_authorization(header.as_bytes())
+        else {
             panic!("no login")
         };
         assert_eq!((user.as_str(), password.as_str()), ("jörg", "Käse §:1"));
     }
 
     #[test]
-    fn odd_headers_are_no_login() {
+    fn rejects_malformed_authorization_headers() {
         for header in ["", "Basic", "Basic !!!", "Digest abc", "Bearer"] {
-            assert!(from_header(header.as_bytes()).is_none(), "{header}");
+            assert!(parse_authorization(header.as_bytes()).is_none(), "{header}");
         }
-        assert!(from_header(b"bEaReR tb1.x").is_some());
-        assert!(from_header(b"Basic \xff\xfe").is_none());
+        assert!(parse_authorization(b"bEaReR tb1.x").is_some());
+        assert!(parse_authorization(b"Basic \xff\xfe").is_none());
     }
 }

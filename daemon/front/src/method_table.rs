@@ -1,13 +1,13 @@
 //! The JSON-RPC method table, which wraps jsonrpsee's.
 //!
-//! Every method is registered once, with a closure that asks [`Context::call`]; what belongs to a
+//! Every method is registered once, with a closure that asks [`RequestContext::call`]; what belongs to a
 //! call (its context, its arguments, already parsed) travels in jsonrpsee's `Extensions`, so that
 //! nothing is written as JSON only to be read again. jsonrpsee writes the response. It has traps,
 //! which this layer keeps from clients: its ids are strings, null and non-negative integers only
 //! (others are answered under a stand-in and the envelope is written anew), its server runs
 //! batches one after another and does not run notifications at all (see `jsonrpc`).
 
-use super::dispatch::{Context, OWN, unknown_method};
+use super::dispatch::{BUILTIN_METHODS, RequestContext, unknown_method};
 use super::service::{Caller, Events, LoginStatus};
 use futures_util::StreamExt;
 use jsonrpsee::Extensions;
@@ -25,12 +25,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tokio::sync::mpsc;
 
-struct Frame {
-    context: Arc<Context>,
+struct CallExtension {
+    context: Arc<RequestContext>,
     params: Mutex<Option<Params>>,
 }
 
-impl Frame {
+impl CallExtension {
     fn take_params(&self) -> Params {
         let mut params = self.params.lock().unwrap_or_else(PoisonError::into_inner);
         params.take().unwrap_or_else(Params::none)
@@ -72,10 +72,11 @@ impl MethodTable {
     /// If a name comes twice.
     pub fn new(methods: &[&'static str]) -> Result<MethodTable, RegisterMethodError> {
         let mut calls = RpcModule::new(());
-        for method in OWN.iter().chain(methods) {
+        for method in BUILTIN_METHODS.iter().chain(methods) {
             let method: &'static str = method;
             calls.register_async_method(method, move |_raw, _module, extensions| async move {
-                let frame = extensions.get::<Arc<Frame>>().ok_or_else(no_frame)?;
+                let frame =
+                    extensions.get::<Arc<CallExtension>>().ok_or_else(missing_context_error)?;
                 let params = frame.take_params();
                 frame.context.call(method, params).await.map_err(|error| to_jsonrpsee(&error))
             })?;
@@ -85,7 +86,7 @@ impl MethodTable {
             "subscribe",
             "event",
             "unsubscribe",
-            |_raw, pending, _module, extensions| deliver(pending, extensions),
+            |_raw, pending, _module, extensions| serve_subscription(pending, extensions),
         )?;
         Ok(MethodTable { calls: calls.into(), subscriptions: subscriptions.into() })
     }
@@ -93,26 +94,26 @@ impl MethodTable {
     /// Calls a method and writes its response under `id`.
     pub async fn call(
         &self,
-        context: &Arc<Context>,
+        context: &Arc<RequestContext>,
         id: &Value,
         method: &str,
         params: Params,
     ) -> MethodReply {
         let Some(MethodCallback::Async(callback)) = self.calls.method(method) else {
-            return refusal(id, &unknown_method(method));
+            return error_reply(id, &unknown_method(method));
         };
         let raw = RawParams::new(None);
         let extensions = extensions(context, params);
         let response = callback(native_id(id), raw, ConnectionId(0), usize::MAX, extensions).await;
-        answered(response, id)
+        to_method_reply(response, id)
     }
 
     /// Starts or ends a subscription of a `/ws` connection. The response to `subscribe` goes out
     /// by the subscriber's own way, before its first event; `None` is returned for it.
-    pub async fn subscription(
+    pub async fn call_subscription(
         &self,
         subscriber: &Subscriber,
-        context: &Arc<Context>,
+        context: &Arc<RequestContext>,
         id: &Value,
         method: &str,
         params: Params,
@@ -122,14 +123,14 @@ impl MethodTable {
             Some(MethodCallback::Subscription(callback)) => {
                 let Some(subscription_permit) = subscriber.limit.acquire() else {
                     let message = "this connection has too many subscriptions";
-                    return Some(refusal(id, &RpcError::new(ErrorCode::TooBusy, message)));
+                    return Some(error_reply(id, &RpcError::new(ErrorCode::TooBusy, message)));
                 };
                 let state = SubscriptionState {
                     conn_id: connection,
                     id_provider: &RandomIntegerIdProvider,
                     subscription_permit,
                 };
-                let sink = MethodSink::new(readdressed(&subscriber.out, id));
+                let sink = MethodSink::new(id_restoring_sender(&subscriber.out, id));
                 let extensions = extensions(context, params);
                 callback(native_id(id), RawParams::new(None), sink, state, extensions).await;
                 None
@@ -139,21 +140,21 @@ impl MethodTable {
                 let raw = RawParams::new(Some(&raw));
                 let response =
                     callback(native_id(id), raw, connection, usize::MAX, Extensions::new());
-                Some(answered(response, id))
+                Some(to_method_reply(response, id))
             }
-            _ => Some(refusal(id, &unknown_method(method))),
+            _ => Some(error_reply(id, &unknown_method(method))),
         }
     }
 }
 
 /// A response that is an error of the layer itself.
-pub fn refusal(id: &Value, error: &RpcError) -> MethodReply {
+pub fn error_reply(id: &Value, error: &RpcError) -> MethodReply {
     let json = format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{}}}"#, error.to_json());
     MethodReply { json, code: Some(error.code) }
 }
 
-fn extensions(context: &Arc<Context>, params: Params) -> Extensions {
-    let frame = Frame { context: Arc::clone(context), params: Mutex::new(Some(params)) };
+fn extensions(context: &Arc<RequestContext>, params: Params) -> Extensions {
+    let frame = CallExtension { context: Arc::clone(context), params: Mutex::new(Some(params)) };
     let mut extensions = Extensions::new();
     extensions.insert(Arc::new(frame));
     extensions
@@ -163,14 +164,14 @@ fn to_jsonrpsee(error: &RpcError) -> ErrorObjectOwned {
     ErrorObjectOwned::owned(error.code.number(), error.message.clone(), Some(error.data()))
 }
 
-fn no_frame() -> ErrorObjectOwned {
+fn missing_context_error() -> ErrorObjectOwned {
     to_jsonrpsee(&RpcError::new(ErrorCode::Internal, "the call lost its context"))
 }
 
 /// Serves one subscription until its events, its connection or the daemon end.
-async fn deliver(pending: PendingSubscriptionSink, extensions: Extensions) -> Close {
-    let Some(frame) = extensions.get::<Arc<Frame>>() else {
-        pending.reject(no_frame()).await;
+async fn serve_subscription(pending: PendingSubscriptionSink, extensions: Extensions) -> Close {
+    let Some(frame) = extensions.get::<Arc<CallExtension>>() else {
+        pending.reject(missing_context_error()).await;
         return Close::None;
     };
     let context = &frame.context;
@@ -182,11 +183,11 @@ async fn deliver(pending: PendingSubscriptionSink, extensions: Extensions) -> Cl
         Params::Named(map) => Value::Object(map),
     };
     let Some(caller) = context.caller.clone() else {
-        pending.reject(to_jsonrpsee(&login_ended())).await;
+        pending.reject(to_jsonrpsee(&login_ended_error())).await;
         return Close::None;
     };
     match context.shared.service.subscribe(Arc::clone(&caller), filter).await {
-        Ok(events) => pump(pending, events, context, &caller).await,
+        Ok(events) => forward_events(pending, events, context, &caller).await,
         Err(error) => {
             pending.reject(to_jsonrpsee(&error)).await;
             Close::None
@@ -195,15 +196,15 @@ async fn deliver(pending: PendingSubscriptionSink, extensions: Extensions) -> Cl
 }
 
 /// The error of a call or subscription whose login is no longer good.
-pub fn login_ended() -> RpcError {
+pub fn login_ended_error() -> RpcError {
     RpcError::new(ErrorCode::LoginRequired, "the login has ended")
         .hint("connect again with a new login")
 }
 
-async fn pump(
+async fn forward_events(
     pending: PendingSubscriptionSink,
     mut events: Events,
-    context: &Context,
+    context: &RequestContext,
     caller: &Caller,
 ) -> Close {
     let Ok(sink) = pending.accept().await else { return Close::None };
@@ -214,8 +215,8 @@ async fn pump(
             () = context.stop.cancelled() => return Close::None,
             event = events.next() => event,
         };
-        if context.shared.service.status(caller) != LoginStatus::Good {
-            let why = serde_json::value::to_raw_value(&login_ended().to_json());
+        if context.shared.service.login_status(caller) != LoginStatus::Valid {
+            let why = serde_json::value::to_raw_value(&login_ended_error().to_json());
             return why
                 .map_or(Close::None, |why| Close::NotifErr(SubscriptionError::from_json(why)));
         }
@@ -243,22 +244,22 @@ fn native_id(id: &Value) -> Id<'static> {
     }
 }
 
-fn is_native(id: &Value) -> bool {
+fn is_native_id(id: &Value) -> bool {
     id.is_null() || id.is_string() || id.is_u64()
 }
 
-fn answered(response: MethodResponse, id: &Value) -> MethodReply {
+fn to_method_reply(response: MethodResponse, id: &Value) -> MethodReply {
     let code = response
         .as_error_code()
         .map(|number| ErrorCode::from_number(i64::from(number)).unwrap_or(ErrorCode::Internal));
     let json = response.into_json();
     let json =
-        if is_native(id) { String::from(Box::<str>::from(json)) } else { readdress(&json, id) };
+        if is_native_id(id) { String::from(Box::<str>::from(json)) } else { replace_id(&json, id) };
     MethodReply { json, code }
 }
 
 /// Writes a response's envelope anew, under the id that the client sent.
-fn readdress(response: &RawValue, id: &Value) -> String {
+fn replace_id(response: &RawValue, id: &Value) -> String {
     #[derive(Deserialize)]
     struct Envelope<'a> {
         #[serde(borrow)]
@@ -280,8 +281,11 @@ fn readdress(response: &RawValue, id: &Value) -> String {
 
 /// The connection's way out; for an id that jsonrpsee cannot hold, one that writes the first
 /// message, which is the response to `subscribe`, under the client's id.
-fn readdressed(out: &mpsc::Sender<Box<RawValue>>, id: &Value) -> mpsc::Sender<Box<RawValue>> {
-    if is_native(id) {
+fn id_restoring_sender(
+    out: &mpsc::Sender<Box<RawValue>>,
+    id: &Value,
+) -> mpsc::Sender<Box<RawValue>> {
+    if is_native_id(id) {
         return out.clone();
     }
     let (sender, mut messages) = mpsc::channel::<Box<RawValue>>(1);
@@ -295,7 +299,7 @@ fn readdressed(out: &mpsc::Sender<Box<RawValue>>, id: &Value) -> mpsc::Sender<Bo
             };
             let Some(mut message) = message else { return };
             if std::mem::take(&mut first)
-                && let Ok(renamed) = RawValue::from_string(readdress(&message, &id))
+                && let Ok(renamed) = RawValue::from_string(replace_id(&message, &id))
             {
                 message = renamed;
             }

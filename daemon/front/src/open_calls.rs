@@ -13,13 +13,13 @@ use tiebeam_proto::{ErrorCode, RpcError};
 /// The bytes that each user holds.
 #[derive(Debug, Default)]
 pub struct OpenCalls {
-    all: AtomicUsize,
+    total: AtomicUsize,
     by_user: Mutex<HashMap<String, usize>>,
 }
 
 /// Bytes that are counted until this is dropped.
 #[derive(Debug)]
-pub struct Charge {
+pub struct CallMemoryGuard {
     calls: Arc<OpenCalls>,
     user: String,
     bytes: usize,
@@ -36,7 +36,7 @@ impl OpenCalls {
     /// `too_busy`.
     pub fn admit(&self, user: &str) -> Result<(), RpcError> {
         let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
-        let all = self.all.load(Relaxed);
+        let all = self.total.load(Relaxed);
         if all < user_max {
             return Ok(());
         }
@@ -51,19 +51,19 @@ impl OpenCalls {
     }
 
     /// Counts the bytes of a call or an answer, unless they are few.
-    pub fn charge(self: &Arc<Self>, user: &str, bytes: usize) -> Option<Charge> {
+    pub fn charge(self: &Arc<Self>, user: &str, bytes: usize) -> Option<CallMemoryGuard> {
         if bytes <= SMALL_CALL_BYTES {
             return None;
         }
         *self.by_user().entry(user.to_owned()).or_default() += bytes;
-        self.all.fetch_add(bytes, Relaxed);
-        Some(Charge { calls: Arc::clone(self), user: user.to_owned(), bytes })
+        self.total.fetch_add(bytes, Relaxed);
+        Some(CallMemoryGuard { calls: Arc::clone(self), user: user.to_owned(), bytes })
     }
 }
 
-impl Drop for Charge {
+impl Drop for CallMemoryGuard {
     fn drop(&mut self) {
-        self.calls.all.fetch_sub(self.bytes, Relaxed);
+        self.calls.total.fetch_sub(self.bytes, Relaxed);
         let mut by_user = self.calls.by_user();
         if let Some(own) = by_user.get_mut(&self.user) {
             *own -= self.bytes;
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_over_the_limit_waits_and_others_go_on() {
+    fn only_users_over_the_limit_are_refused() {
         let (user_max, all_max) = OPEN_CALLS_BYTES_MAX;
         let calls = Arc::new(OpenCalls::default());
         let large = calls.charge("eve", user_max);

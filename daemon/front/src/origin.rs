@@ -4,7 +4,7 @@
 //! controls can be pointed at this address. Such requests carry `Origin`, `Sec-Fetch-Site` or a
 //! foreign `Host`; they are refused before anything else is looked at. Called by `http` first.
 
-use super::api_v1::is_visit;
+use super::api_v1::is_navigation;
 use super::response::{self, HttpResponse};
 use super::service::Service;
 use http::header::{
@@ -15,36 +15,42 @@ use http::request::Parts;
 use http::uri::Authority;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum OriginError {
     /// It comes from a page whose origin is not in `rpc.origins`.
     Origin,
     /// It names a host that is not this cluster.
     Host,
 }
 
-impl Refusal {
+impl OriginError {
     /// The line for a person.
-    pub const fn line(self) -> &'static str {
+    pub const fn message(self) -> &'static str {
         match self {
-            Refusal::Origin => "requests of web pages are refused; rpc.origins lists those allowed",
-            Refusal::Host => "this host name is not a member's; rpc.hosts lists those allowed",
+            OriginError::Origin => {
+                "requests of web pages are refused; rpc.origins lists those allowed"
+            }
+            OriginError::Host => "this host name is not a member's; rpc.hosts lists those allowed",
         }
     }
 }
 
 /// Whether a browser says that it sent this request for a page.
 pub fn is_fetch(parts: &Parts) -> bool {
-    parts.headers.contains_key("sec-fetch-mode") && !is_visit(parts)
+    parts.headers.contains_key("sec-fetch-mode") && !is_navigation(parts)
 }
 
 /// Checks `Origin`, `Sec-Fetch-Site` and, if `check_host`, `Host`.
-pub fn check(parts: &Parts, service: &dyn Service, check_host: bool) -> Result<(), Refusal> {
+pub fn check_origin(
+    parts: &Parts,
+    service: &dyn Service,
+    check_host: bool,
+) -> Result<(), OriginError> {
     let header = |name: &str| parts.headers.get(name).map(|value| value.to_str().unwrap_or(""));
     let origin = header("origin");
     let site = header("sec-fetch-site");
     let named = parts.uri.authority().map(Authority::as_str).or_else(|| header("host"));
     let foreign_site =
-        site.is_some_and(|site| site != "none" && site != "same-origin") && !is_visit(parts);
+        site.is_some_and(|site| site != "none" && site != "same-origin") && !is_navigation(parts);
     // Some libraries for WebSockets name the address that they call; pages there run no script.
     let is_own = |origin: &str| {
         let own = origin.strip_prefix("https://");
@@ -53,7 +59,7 @@ pub fn check(parts: &Parts, service: &dyn Service, check_host: bool) -> Result<(
     if (origin.is_some() || foreign_site)
         && !origin.is_some_and(|text| service.origin_allowed(text) || is_own(text))
     {
-        return Err(Refusal::Origin);
+        return Err(OriginError::Origin);
     }
     match named {
         // HTTP/1.0 probes of load balancers name no host; no browser omits it.
@@ -61,7 +67,7 @@ pub fn check(parts: &Parts, service: &dyn Service, check_host: bool) -> Result<(
         Some(_) if !check_host => Ok(()),
         Some(named) => match named.parse::<Authority>() {
             Ok(authority) if service.host_allowed(&bare_host(&authority)) => Ok(()),
-            _ => Err(Refusal::Host),
+            _ => Err(OriginError::Host),
         },
     }
 }
@@ -72,7 +78,7 @@ fn bare_host(authority: &Authority) -> String {
 }
 
 /// Lets a page of an allowed origin read the answer.
-pub fn permit(answer: &mut HttpResponse, origin: HeaderValue) {
+pub fn add_cors_headers(answer: &mut HttpResponse, origin: HeaderValue) {
     let headers = answer.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(VARY, HeaderValue::from_static("Origin"));

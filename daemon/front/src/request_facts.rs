@@ -12,11 +12,11 @@ use tiebeam_proto::limits::HEADER_BYTES_MAX;
 use tiebeam_proto::record::RequestFacts;
 
 /// The headers that are kept as they came; `host` and `authorization` have forms of their own.
-const KEPT: [&str; 5] =
+const RECORDED_HEADERS: [&str; 5] =
     ["user-agent", "content-type", "content-length", "x-request-id", "traceparent"];
 
 /// The facts of one request; `caller` is absent before a login.
-pub fn facts(
+pub fn request_facts(
     protocol: &str,
     parts: &Parts,
     peer: &Peer,
@@ -24,19 +24,19 @@ pub fn facts(
     caller: Option<&Caller>,
     body_bytes: usize,
 ) -> RequestFacts {
-    let mut headers = kept_headers(&parts.headers);
+    let mut headers = recorded_headers(&parts.headers);
     // HTTP/2 says `:authority` where HTTP/1.1 says `Host`.
     let host = parts.headers.get(HOST).map(HeaderValue::as_bytes);
     if let Some(host) = host.or_else(|| Some(parts.uri.authority()?.as_str().as_bytes())) {
-        headers.insert("host".to_owned(), clean(without_login(host)));
+        headers.insert("host".to_owned(), sanitize(strip_userinfo(host)));
     }
-    if let (Some(scheme), Some(caller)) = (login::scheme(&parts.headers), caller) {
+    if let (Some(scheme), Some(caller)) = (login::auth_scheme(&parts.headers), caller) {
         headers.insert("authorization".to_owned(), format!("{scheme} {}", caller.user));
     }
     RequestFacts {
         protocol: protocol.to_owned(),
-        path: clean(parts.uri.path().as_bytes()),
-        peer: peer.recorded(node_id),
+        path: sanitize(parts.uri.path().as_bytes()),
+        peer: peer.record_address(node_id),
         tls: peer.tls().cloned(),
         user_agent: headers.get("user-agent").cloned(),
         headers,
@@ -45,19 +45,20 @@ pub fn facts(
     }
 }
 
-fn kept_headers(headers: &HeaderMap) -> BTreeMap<String, String> {
-    KEPT.into_iter()
-        .filter_map(|name| Some((name.to_owned(), clean(headers.get(name)?.as_bytes()))))
+fn recorded_headers(headers: &HeaderMap) -> BTreeMap<String, String> {
+    RECORDED_HEADERS
+        .into_iter()
+        .filter_map(|name| Some((name.to_owned(), sanitize(headers.get(name)?.as_bytes()))))
         .collect()
 }
 
 /// A host without the login of a URL, which some clients leave in front of it.
-fn without_login(host: &[u8]) -> &[u8] {
+fn strip_userinfo(host: &[u8]) -> &[u8] {
     host.rsplit(|byte| *byte == b'@').next().unwrap_or(host)
 }
 
 /// Text without control characters, at most [`HEADER_BYTES_MAX`] bytes, cut between characters.
-fn clean(bytes: &[u8]) -> String {
+fn sanitize(bytes: &[u8]) -> String {
     let mut text = String::new();
     for c in String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()) {
         if text.len() + c.len_utf8() > HEADER_BYTES_MAX {
@@ -74,10 +75,10 @@ mod tests {
 
     #[test]
     fn text_is_cut_between_characters_and_has_no_control_characters() {
-        assert_eq!(clean(b"a\tb\x1b[1mc"), "ab[1mc");
-        let long = clean("ä".repeat(200).as_bytes());
+        assert_eq!(sanitize(b"a\tb\x1b[1mc"), "ab[1mc");
+        let long = sanitize("ä".repeat(200).as_bytes());
         assert_eq!((long.len(), long.chars().count()), (256, 128));
-        assert_eq!(clean(&[b'x', 0xff]), "x\u{fffd}");
+        assert_eq!(sanitize(&[b'x', 0xff]), "x\u{fffd}");
     }
 
     #[test]
@@ -85,7 +86,7 @@ mod tests {
         let peer = Peer::Unix { uid: 0, pid: 1 };
         let host = |request: http::request::Builder| {
             let (parts, ()) = request.body(()).expect("a request").into_parts();
-            facts("json-rpc", &parts, &peer, 11, None, 0).headers.remove("host")
+            request_facts("json-rpc", &parts, &peer, 11, None, 0).headers.remove("host")
         };
         let named = http::Request::post("/").header("host", "admin:a@secret@n11:20003");
         assert_eq!(host(named).as_deref(), Some("n11:20003"));

@@ -1,6 +1,6 @@
 //! Builds every HTTP response of the front, so that statuses, headers and challenges are uniform.
 
-use super::open_calls::Charge;
+use super::open_calls::CallMemoryGuard;
 use bytes::Bytes;
 use http::header::{
     ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION,
@@ -29,17 +29,18 @@ impl ResponseBody {
     }
 
     /// Keeps a charge for as long as the bytes are in memory.
-    pub(crate) fn hold(&mut self, charge: Charge) {
-        self.0 = self.0.take().map(|bytes| Bytes::from_owner(Charged { bytes, _charge: charge }));
+    pub(crate) fn attach_charge(&mut self, charge: CallMemoryGuard) {
+        self.0 =
+            self.0.take().map(|bytes| Bytes::from_owner(ChargedBytes { bytes, _charge: charge }));
     }
 }
 
-struct Charged {
+struct ChargedBytes {
     bytes: Bytes,
-    _charge: Charge,
+    _charge: CallMemoryGuard,
 }
 
-impl AsRef<[u8]> for Charged {
+impl AsRef<[u8]> for ChargedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -114,7 +115,7 @@ pub fn text(status: StatusCode, line: impl AsRef<str>) -> HttpResponse {
 }
 
 /// A word for a program, without an end of line.
-pub fn word(status: StatusCode, word: &str) -> HttpResponse {
+pub fn bare_text(status: StatusCode, word: &str) -> HttpResponse {
     with_body(status, TEXT, word.as_bytes().to_vec())
 }
 
@@ -137,7 +138,7 @@ pub fn unauthorized(basic: Option<&'static str>) -> HttpResponse {
 }
 
 /// 415 for a body that is compressed.
-pub fn encoded(encoding: &str) -> HttpResponse {
+pub fn unsupported_encoding(encoding: &str) -> HttpResponse {
     let line = format!("the body is sent as {encoding}: send it without Content-Encoding");
     text(StatusCode::UNSUPPORTED_MEDIA_TYPE, line)
 }
@@ -177,7 +178,7 @@ pub fn unavailable(line: &str) -> HttpResponse {
 }
 
 /// 405 with the methods that are allowed. A call that comes as a GET was mostly redirected here.
-pub fn wrong_method(allowed: &'static str) -> HttpResponse {
+pub fn method_not_allowed(allowed: &'static str) -> HttpResponse {
     let line = match allowed {
         "POST" => {
             "use POST here. If this call was redirected, its client made a GET of it: send it to \

@@ -3,10 +3,10 @@
 //! Form 1 names an RPC method beside its job and answers with the bare result. Form 2 is JSON-RPC
 //! whose method is the name of a job, run as `job_exec`. Used by `http`.
 
-use super::Shared;
-use super::dispatch::Context;
+use super::FrontShared;
+use super::dispatch::RequestContext;
 use super::jsonrpc::{self, BatchItem};
-use super::method_table::{MethodReply, refusal};
+use super::method_table::{MethodReply, error_reply};
 use super::response::{self, HttpResponse};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
@@ -37,31 +37,33 @@ pub enum Message {
 }
 
 /// Reads a body under the limits; which names are methods and which are jobs decides form 2.
-pub fn parse(body: &[u8], shared: &Shared) -> Message {
-    match jsonrpc::read(body) {
+pub fn parse(body: &[u8], shared: &FrontShared) -> Message {
+    match jsonrpc::parse_json(body) {
         Err(error) => Message::Bare(Err(error)),
-        Ok(value) if value.get("jsonrpc").is_some() => Message::Enveloped(form_2(value, shared)),
-        Ok(value) => Message::Bare(form_1(value)),
+        Ok(value) if value.get("jsonrpc").is_some() => {
+            Message::Enveloped(parse_form_2(value, shared))
+        }
+        Ok(value) => Message::Bare(parse_form_1(value)),
     }
 }
 
-fn form_1(value: Value) -> Result<(String, Params), RpcError> {
-    let wrong = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
+fn parse_form_1(value: Value) -> Result<(String, Params), RpcError> {
+    let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     let Value::Object(mut request) = value else {
-        return wrong("the body is one object");
+        return invalid("the body is one object");
     };
     let Some(Value::String(method)) = request.remove("method") else {
-        return wrong("`method` is the name of a method");
+        return invalid("`method` is the name of a method");
     };
     let given = request.remove("params").filter(|params| !params.is_null());
     let job = request.remove("job").filter(|job| !job.is_null());
     // Some clients number their requests; the answer has no place for it.
     request.remove("id");
     if let Some(key) = request.keys().next() {
-        return Err(stray(key));
+        return Err(unknown_key_error(key));
     }
     let Some(job) = job else {
-        return Ok((method, without_job(given)?));
+        return Ok((method, method_params(given)?));
     };
     let mut list = vec![job];
     match given {
@@ -80,7 +82,7 @@ fn form_1(value: Value) -> Result<(String, Params), RpcError> {
 }
 
 /// Refuses an unknown key, so that it is not silently ignored.
-fn stray(key: &str) -> RpcError {
+fn unknown_key_error(key: &str) -> RpcError {
     let shown: String = key.chars().filter(|c| !c.is_control()).take(64).collect();
     let message = format!("there is no key {shown:?} beside `method`, `job` and `params`");
     RpcError::new(ErrorCode::InvalidRequest, message)
@@ -89,7 +91,7 @@ fn stray(key: &str) -> RpcError {
 }
 
 /// Arguments by name, where ConfD's `job_id` is our `id`, or by position.
-fn without_job(given: Option<Value>) -> Result<Params, RpcError> {
+fn method_params(given: Option<Value>) -> Result<Params, RpcError> {
     match given {
         None => Ok(Params::none()),
         Some(Value::Array(list)) => Ok(Params::Positional(list)),
@@ -106,8 +108,8 @@ fn without_job(given: Option<Value>) -> Result<Params, RpcError> {
     }
 }
 
-fn form_2(value: Value, shared: &Shared) -> BatchItem {
-    let BatchItem { id, call } = jsonrpc::member(value);
+fn parse_form_2(value: Value, shared: &FrontShared) -> BatchItem {
+    let BatchItem { id, call } = jsonrpc::parse_item(value);
     let call = call.and_then(|(name, params)| {
         if shared.is_method(&name) {
             return Ok((name, params));
@@ -119,7 +121,7 @@ fn form_2(value: Value, shared: &Shared) -> BatchItem {
                 .field("method")
                 .hint("job_list lists the jobs"));
         }
-        let kwargs = kwargs(params)?;
+        let kwargs = to_kwargs(params)?;
         Ok(("job_exec".to_owned(), Params::Positional(vec![name.into(), kwargs])))
     });
     // Every form-2 request is answered: ConfD's clients wait for it.
@@ -127,7 +129,7 @@ fn form_2(value: Value, shared: &Shared) -> BatchItem {
 }
 
 /// A job's parameters as `kwargs`; an object that already has exactly their form is taken as such.
-fn kwargs(params: Params) -> Result<Value, RpcError> {
+fn to_kwargs(params: Params) -> Result<Value, RpcError> {
     match params {
         Params::Positional(list) if list.is_empty() => Ok(json!({"params": {}})),
         Params::Positional(_) => {
@@ -154,7 +156,7 @@ impl Message {
     }
 
     /// Runs the call; the error code is returned beside the answer.
-    pub async fn run(self, context: &Context) -> (HttpResponse, Option<ErrorCode>) {
+    pub async fn run(self, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
         match self {
             Message::Bare(call) => {
                 let outcome = run(call, context).await;
@@ -169,7 +171,7 @@ impl Message {
                         json: json!({"jsonrpc": "2.0", "id": id, "result": result}).to_string(),
                         code: None,
                     },
-                    Err(error) => refusal(&id, &error),
+                    Err(error) => error_reply(&id, &error),
                 };
                 let bytes = answered.json.into_bytes();
                 (response::with_body(StatusCode::OK, response::JSON, bytes), answered.code)
@@ -180,7 +182,7 @@ impl Message {
 
 async fn run(
     call: Result<(String, Params), RpcError>,
-    context: &Context,
+    context: &RequestContext,
 ) -> Result<Value, RpcError> {
     let (method, params) = call?;
     context.call(&method, params).await
@@ -196,47 +198,47 @@ mod tests {
             "params": {"params": {}, "dry_run": false, "volatile": false}});
         let kwargs = json!({"params": {}, "dry_run": false, "volatile": false});
         let expected = Params::Positional(vec!["node_list".into(), kwargs]);
-        assert_eq!(form_1(body), Ok(("job_start".to_owned(), expected)));
+        assert_eq!(parse_form_1(body), Ok(("job_start".to_owned(), expected)));
 
         let body = json!({"method": "job_result", "params": {"job_id": "11.3"}});
         let map = Map::from_iter([("id".to_owned(), json!("11.3"))]);
-        assert_eq!(form_1(body), Ok(("job_result".to_owned(), Params::Named(map))));
+        assert_eq!(parse_form_1(body), Ok(("job_result".to_owned(), Params::Named(map))));
 
         let body = json!({"method": "job_desc", "job": "user_create", "params": {}});
         let list = Params::Positional(vec!["user_create".into()]);
-        assert_eq!(form_1(body), Ok(("job_desc".to_owned(), list)));
+        assert_eq!(parse_form_1(body), Ok(("job_desc".to_owned(), list)));
     }
 
     #[test]
-    fn nothing_in_form_1_is_passed_over() {
+    fn form_1_refuses_unknown_keys() {
         for (body, field) in [
             (json!({"method": "job_start", "job": "x", "dry_run": true, "params": {}}), "dry_run"),
             (json!({"method": "job_list", "kwargs": {}}), "kwargs"),
             (json!({"method": "job_desc", "job": "x", "params": {"a": 1}}), "params"),
         ] {
-            let error = form_1(body.clone()).expect_err("refused");
+            let error = parse_form_1(body.clone()).expect_err("refused");
             assert_eq!(error.field.as_deref(), Some(field), "{body}");
         }
         let two = json!({"id": "11.3", "job_id": "11.4"});
-        let cancel = form_1(json!({"method": "job_cancel", "params": two}));
+        let cancel = parse_form_1(json!({"method": "job_cancel", "params": two}));
         let both = two.as_object().cloned().unwrap_or_default();
         assert_eq!(cancel, Ok(("job_cancel".to_owned(), Params::Named(both))));
         let numbered = json!({"method": "job_list", "id": 7, "job": null});
-        assert_eq!(form_1(numbered), Ok(("job_list".to_owned(), Params::none())));
+        assert_eq!(parse_form_1(numbered), Ok(("job_list".to_owned(), Params::none())));
     }
 
     #[test]
     fn parameters_are_kwargs_only_in_exactly_that_form() {
-        let of = |value: Value| match value {
-            Value::Object(map) => kwargs(Params::Named(map)),
-            _ => kwargs(Params::none()),
+        let convert = |value: Value| match value {
+            Value::Object(map) => to_kwargs(Params::Named(map)),
+            _ => to_kwargs(Params::none()),
         };
         let own = json!({"params": {"a": 1}, "dry_run": true});
-        assert_eq!(of(own.clone()), Ok(own));
+        assert_eq!(convert(own.clone()), Ok(own));
         let mixed = json!({"params": {"a": 1}, "username": "x"});
-        assert_eq!(of(mixed.clone()), Ok(json!({"params": mixed})));
+        assert_eq!(convert(mixed.clone()), Ok(json!({"params": mixed})));
         let flag = json!({"dry_run": true});
-        assert_eq!(of(flag.clone()), Ok(json!({"params": flag})));
-        assert_eq!(of(Value::Null), Ok(json!({"params": {}})));
+        assert_eq!(convert(flag.clone()), Ok(json!({"params": flag})));
+        assert_eq!(convert(Value::Null), Ok(json!({"params": {}})));
     }
 }

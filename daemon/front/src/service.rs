@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 
 /// The protocol of calls that come from `/api/v1`. The service passes those on to the master,
 /// because clients drop their login at a redirect.
-pub const FACADE: &str = "api";
+pub const API_V1_PROTOCOL: &str = "api";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthMethod {
@@ -114,7 +114,7 @@ pub enum Credentials {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Source {
+pub enum RequestSource {
     /// A TCP peer; failures are counted per address.
     Address(IpAddr),
     /// The unix socket of this node.
@@ -161,7 +161,7 @@ pub enum MethodClass {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginStatus {
     /// The login is still valid.
-    Good,
+    Valid,
     /// Its token expired: calls are answered with -32008 until the client connects again.
     Expired,
     /// Its user's rights, password or `login_enabled` changed, or the token was ended: closed.
@@ -175,7 +175,7 @@ pub struct Call {
     pub caller: Option<Arc<Caller>>,
     /// The request's details for the record. The callee adds `request_id`.
     pub facts: Arc<RequestFacts>,
-    pub source: Source,
+    pub source: RequestSource,
     /// Fires when this node drains, on `/ws` also when the session's login is revoked: a call that
     /// waits then answers at once.
     pub stop: CancellationToken,
@@ -186,14 +186,14 @@ pub struct JoinCall {
     /// The body, as it came.
     pub body: Zeroizing<Vec<u8>>,
     pub facts: RequestFacts,
-    pub source: Source,
+    pub source: RequestSource,
     /// Fires when this node drains.
     pub stop: CancellationToken,
 }
 
 /// The master, as `/master` names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Master {
+pub struct MasterInfo {
     /// Its host, without port.
     pub host: String,
     /// Its node name.
@@ -216,19 +216,19 @@ pub trait Service: Send + Sync + 'static {
     /// This node's id, for the record's `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
     /// The node that answers calls on replicated state. Called once per request; must not block.
-    fn place(&self) -> Routing;
-    /// Whether [`Service::call`] passes calls of class [`MethodClass::Master`] on to the master by
+    fn routing(&self) -> Routing;
+    /// Whether [`Service::call`] passes calls of class [`MethodClass::MasterInfo`] on to the master by
     /// itself (`rpc.on_follower: forward`). Calls of the unix socket are always given to it.
-    fn forwards(&self) -> bool {
+    fn forwards_to_master(&self) -> bool {
         false
     }
     /// Whether calls that it passes on may be given to it while there is no master: it waits a
     /// little for one.
-    fn finds_master(&self) -> bool {
+    fn waits_for_master(&self) -> bool {
         false
     }
     /// Whether this node takes the call by itself, because there is no master now.
-    fn answers_alone(&self, _method: &str, _params: &Params) -> bool {
+    fn can_answer_locally(&self, _method: &str, _params: &Params) -> bool {
         false
     }
     /// Whether the call changes nothing, so that its answer may be dropped and asked for again.
@@ -252,10 +252,10 @@ pub trait Service: Send + Sync + 'static {
     fn login(
         &self,
         credentials: Credentials,
-        source: Source,
+        source: RequestSource,
     ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>>;
     /// Whether a login is still good, for each call on `/ws`.
-    fn status(&self, caller: &Caller) -> LoginStatus;
+    fn login_status(&self, caller: &Caller) -> LoginStatus;
     /// Resolves when a login is revoked; never, if it is not. Asked for `/ws` sessions; calls that
     /// wait over HTTP look for themselves.
     fn revoked(&self, caller: Arc<Caller>) -> BoxFuture<'static, ()>;
@@ -291,15 +291,15 @@ pub trait Service: Send + Sync + 'static {
     }
 
     /// The master of the newest term this node knows.
-    fn master(&self) -> Option<Master>;
+    fn master(&self) -> Option<MasterInfo>;
     /// Whether this node is the master and a quorum said so within one election timeout.
     fn confirm_master(&self) -> BoxFuture<'static, bool>;
     /// `/health/live`: whether the node lives, and one object about it.
-    fn live(&self) -> (bool, Value);
+    fn liveness(&self) -> (bool, Value);
     /// `/health/ready`: whether the node serves, and one object about it.
-    fn ready(&self) -> (bool, Value);
+    fn readiness(&self) -> (bool, Value);
     /// The applied index, for the header `Tiebeam-Applied` of calls that any node answers.
-    fn applied(&self) -> u64;
+    fn applied_index(&self) -> u64;
     /// Whether a caller may read `/metrics`.
     fn may_read_metrics(&self, caller: &Caller) -> bool;
     /// The Prometheus text.
@@ -319,7 +319,7 @@ pub trait Service: Send + Sync + 'static {
         &self,
         _: SessionCredential,
         _key: Zeroizing<String>,
-        _: Source,
+        _: RequestSource,
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
         Box::pin(async { Err(LoginError::Wrong) })
     }

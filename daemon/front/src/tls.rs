@@ -26,7 +26,7 @@ pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// `ssl.cert_verify`: what is asked of clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ClientCertificates {
+pub enum ClientCertMode {
     /// No certificate is asked for.
     #[default]
     None,
@@ -72,13 +72,13 @@ impl TlsState {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         client_ca: &[CertificateDer<'static>],
-        mode: ClientCertificates,
+        mode: ClientCertMode,
     ) -> Result<TlsState, TlsError> {
-        let config = build(chain, key, client_ca, mode)?;
+        let config = build_server_config(chain, key, client_ca, mode)?;
         Ok(TlsState {
             config: ArcSwap::from_pointee(config),
             joining: ArcSwapOption::empty(),
-            required: AtomicBool::new(mode == ClientCertificates::Required),
+            required: AtomicBool::new(mode == ClientCertMode::Required),
         })
     }
 
@@ -92,10 +92,10 @@ impl TlsState {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         client_ca: &[CertificateDer<'static>],
-        mode: ClientCertificates,
+        mode: ClientCertMode,
     ) -> Result<(), TlsError> {
-        let config = build(chain, key, client_ca, mode)?;
-        self.required.store(mode == ClientCertificates::Required, Ordering::Relaxed);
+        let config = build_server_config(chain, key, client_ca, mode)?;
+        self.required.store(mode == ClientCertMode::Required, Ordering::Relaxed);
         self.config.store(Arc::new(config));
         Ok(())
     }
@@ -105,12 +105,12 @@ impl TlsState {
     /// # Errors
     ///
     /// [`TlsError`]; the former one then stays.
-    pub fn serve_joining(
+    pub fn set_join_chain(
         &self,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<(), TlsError> {
-        let mut config = build(chain, key, &[], ClientCertificates::None)?;
+        let mut config = build_server_config(chain, key, &[], ClientCertMode::None)?;
         config.alpn_protocols = vec![ALPN_JOIN.to_vec()];
         self.joining.store(Some(Arc::new(config)));
         Ok(())
@@ -122,24 +122,24 @@ impl TlsState {
     }
 
     /// The configuration for the next handshake, of a node that joins or of a client.
-    pub fn current(&self, joins: bool) -> Arc<ServerConfig> {
+    pub fn current_config(&self, joins: bool) -> Arc<ServerConfig> {
         let joining = joins.then(|| self.joining.load_full()).flatten();
         joining.unwrap_or_else(|| self.config.load_full())
     }
 }
 
-fn build(
+fn build_server_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     client_ca: &[CertificateDer<'static>],
-    mode: ClientCertificates,
+    mode: ClientCertMode,
 ) -> Result<ServerConfig, TlsError> {
     // Named, not found by itself: two providers in one process make the search panic.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let versions = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
         .map_err(TlsError::Versions)?;
-    let verified = if mode == ClientCertificates::None {
+    let verified = if mode == ClientCertMode::None {
         versions.with_no_client_auth()
     } else {
         let mut roots = RootCertStore::empty();
@@ -148,8 +148,8 @@ fn build(
         }
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = match mode {
-            ClientCertificates::Optional => verifier.allow_unauthenticated(),
-            ClientCertificates::None | ClientCertificates::Required => verifier,
+            ClientCertMode::Optional => verifier.allow_unauthenticated(),
+            ClientCertMode::None | ClientCertMode::Required => verifier,
         };
         versions.with_client_cert_verifier(verifier.build().map_err(TlsError::Verifier)?)
     };

@@ -3,8 +3,8 @@
 //! The kernel names the peer's user, and the login decides its rights. This module creates the
 //! socket file with its mode, accepts connections, and removes the file.
 
-use super::Shared;
-use super::connection::{Connection, Peer, Role, Version, serve};
+use super::FrontShared;
+use super::connection::{Connection, ConnectionRole, HttpVersion, Peer, serve};
 use super::listen::ACCEPT_PAUSE;
 use nix::unistd::{Group, chown};
 use std::fs::Permissions;
@@ -24,10 +24,10 @@ const MODE: u32 = 0o660;
 pub enum SocketError {
     /// Something that is no socket is in the way.
     #[error("{0} exists and is no socket")]
-    InTheWay(PathBuf),
+    NotASocket(PathBuf),
     /// A process is serving on it.
     #[error("another process serves {0}")]
-    Taken(PathBuf),
+    InUse(PathBuf),
     /// The socket of an earlier run cannot be removed.
     #[error("the old socket {0} cannot be removed")]
     Remove(PathBuf, #[source] io::Error),
@@ -63,19 +63,19 @@ fn remove_stale(path: &Path) -> Result<(), SocketError> {
         return Ok(());
     };
     if !found.file_type().is_socket() {
-        return Err(SocketError::InTheWay(path.into()));
+        return Err(SocketError::NotASocket(path.into()));
     }
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(SocketError::Taken(path.into()));
+        return Err(SocketError::InUse(path.into()));
     }
     std::fs::remove_file(path).map_err(|e| SocketError::Remove(path.into(), e))
 }
 
 /// Accepts until `close`, then removes the socket file.
-pub(super) async fn accept(
+pub(super) async fn accept_loop(
     listener: UnixListener,
     path: PathBuf,
-    shared: Arc<Shared>,
+    shared: Arc<FrontShared>,
     close: CancellationToken,
 ) {
     loop {
@@ -97,8 +97,8 @@ pub(super) async fn accept(
     }
 }
 
-fn admit(stream: UnixStream, shared: &Arc<Shared>) {
-    let Some(permit) = shared.admission.connection() else {
+fn admit(stream: UnixStream, shared: &Arc<FrontShared>) {
+    let Some(permit) = shared.admission.try_acquire_connection() else {
         tracing::warn!("too many connections: closed");
         return;
     };
@@ -111,6 +111,7 @@ fn admit(stream: UnixStream, shared: &Arc<Shared>) {
             return;
         }
     };
-    let connection = Connection { shared: Arc::clone(shared), peer, role: Role::Rpc, permit };
-    shared.drain.spawn_connection(serve(stream, Version::Http1, Arc::new(connection)));
+    let connection =
+        Connection { shared: Arc::clone(shared), peer, role: ConnectionRole::Rpc, permit };
+    shared.drain.spawn_connection(serve(stream, HttpVersion::Http1, Arc::new(connection)));
 }

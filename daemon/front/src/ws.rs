@@ -7,13 +7,13 @@
 //! `method_table`. Called by `http`.
 
 use super::connection::Connection;
-use super::dispatch::{self, Context};
+use super::dispatch::{self, RequestContext};
 use super::drain::IDLE_WHILE_DRAINING;
-use super::http::{elsewhere, login};
+use super::http::{authenticate, redirect_to_master};
 use super::jsonrpc;
-use super::login::{Claim, challenge, claim};
-use super::method_table::{MethodReply, Subscriber, login_ended, refusal};
-use super::request_facts::facts;
+use super::login::{LoginClaim, challenge, extract_claim};
+use super::method_table::{MethodReply, Subscriber, error_reply, login_ended_error};
+use super::request_facts::request_facts;
 use super::response::{self, HttpResponse};
 use super::service::{Caller, LoginStatus, MethodClass, Routing};
 use http::request::Parts;
@@ -42,29 +42,29 @@ const CALLS_MAX: usize = 64;
 /// Subscriptions of one session; a console has one per view.
 const SUBSCRIPTIONS_MAX: u32 = 32;
 /// Messages on their way out: beyond, events wait in their stream and calls in their place.
-const OUTBOX: usize = 64;
+const OUTBOX_CAPACITY: usize = 64;
 /// The interval of WebSocket pings.
-const PING: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout for sending a response to a client that does not read.
-const UNREAD_MAX: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Io = Compat<BufWriter<TokioIo<Upgraded>>>;
 
 /// Answers the request for an upgrade; the session then runs by itself.
-pub async fn open(connection: &Arc<Connection>, parts: Parts) -> HttpResponse {
-    let Claim::Login(credentials) = claim(&parts.headers, &connection.peer) else {
+pub async fn handle_upgrade(connection: &Arc<Connection>, parts: Parts) -> HttpResponse {
+    let LoginClaim::Login(credentials) = extract_claim(&parts.headers, &connection.peer) else {
         return challenge(&parts);
     };
-    if let Some(answer) = elsewhere(connection, &parts, MethodClass::Master, "wss") {
+    if let Some(answer) = redirect_to_master(connection, &parts, MethodClass::Master, "wss") {
         return answer;
     }
-    let caller = match login(connection, &parts, credentials).await {
+    let caller = match authenticate(connection, &parts, credentials).await {
         Ok(caller) => caller,
         Err(answer) => return answer,
     };
     let shared = &connection.shared;
     let node_id = shared.service.node_id();
-    let facts = facts("ws", &parts, &connection.peer, node_id, Some(&caller), 0);
+    let facts = request_facts("ws", &parts, &connection.peer, node_id, Some(&caller), 0);
     let request = Request::from_parts(parts, ());
     if !is_upgrade_request(&request) {
         return response::text(StatusCode::BAD_REQUEST, "/ws is a WebSocket: send an Upgrade");
@@ -87,7 +87,7 @@ pub async fn open(connection: &Arc<Connection>, parts: Parts) -> HttpResponse {
     accepted.map(|()| response::ResponseBody::default())
 }
 
-struct Session {
+struct WebSocketSession {
     connection: Arc<Connection>,
     caller: Arc<Caller>,
     facts: RequestFacts,
@@ -110,7 +110,7 @@ enum CloseReason {
     /// The login was revoked, or a message was too large: closed as soon as calls have answered.
     Refused,
     /// The client is gone: nobody waits for answers.
-    Left,
+    Disconnected,
 }
 
 async fn serve(
@@ -125,28 +125,29 @@ async fn serve(
     builder.set_max_message_size(BODY_BYTES_MAX);
     builder.set_max_frame_size(BODY_BYTES_MAX);
     let (sender, receiver) = builder.finish();
-    let (out, outbox) = mpsc::channel(OUTBOX);
-    let (heard, mut inbox) = mpsc::channel(1);
+    let (out, outbox) = mpsc::channel(OUTBOX_CAPACITY);
+    let (frames, mut inbox) = mpsc::channel(1);
     let subscriber = Subscriber {
-        connection: connection.shared.next_session(),
+        connection: connection.shared.next_session_id(),
         out,
         limit: BoundedSubscriptions::new(SUBSCRIPTIONS_MAX),
     };
-    let stop = connection.shared.drain.stop().child_token();
+    let stop = connection.shared.drain.stop_token().child_token();
     let broken = CancellationToken::new();
-    let session = Arc::new(Session { connection, caller, facts, subscriber, stop, broken });
+    let session =
+        Arc::new(WebSocketSession { connection, caller, facts, subscriber, stop, broken });
     let finished = CancellationToken::new();
-    let mut writer = tokio::spawn(write(sender, outbox, finished.clone()));
-    let reader = tokio::spawn(read(receiver, heard));
+    let mut writer = tokio::spawn(write_loop(sender, outbox, finished.clone()));
+    let reader = tokio::spawn(read_loop(receiver, frames));
 
     let mut calls = JoinSet::new();
-    let end = session.converse(&mut inbox, &mut calls).await;
+    let end = session.dispatch_loop(&mut inbox, &mut calls).await;
     reader.abort();
     session.stop.cancel();
     match end {
         CloseReason::Drained => {
             if let Ok(IncomingFrame::Message(message)) = inbox.try_recv() {
-                calls.spawn(Arc::clone(&session).answer(message));
+                calls.spawn(Arc::clone(&session).handle_message(message));
             }
             while calls.join_next().await.is_some() {}
         }
@@ -155,7 +156,7 @@ async fn serve(
             // Whatever has not answered by then is cut: the caller may not wait for it any more.
             let _in_time = tokio::time::timeout(IDLE_WHILE_DRAINING, answering).await;
         }
-        CloseReason::Left => {}
+        CloseReason::Disconnected => {}
     }
     calls.shutdown().await;
     finished.cancel();
@@ -164,62 +165,62 @@ async fn serve(
     }
 }
 
-impl Session {
+impl WebSocketSession {
     /// Takes messages and runs them until the session is to end.
-    async fn converse(
+    async fn dispatch_loop(
         self: &Arc<Self>,
         inbox: &mut mpsc::Receiver<IncomingFrame>,
         calls: &mut JoinSet<()>,
     ) -> CloseReason {
         let shared = &self.connection.shared;
         let mut revoked = shared.service.revoked(Arc::clone(&self.caller));
-        let mut last_heard = Instant::now();
+        let mut last_frame_at = Instant::now();
         loop {
-            let heard = tokio::select! {
+            let frame = tokio::select! {
                 biased;
-                () = shared.drain.stop().cancelled() => return CloseReason::Drained,
+                () = shared.drain.stop_token().cancelled() => return CloseReason::Drained,
                 () = &mut revoked => return CloseReason::Refused,
-                () = self.broken.cancelled() => return CloseReason::Left,
-                () = self.subscriber.out.closed() => return CloseReason::Left,
+                () = self.broken.cancelled() => return CloseReason::Disconnected,
+                () = self.subscriber.out.closed() => return CloseReason::Disconnected,
                 _one = calls.join_next(), if !calls.is_empty() => continue,
                 heard = inbox.recv(), if calls.len() < CALLS_MAX => heard,
-                () = tokio::time::sleep_until(last_heard + IDLE), if calls.is_empty() => {
-                    return CloseReason::Left;
+                () = tokio::time::sleep_until(last_frame_at + IDLE), if calls.is_empty() => {
+                    return CloseReason::Disconnected;
                 }
             };
-            last_heard = Instant::now();
-            match heard {
+            last_frame_at = Instant::now();
+            match frame {
                 Some(IncomingFrame::Message(message)) => {
-                    calls.spawn(Arc::clone(self).answer(message));
+                    calls.spawn(Arc::clone(self).handle_message(message));
                 }
                 Some(IncomingFrame::Pong) => {}
                 Some(IncomingFrame::TooLarge) => {
                     let message = format!("a message has at most {BODY_BYTES_MAX} bytes");
                     let error = RpcError::new(ErrorCode::TooLarge, message);
-                    self.send(refusal(&Value::Null, &error).json).await;
+                    self.send(error_reply(&Value::Null, &error).json).await;
                     return CloseReason::Refused;
                 }
-                None => return CloseReason::Left,
+                None => return CloseReason::Disconnected,
             }
         }
     }
 
-    async fn answer(self: Arc<Self>, body: Vec<u8>) {
-        let mut charge = self.connection.shared.admission.body();
-        let message = if charge.add(body.len()) {
+    async fn handle_message(self: Arc<Self>, body: Vec<u8>) {
+        let mut charge = self.connection.shared.admission.body_permit();
+        let message = if charge.try_add(body.len()) {
             jsonrpc::parse(&body)
         } else {
             jsonrpc::Message::Refused(RpcError::new(ErrorCode::TooBusy, "too many bodies now"))
         };
         let facts = RequestFacts { bytes: body.len() as u64, ..self.facts.clone() };
         drop((body, charge));
-        let context = Arc::new(Context {
+        let context = Arc::new(RequestContext {
             shared: Arc::clone(&self.connection.shared),
             caller: Some(Arc::clone(&self.caller)),
             facts: Arc::new(facts),
-            source: self.connection.peer.source(),
+            source: self.connection.peer.login_source(),
             stop: self.stop.clone(),
-            answers: Arc::default(),
+            response_charges: Arc::default(),
         });
         let (session, context) = (&self, &context);
         let run = |id: Value, method: String, params| async move {
@@ -232,37 +233,37 @@ impl Session {
 
     async fn call(
         &self,
-        context: &Arc<Context>,
+        context: &Arc<RequestContext>,
         id: &Value,
         method: &str,
         params: Params,
     ) -> Option<MethodReply> {
-        if let Err(error) = self.may_call(method, &params) {
-            return Some(refusal(id, &error));
+        if let Err(error) = self.check_call(method, &params) {
+            return Some(error_reply(id, &error));
         }
         let table = &self.connection.shared.table;
         match method {
             "subscribe" | "unsubscribe" => {
-                table.subscription(&self.subscriber, context, id, method, params).await
+                table.call_subscription(&self.subscriber, context, id, method, params).await
             }
             _ => Some(table.call(context, id, method, params).await),
         }
     }
 
     /// A session outlives logins and masters, so each call looks again.
-    fn may_call(&self, method: &str, params: &Params) -> Result<(), RpcError> {
+    fn check_call(&self, method: &str, params: &Params) -> Result<(), RpcError> {
         let shared = &self.connection.shared;
         let service = &shared.service;
-        if service.status(&self.caller) != LoginStatus::Good {
-            return Err(login_ended());
+        if service.login_status(&self.caller) != LoginStatus::Valid {
+            return Err(login_ended_error());
         }
-        if dispatch::class(shared, method, params) != MethodClass::Master
+        if dispatch::call_class(shared, method, params) != MethodClass::Master
             || self.connection.peer.is_unix()
-            || service.forwards()
+            || service.forwards_to_master()
         {
             return Ok(());
         }
-        match service.place() {
+        match service.routing() {
             Routing::Here => Ok(()),
             Routing::NoMaster => Err(RpcError::new(ErrorCode::NoMaster, "there is no master now")),
             Routing::Master { address } => {
@@ -277,17 +278,17 @@ impl Session {
             return;
         };
         let sending = self.subscriber.out.send(json);
-        if !matches!(tokio::time::timeout(UNREAD_MAX, sending).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(SEND_TIMEOUT, sending).await, Ok(Ok(()))) {
             self.broken.cancel();
         }
     }
 }
 
 /// Brings messages in, one at a time: the next is read when the last one was taken.
-async fn read(mut receiver: soketto::Receiver<Io>, heard: mpsc::Sender<IncomingFrame>) {
+async fn read_loop(mut receiver: soketto::Receiver<Io>, frames: mpsc::Sender<IncomingFrame>) {
     loop {
         let mut message = Vec::new();
-        let one = match receiver.receive(&mut message).await {
+        let frame = match receiver.receive(&mut message).await {
             Ok(soketto::Incoming::Data(_)) => IncomingFrame::Message(message),
             Ok(soketto::Incoming::Pong(_)) => IncomingFrame::Pong,
             Ok(soketto::Incoming::Closed(_)) => return,
@@ -301,19 +302,19 @@ async fn read(mut receiver: soketto::Receiver<Io>, heard: mpsc::Sender<IncomingF
                 return;
             }
         };
-        if heard.send(one).await.is_err() {
+        if frames.send(frame).await.is_err() {
             return;
         }
     }
 }
 
 /// Sends messages out until the session has finished, then closes; ends early if the socket breaks.
-async fn write(
+async fn write_loop(
     mut sender: soketto::Sender<Io>,
     mut outbox: mpsc::Receiver<Box<RawValue>>,
     finished: CancellationToken,
 ) {
-    let mut ping = tokio::time::interval_at(Instant::now() + PING, PING);
+    let mut ping = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     let broken = loop {
         let sent = tokio::select! {
             biased;

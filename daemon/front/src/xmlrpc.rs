@@ -1,7 +1,7 @@
 //! XML-RPC: one call in, a response or a fault out. The codec is `proto`'s; the methods are the
 //! same as JSON-RPC's. Used by `http`.
 
-use super::dispatch::Context;
+use super::dispatch::RequestContext;
 use super::response::{self, HttpResponse};
 use http::StatusCode;
 use serde_json::Value;
@@ -19,22 +19,22 @@ pub fn parse(body: &[u8]) -> Message {
 }
 
 /// Runs the call; faults travel with HTTP 200. The code is returned beside the answer.
-pub async fn run(message: Message, context: &Context) -> (HttpResponse, Option<ErrorCode>) {
+pub async fn run(message: Message, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
     let outcome = match message {
         Ok((method, params)) => context.call(&method, params).await,
         Err(error) => Err(error),
     };
     match outcome {
-        Ok(value) if lacks_nil(context) => {
-            (document(xml::write_response(&without_nulls(value))), None)
+        Ok(value) if client_rejects_nil(context) => {
+            (xml_response(xml::write_response(&without_nulls(value))), None)
         }
-        Ok(value) => (document(xml::write_response(&value)), None),
-        Err(error) => (document(xml::write_error(&error)), Some(error.code)),
+        Ok(value) => (xml_response(xml::write_response(&value)), None),
+        Err(error) => (xml_response(xml::write_error(&error)), Some(error.code)),
     }
 }
 
 /// Whether the client is Ruby's own, which fails at an answer with `<nil/>`.
-fn lacks_nil(context: &Context) -> bool {
+fn client_rejects_nil(context: &RequestContext) -> bool {
     let agent = context.facts.user_agent.as_deref();
     agent.is_some_and(|agent| agent.starts_with("XMLRPC::Client (Ruby"))
 }
@@ -52,6 +52,6 @@ fn without_nulls(value: Value) -> Value {
     }
 }
 
-fn document(bytes: Vec<u8>) -> HttpResponse {
+fn xml_response(bytes: Vec<u8>) -> HttpResponse {
     response::with_body(StatusCode::OK, response::XML, bytes)
 }

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 /// Bytes of the beginning and of the end that an excerpt shows, each.
 pub const EXCERPT_BYTES: usize = 32 << 10;
 /// The replacement for a secret in an output.
-const WITHHELD: &[u8] = b"[secret]";
+const REDACTED: &[u8] = b"[secret]";
 /// Shorter values are not replaced: they would turn up in any text.
 const SECRET_BYTES_MIN: usize = 4;
 /// Shorter lines of an input are not replaced by themselves: scripts have many such words.
@@ -28,17 +28,17 @@ const LINE_BYTES_MIN: usize = 8;
 const PIECE_BYTES: usize = 4 << 10;
 /// Bits of a number that stands for the first four bytes of a secret: an input of 1 MiB has 14,000
 /// lines of a key, and few of an output's bytes are to look like the beginning of one.
-const BEGIN_BITS: u32 = 18;
+const PREFIX_HASH_BITS: u32 = 18;
 
 /// Replaces secrets in a stream, also where one arrives in pieces.
 pub(crate) struct Redactor {
     /// Sorted, so that secrets with a common prefix are adjacent.
     secrets: Vec<Zeroizing<Vec<u8>>>,
     /// For each of them the longest other one that it begins with.
-    shorter: Vec<Option<usize>>,
+    longest_prefix: Vec<Option<usize>>,
     /// By the first four bytes, whether a secret may begin so: most of an output needs no other
     /// look.
-    begins: Vec<bool>,
+    prefix_filter: Vec<bool>,
     held: Zeroizing<Vec<u8>>,
     /// The number of following bytes that belong to a secret which is already replaced.
     replaced: usize,
@@ -64,43 +64,44 @@ impl Redactor {
             .copied()
             .chain(words)
             .filter(|secret| secret.len() >= SECRET_BYTES_MIN)
-            .flat_map(in_pieces)
+            .flat_map(split_secret)
             .map(|piece| Zeroizing::new(piece.to_vec()))
             .collect();
         secrets.sort_unstable_by(|one, other| one.as_slice().cmp(other.as_slice()));
         secrets.dedup();
-        let mut begins = vec![false; 1 << BEGIN_BITS];
+        let mut prefix_filter = vec![false; 1 << PREFIX_HASH_BITS];
         for four in secrets.iter().filter_map(|secret| secret.first_chunk::<4>()) {
-            begins[place(*four)] = true;
+            prefix_filter[prefix_slot(*four)] = true;
         }
-        let shorter = shorter(&secrets);
-        Redactor { secrets, shorter, begins, held: Zeroizing::default(), replaced: 0 }
+        let longest_prefix = longest_prefixes(&secrets);
+        Redactor { secrets, longest_prefix, prefix_filter, held: Zeroizing::default(), replaced: 0 }
     }
 
     /// Takes bytes and returns those that are decided; what may be the beginning of a secret is
     /// held back until more comes.
-    pub fn pass(&mut self, bytes: &[u8]) -> Vec<u8> {
+    pub fn redact(&mut self, bytes: &[u8]) -> Vec<u8> {
         if self.secrets.is_empty() {
             return bytes.to_vec();
         }
         self.held.extend_from_slice(bytes);
-        self.decide(false)
+        self.redact_buffered(false)
     }
 
     /// The bytes that are still held back.
     pub fn finish(&mut self) -> Vec<u8> {
-        self.decide(true)
+        self.redact_buffered(true)
     }
 
-    fn decide(&mut self, last: bool) -> Vec<u8> {
+    fn redact_buffered(&mut self, last: bool) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.held.len());
         let mut rest = self.held.as_slice();
         while let Some((&first, behind)) = rest.split_first() {
-            let may_begin = rest.first_chunk::<4>().is_none_or(|four| self.begins[place(*four)]);
-            let found = if may_begin { self.longest(rest, last) } else { Some(0) };
+            let may_begin =
+                rest.first_chunk::<4>().is_none_or(|four| self.prefix_filter[prefix_slot(*four)]);
+            let found = if may_begin { self.longest_match(rest, last) } else { Some(0) };
             let Some(secret_bytes) = found else { break };
             if self.replaced == 0 && secret_bytes > 0 {
-                out.extend_from_slice(WITHHELD);
+                out.extend_from_slice(REDACTED);
             }
             // A secret that begins inside another one may end after it.
             self.replaced = self.replaced.max(secret_bytes);
@@ -117,7 +118,7 @@ impl Redactor {
 
     /// Length of the longest secret that these bytes begin with; 0 if there is none. `None` if a
     /// longer one may begin here, unless these are the last bytes.
-    fn longest(&self, bytes: &[u8], last: bool) -> Option<usize> {
+    fn longest_match(&self, bytes: &[u8], last: bool) -> Option<usize> {
         let behind = self.secrets.partition_point(|secret| secret.as_slice() <= bytes);
         // Secrets are sorted, so any that begins with these bytes comes next.
         if !last && self.secrets.get(behind).is_some_and(|secret| secret.starts_with(bytes)) {
@@ -126,60 +127,60 @@ impl Redactor {
         // Whatever they begin with, the one right before them is that or begins with it, too.
         let mut found = behind.checked_sub(1);
         while let Some(at) = found.filter(|at| !bytes.starts_with(&self.secrets[*at])) {
-            found = self.shorter[at];
+            found = self.longest_prefix[at];
         }
         Some(found.map_or(0, |at| self.secrets[at].len()))
     }
 }
 
 /// For each of the sorted secrets the longest other one that it begins with.
-fn shorter(secrets: &[Zeroizing<Vec<u8>>]) -> Vec<Option<usize>> {
-    let mut shorter: Vec<Option<usize>> = Vec::with_capacity(secrets.len());
+fn longest_prefixes(secrets: &[Zeroizing<Vec<u8>>]) -> Vec<Option<usize>> {
+    let mut prefixes: Vec<Option<usize>> = Vec::with_capacity(secrets.len());
     for (at, secret) in secrets.iter().enumerate() {
         let mut before = at.checked_sub(1);
         while let Some(other) = before.filter(|other| !secret.starts_with(&secrets[*other])) {
-            before = shorter[other];
+            before = prefixes[other];
         }
-        shorter.push(before);
+        prefixes.push(before);
     }
-    shorter
+    prefixes
 }
 
 /// The slot in the filter for a secret that begins with these four bytes. Slots may collide.
-fn place(four: [u8; 4]) -> usize {
+fn prefix_slot(four: [u8; 4]) -> usize {
     // The upper bits of the product hang on all four.
-    (u32::from_le_bytes(four).wrapping_mul(0x9e37_79b1) >> (32 - BEGIN_BITS)) as usize
+    (u32::from_le_bytes(four).wrapping_mul(0x9e37_79b1) >> (32 - PREFIX_HASH_BITS)) as usize
 }
 
 /// A long secret in pieces of about the same size; it must not be empty.
-fn in_pieces(secret: &[u8]) -> std::slice::Chunks<'_, u8> {
+fn split_secret(secret: &[u8]) -> std::slice::Chunks<'_, u8> {
     let count = (secret.len() / PIECE_BYTES).max(1);
     secret.chunks(secret.len().div_ceil(count))
 }
 
 /// The output of one command while it is written.
-pub(crate) struct Capture {
+pub(crate) struct OutputCapture {
     file: File,
     end_path: PathBuf,
     redactor: Redactor,
     digest: Sha256,
     /// The limit that was given; `limit` falls when the disk is full.
-    wanted: u64,
+    configured_limit: u64,
     limit: u64,
-    kept: u64,
+    stored_bytes: u64,
     total: u64,
-    end: VecDeque<u8>,
-    trouble: Option<String>,
+    tail: VecDeque<u8>,
+    write_error: Option<String>,
 }
 
-pub(crate) struct Captured {
+pub(crate) struct CaptureSummary {
     pub output_bytes: u64,
     pub kept_bytes: u64,
     pub sha256: Option<String>,
-    pub trouble: Option<String>,
+    pub write_error: Option<String>,
 }
 
-impl Capture {
+impl OutputCapture {
     /// Begins an output file of at most `limit` bytes; the end of what lies beyond goes to
     /// `end_path`.
     pub fn create(
@@ -187,85 +188,85 @@ impl Capture {
         end_path: PathBuf,
         limit: u64,
         redactor: Redactor,
-    ) -> io::Result<Capture> {
+    ) -> io::Result<OutputCapture> {
         let file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        Ok(Capture {
+        Ok(OutputCapture {
             file,
             end_path,
             redactor,
             digest: Sha256::new(),
-            wanted: limit,
+            configured_limit: limit,
             limit,
-            kept: 0,
+            stored_bytes: 0,
             total: 0,
-            end: VecDeque::new(),
-            trouble: None,
+            tail: VecDeque::new(),
+            write_error: None,
         })
     }
 
     /// Takes what the program printed.
-    pub fn take(&mut self, bytes: &[u8]) {
-        let decided = self.redactor.pass(bytes);
-        self.keep(&decided);
+    pub fn write(&mut self, bytes: &[u8]) {
+        let redacted = self.redactor.redact(bytes);
+        self.store(&redacted);
     }
 
-    fn keep(&mut self, bytes: &[u8]) {
+    fn store(&mut self, bytes: &[u8]) {
         self.total += bytes.len() as u64;
-        let room = usize::try_from(self.limit - self.kept).unwrap_or(usize::MAX);
-        let (kept, beyond) = bytes.split_at(room.min(bytes.len()));
-        match self.file.write_all(kept) {
+        let room = usize::try_from(self.limit - self.stored_bytes).unwrap_or(usize::MAX);
+        let (within, beyond) = bytes.split_at(room.min(bytes.len()));
+        match self.file.write_all(within) {
             Ok(()) => {
-                self.kept += kept.len() as u64;
-                self.digest.update(kept);
+                self.stored_bytes += within.len() as u64;
+                self.digest.update(within);
             }
             Err(error) => {
                 // Drop the partly written chunk, so that the digest covers exactly `kept`.
-                let _ = self.file.set_len(self.kept);
-                self.limit = self.kept;
-                self.trouble.get_or_insert(format!("the output could not be kept: {error}"));
-                self.remember(kept);
+                let _ = self.file.set_len(self.stored_bytes);
+                self.limit = self.stored_bytes;
+                self.write_error.get_or_insert(format!("the output could not be kept: {error}"));
+                self.buffer_tail(within);
             }
         }
-        self.remember(beyond);
+        self.buffer_tail(beyond);
     }
 
     /// Keeps the end of what lies beyond the limit. With a limit below a record's excerpt, no tail
     /// is kept.
-    fn remember(&mut self, bytes: &[u8]) {
-        if self.wanted < 2 * EXCERPT_BYTES as u64 {
+    fn buffer_tail(&mut self, bytes: &[u8]) {
+        if self.configured_limit < 2 * EXCERPT_BYTES as u64 {
             return;
         }
         let last = bytes.get(bytes.len().saturating_sub(EXCERPT_BYTES)..).unwrap_or_default();
-        let excess = (self.end.len() + last.len()).saturating_sub(EXCERPT_BYTES);
-        self.end.drain(..excess);
-        self.end.extend(last);
+        let excess = (self.tail.len() + last.len()).saturating_sub(EXCERPT_BYTES);
+        self.tail.drain(..excess);
+        self.tail.extend(last);
     }
 
     /// Ends and syncs the output.
-    pub fn finish(mut self) -> Captured {
+    pub fn finish(mut self) -> CaptureSummary {
         let held = self.redactor.finish();
-        self.keep(&held);
-        let written = if self.end.is_empty() { Ok(()) } else { self.write_end() };
+        self.store(&held);
+        let written = if self.tail.is_empty() { Ok(()) } else { self.write_tail() };
         if let Err(error) = written.and_then(|()| self.file.sync_all()) {
-            self.trouble.get_or_insert(format!("the output could not be kept: {error}"));
+            self.write_error.get_or_insert(format!("the output could not be kept: {error}"));
         }
-        Captured {
+        CaptureSummary {
             output_bytes: self.total,
-            kept_bytes: self.kept,
-            sha256: (self.kept > 0).then(|| hex(&self.digest.finalize())),
-            trouble: self.trouble,
+            kept_bytes: self.stored_bytes,
+            sha256: (self.stored_bytes > 0).then(|| hex(&self.digest.finalize())),
+            write_error: self.write_error,
         }
     }
 
-    fn write_end(&mut self) -> io::Result<()> {
+    fn write_tail(&mut self) -> io::Result<()> {
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(true)
             .mode(0o600)
             .open(&self.end_path)?;
-        file.write_all(self.end.make_contiguous())?;
+        file.write_all(self.tail.make_contiguous())?;
         file.sync_all()
     }
 }
@@ -277,7 +278,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 
 /// The text of an output for a record: all of it up to 64 KiB, else both ends and how much lies
 /// between. Second value: whether something is missing.
-pub(crate) fn excerpt(
+pub(crate) fn read_excerpt(
     output: &Path,
     output_end: &Path,
     kept: u64,
@@ -285,46 +286,46 @@ pub(crate) fn excerpt(
 ) -> io::Result<(String, bool)> {
     let mut last = match kept == total {
         true => Vec::new(),
-        false => read_part(output_end, 0, EXCERPT_BYTES)?,
+        false => read_range(output_end, 0, EXCERPT_BYTES)?,
     };
     // The output has a hole if more than the tail lay beyond the limit, or if the disk was full.
-    let is_joined = kept + last.len() as u64 == total;
-    if is_joined && total <= 2 * EXCERPT_BYTES as u64 {
-        let mut whole = read_part(output, 0, 2 * EXCERPT_BYTES)?;
-        whole.append(&mut last);
-        return Ok(clip(&String::from_utf8_lossy(&whole), 2 * EXCERPT_BYTES, Side::First));
+    let is_contiguous = kept + last.len() as u64 == total;
+    if is_contiguous && total <= 2 * EXCERPT_BYTES as u64 {
+        let mut complete = read_range(output, 0, 2 * EXCERPT_BYTES)?;
+        complete.append(&mut last);
+        return Ok(clip(&String::from_utf8_lossy(&complete), 2 * EXCERPT_BYTES, KeepSide::First));
     }
-    let first = read_part(output, 0, EXCERPT_BYTES)?;
-    if is_joined {
+    let first = read_range(output, 0, EXCERPT_BYTES)?;
+    if is_contiguous {
         // The last bytes that were kept belong to the end, too.
         let room = EXCERPT_BYTES - last.len();
-        let kept_last = read_part(output, total - EXCERPT_BYTES as u64, room)?;
+        let kept_last = read_range(output, total - EXCERPT_BYTES as u64, room)?;
         last = [kept_last, last].concat();
     }
     let between = total.saturating_sub((first.len() + last.len()) as u64);
-    let (first, _) = clip(&String::from_utf8_lossy(&first), EXCERPT_BYTES, Side::First);
-    let (last, _) = clip(&String::from_utf8_lossy(&last), EXCERPT_BYTES, Side::Last);
+    let (first, _) = clip(&String::from_utf8_lossy(&first), EXCERPT_BYTES, KeepSide::First);
+    let (last, _) = clip(&String::from_utf8_lossy(&last), EXCERPT_BYTES, KeepSide::Last);
     Ok((format!("{first}\n[{between} bytes not shown]\n{last}"), true))
 }
 
 /// The end of a text that survives truncation.
 #[derive(Clone, Copy)]
-enum Side {
+enum KeepSide {
     First,
     Last,
 }
 
 /// Cuts a text to at most `bytes` bytes: bytes that are no UTF-8 have grown to three each.
-fn clip(text: &str, bytes: usize, side: Side) -> (String, bool) {
+fn clip(text: &str, bytes: usize, side: KeepSide) -> (String, bool) {
     let part = match side {
-        Side::First => text.get(..text.floor_char_boundary(bytes)),
-        Side::Last => text.get(text.ceil_char_boundary(text.len().saturating_sub(bytes))..),
+        KeepSide::First => text.get(..text.floor_char_boundary(bytes)),
+        KeepSide::Last => text.get(text.ceil_char_boundary(text.len().saturating_sub(bytes))..),
     };
     (part.unwrap_or_default().to_owned(), text.len() > bytes)
 }
 
 /// At most `bytes` bytes of a file from an offset; nothing if the file does not exist.
-pub(crate) fn read_part(path: &Path, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn read_range(path: &Path, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
     let mut file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -341,15 +342,15 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn pieces(secrets: &[&str], text: &str, size: usize) -> String {
+    fn redact_secrets(secrets: &[&str], text: &str, size: usize) -> String {
         let secrets = secrets.iter().map(ToString::to_string).collect();
-        passed(Redactor::new(secrets, b""), text, size)
+        redact_in_chunks(Redactor::new(secrets, b""), text, size)
     }
 
-    fn passed(mut redactor: Redactor, text: &str, size: usize) -> String {
+    fn redact_in_chunks(mut redactor: Redactor, text: &str, size: usize) -> String {
         let mut out = Vec::new();
         for piece in text.as_bytes().chunks(size) {
-            out.extend(redactor.pass(piece));
+            out.extend(redactor.redact(piece));
         }
         out.extend(redactor.finish());
         String::from_utf8(out).unwrap()
@@ -359,13 +360,13 @@ mod tests {
     fn a_secret_is_withheld_however_it_arrives() {
         let text = "a hunter2 b hunhunter2hunter22 hunter";
         for size in 1..=text.len() {
-            let out = pieces(&["hunter2", "hunter22", "abc"], text, size);
+            let out = redact_secrets(&["hunter2", "hunter22", "abc"], text, size);
             assert_eq!(out, "a [secret] b hun[secret][secret] hunter", "pieces of {size}");
         }
-        assert_eq!(pieces(&[], text, 5), text);
-        let out = pieces(&["aaaa", "aaaabcde"], "aaaabcz aaaabcde aaa", 3);
+        assert_eq!(redact_secrets(&[], text, 5), text);
+        let out = redact_secrets(&["aaaa", "aaaabcde"], "aaaabcz aaaabcde aaa", 3);
         assert_eq!(out, "[secret]bcz [secret] aaa");
-        let out = pieces(&["user:abc123", "123xyz"], "user:abc123xyz, 123xyz", 3);
+        let out = redact_secrets(&["user:abc123", "123xyz"], "user:abc123xyz, 123xyz", 3);
         assert_eq!(out, "[secret], [secret]", "nothing is left of one that overlaps another");
     }
 
@@ -382,7 +383,7 @@ mod tests {
             });
             let others = text.char_indices().filter(|(at, _)| !is_in_one(*at));
             let others: String = others.map(|(_, letter)| letter).collect();
-            let out = passed(Redactor::new(secrets, b""), &text, size);
+            let out = redact_in_chunks(Redactor::new(secrets, b""), &text, size);
             prop_assert_eq!(out.replace("[secret]", ""), others);
         }
     }
@@ -390,7 +391,7 @@ mod tests {
     #[test]
     fn an_input_that_is_printed_is_withheld() {
         let printed = |input: &str, text: &str, size| {
-            passed(Redactor::new(Vec::new(), input.as_bytes()), text, size)
+            redact_in_chunks(Redactor::new(Vec::new(), input.as_bytes()), text, size)
         };
         for size in [1, 7, 100] {
             let one = printed("my pass phrase\n", "got 'my pass phrase', my pass", size);
@@ -401,7 +402,7 @@ mod tests {
             let part = printed(key, "-----BEGIN KEY-----\nkqhkiG9w0B,MIIEvQIBAD", size);
             assert_eq!(part, "-----BEGIN KEY-----\n[secret],[secret]");
             // The same in a variable, as a shell prints it: without the ends of its lines.
-            let part = pieces(&[key], "KEY----- MIIEvQIBAD kqhkiG9w0B", size);
+            let part = redact_secrets(&[key], "KEY----- MIIEvQIBAD kqhkiG9w0B", size);
             assert_eq!(part, "KEY----- [secret] [secret]");
             // What a script prints is no line of it.
             let script = "set -e\nif true; then\necho done\nfi\n";
@@ -415,14 +416,14 @@ mod tests {
         let mut redactor = Redactor::new(Vec::new(), input.as_bytes());
         let mut out = Vec::new();
         for piece in input.as_bytes().chunks(1000) {
-            out.extend(redactor.pass(piece));
+            out.extend(redactor.redact(piece));
             assert!(redactor.held.len() < 2 * PIECE_BYTES);
         }
         out.extend(redactor.finish());
         let out = String::from_utf8(out).unwrap();
         assert_eq!(out.replace("[secret]", ""), "\n");
         // Without its first line it is another text, but most of it is the same.
-        let most = passed(redactor, &input["row 0\n".len()..], 1000);
+        let most = redact_in_chunks(redactor, &input["row 0\n".len()..], 1000);
         assert!(most.len() < 3 * PIECE_BYTES && most.starts_with("row 1\n"), "{}", most.len());
     }
 
@@ -433,15 +434,15 @@ mod tests {
         let (path, end) = (folder.join("output"), folder.join("output.end"));
         let redactor = Redactor::new(Vec::new(), b"");
         let limit = 2 * EXCERPT_BYTES as u64;
-        let mut capture = Capture::create(&path, end.clone(), limit, redactor).unwrap();
-        capture.take(b"0123456");
-        capture.take(&vec![b'x'; 200_000]);
-        capture.take(b"the end");
+        let mut capture = OutputCapture::create(&path, end.clone(), limit, redactor).unwrap();
+        capture.write(b"0123456");
+        capture.write(&vec![b'x'; 200_000]);
+        capture.write(b"the end");
         let captured = capture.finish();
         assert_eq!((captured.output_bytes, captured.kept_bytes), (200_014, limit));
         let kept = [b"0123456".to_vec(), vec![b'x'; 65_529]].concat();
         assert_eq!(captured.sha256, Some(hex(&Sha256::digest(kept))));
-        let (text, truncated) = excerpt(&path, &end, limit, 200_014).unwrap();
+        let (text, truncated) = read_excerpt(&path, &end, limit, 200_014).unwrap();
         assert!(truncated && text.starts_with("0123456xxx"));
         assert!(text.contains("\n[134478 bytes not shown]\n") && text.ends_with("xthe end"));
         std::fs::remove_dir_all(&folder).unwrap();
@@ -455,29 +456,30 @@ mod tests {
         for (limit, shown) in [(0, "\n[13 bytes not shown]\n"), (5, "custo\n[8 bytes not shown]\n")]
         {
             let redactor = Redactor::new(Vec::new(), b"");
-            let mut capture = Capture::create(&path, end.clone(), limit, redactor).unwrap();
-            capture.take(b"customer list");
+            let mut capture = OutputCapture::create(&path, end.clone(), limit, redactor).unwrap();
+            capture.write(b"customer list");
             let captured = capture.finish();
             assert_eq!(captured.kept_bytes, limit);
             assert!(!end.exists(), "{limit}");
-            let text = excerpt(&path, &end, captured.kept_bytes, captured.output_bytes).unwrap();
+            let text =
+                read_excerpt(&path, &end, captured.kept_bytes, captured.output_bytes).unwrap();
             assert_eq!(text, (shown.to_owned(), true));
         }
         std::fs::remove_dir_all(&folder).unwrap();
     }
 
     #[test]
-    fn what_lies_just_beyond_the_limit_is_joined_to_what_was_kept() {
+    fn tail_just_beyond_the_limit_joins_stored_output() {
         let folder = std::env::temp_dir().join(format!("tiebeam-joined-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let (path, end) = (folder.join("output"), folder.join("output.end"));
         let shown = |limit: u64, text: &str| {
             let redactor = Redactor::new(Vec::new(), b"");
-            let mut capture = Capture::create(&path, end.clone(), limit, redactor).unwrap();
-            capture.take(text.as_bytes());
+            let mut capture = OutputCapture::create(&path, end.clone(), limit, redactor).unwrap();
+            capture.write(text.as_bytes());
             let captured = capture.finish();
             assert_eq!(captured.kept_bytes, limit);
-            excerpt(&path, &end, captured.kept_bytes, captured.output_bytes).unwrap()
+            read_excerpt(&path, &end, captured.kept_bytes, captured.output_bytes).unwrap()
         };
         let long = format!("{}the end", "x".repeat(100_000));
         let (text, truncated) = shown(100_005, &long);
@@ -487,15 +489,15 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_do_not_grow_beyond_the_limit() {
+    fn invalid_utf8_does_not_exceed_the_excerpt_limit() {
         let folder = std::env::temp_dir().join(format!("tiebeam-excerpt-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let path = folder.join("output");
         std::fs::write(&path, vec![0xff; 60_000]).unwrap();
-        let (text, truncated) = excerpt(&path, Path::new("/none"), 60_000, 60_000).unwrap();
+        let (text, truncated) = read_excerpt(&path, Path::new("/none"), 60_000, 60_000).unwrap();
         assert!(truncated && text.len() <= 2 * EXCERPT_BYTES);
         std::fs::write(&path, vec![b'y'; 200_000]).unwrap();
-        let (text, truncated) = excerpt(&path, Path::new("/none"), 200_000, 200_000).unwrap();
+        let (text, truncated) = read_excerpt(&path, Path::new("/none"), 200_000, 200_000).unwrap();
         assert!(truncated && text.contains(&format!("[{} bytes", 200_000 - 2 * EXCERPT_BYTES)));
         std::fs::remove_dir_all(&folder).unwrap();
     }

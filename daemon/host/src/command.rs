@@ -2,7 +2,7 @@
 //!
 //! A command has a shape for each who handles it, and none sees more than it needs: the agent gives
 //! a [`CommandStart`] with its [`CommandSpec`], the shim gets an `ShimRequest`, and its child,
-//! which becomes the program, only the `Launch` in it.
+//! which becomes the program, only the `LaunchSpec` in it.
 //!
 //! Owns the frame that goes through the shim's standard input. The frame is the only way in which
 //! arguments, environment and secrets travel: never a command line, an environment or a file.
@@ -15,7 +15,7 @@ use std::{
     path::PathBuf,
 };
 pub use tiebeam_executor::command_result::{
-    CommandEnd, CommandResult, CommandState, EndLine, Fence,
+    CommandEnd, CommandResult, CommandState, FenceResult, JournalEndLine,
 };
 use zeroize::Zeroizing;
 
@@ -52,7 +52,7 @@ pub struct CommandSpec {
     /// Whether standard input is replaced likewise.
     pub stdin_is_secret: bool,
     /// Whether processes that outlive the program run on.
-    pub leave: bool,
+    pub leave_running: bool,
 }
 
 impl CommandSpec {
@@ -69,12 +69,12 @@ impl CommandSpec {
             output_bytes_max: OUTPUT_BYTES_MAX,
             secrets: Vec::new(),
             stdin_is_secret: false,
-            leave: false,
+            leave_running: false,
         }
     }
 
     /// Whether a process can be given this at all.
-    pub(crate) fn check(&self) -> Result<(), HostError> {
+    pub(crate) fn validate(&self) -> Result<(), HostError> {
         let bad = |reason: &str| Err(HostError::BadSpec { reason: reason.to_owned() });
         if self.argv.first().is_none_or(String::is_empty) {
             return bad("argv is empty");
@@ -82,10 +82,10 @@ impl CommandSpec {
         if self.argv.iter().any(|word| word.contains('\0')) {
             return bad("argv holds a zero byte");
         }
-        let odd = |name: &str, value: &str| {
+        let is_invalid = |name: &str, value: &str| {
             name.is_empty() || name.contains(['=', '\0']) || value.contains('\0')
         };
-        if let Some((name, _)) = self.env.iter().find(|(name, value)| odd(name, value)) {
+        if let Some((name, _)) = self.env.iter().find(|(name, value)| is_invalid(name, value)) {
             return Err(HostError::BadSpec {
                 reason: format!("env {name:?} is no name and value of an environment"),
             });
@@ -134,13 +134,13 @@ pub struct CommandStart {
     /// The digest of the arguments in the intent entry; the same key with another digest is an
     /// error.
     pub digest: String,
-    pub authority: ProgramOrigin,
+    pub origin: ProgramOrigin,
     pub spec: CommandSpec,
 }
 
 /// The OS user whose rights a program gets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Account {
+pub(crate) struct OsAccount {
     pub name: String,
     pub uid: u32,
     pub gid: u32,
@@ -150,12 +150,12 @@ pub(crate) struct Account {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Launch {
+pub(crate) struct LaunchSpec {
     pub program: PathBuf,
     pub argv: Vec<String>,
     pub env: BTreeMap<String, String>,
     pub cwd: Option<PathBuf>,
-    pub account: Account,
+    pub account: OsAccount,
     pub path: String,
     pub cgroup: Option<PathBuf>,
     pub parent: i32,
@@ -166,7 +166,7 @@ pub(crate) struct Launch {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ShimRequest {
-    pub launch: Launch,
+    pub launch: LaunchSpec,
     pub timeout_us: Option<u64>,
     pub grace_us: u64,
     pub output_bytes_max: u64,
@@ -183,10 +183,10 @@ pub(crate) struct ShimRequest {
 /// JSON, the input.
 pub(crate) fn write_frame<T: Serialize>(
     out: &mut impl Write,
-    what: &T,
+    header: &T,
     input: &[u8],
 ) -> io::Result<()> {
-    let json = Zeroizing::new(serde_json::to_vec(what)?);
+    let json = Zeroizing::new(serde_json::to_vec(header)?);
     out.write_all(&(json.len() as u64).to_le_bytes())?;
     out.write_all(&(input.len() as u64).to_le_bytes())?;
     out.write_all(&json)?;
@@ -239,14 +239,14 @@ mod tests {
     }
 
     #[test]
-    fn what_no_process_can_be_given_is_refused_before_anything_is_written() {
-        assert!(CommandSpec::new([""; 0]).check().is_err());
-        assert!(CommandSpec::new(["/bin/ls", "a\0b"]).check().is_err());
+    fn invalid_specs_fail_validation() {
+        assert!(CommandSpec::new([""; 0]).validate().is_err());
+        assert!(CommandSpec::new(["/bin/ls", "a\0b"]).validate().is_err());
         let mut spec = CommandSpec::new(["/bin/ls"]);
         spec.env.insert("A=B".into(), "c".into());
-        assert!(spec.check().is_err());
+        assert!(spec.validate().is_err());
         spec.env.clear();
         spec.cwd = Some("tmp".into());
-        assert!(spec.check().is_err());
+        assert!(spec.validate().is_err());
     }
 }

@@ -5,11 +5,11 @@
 //! the host for every question about a command; it starts nothing.
 
 use super::{
-    CommandEnd, CommandResult, CommandState, HostError, Inner,
-    capture::excerpt,
-    command::EndLine,
+    CommandEnd, CommandResult, CommandState, HostError, HostInner,
+    capture::read_excerpt,
+    command::JournalEndLine,
     journal::{CommandDir, Journal, JournalLine, JournalSummary},
-    process::ProcessMark,
+    process::ProcessIdentity,
     process_tree::ProcessTree,
     shim::wall_us,
 };
@@ -19,37 +19,40 @@ use std::{
 };
 use tiebeam_executor::journal::JournalStatus;
 use tiebeam_proto::report;
-use tiebeamd_store::durable::sync_names;
+use tiebeamd_store::durable::sync_folder_io;
 
 /// The command's state. Appends `lost` to the journal if its shim vanished.
-pub(super) fn state(inner: &Inner, place: &CommandDir) -> Result<CommandState, HostError> {
-    let summary = place.read()?;
-    if let Some(state) = settled(inner, place, &summary)? {
+pub(super) fn resolve_state(
+    inner: &HostInner,
+    dir: &CommandDir,
+) -> Result<CommandState, HostError> {
+    let summary = dir.read_summary()?;
+    if let Some(state) = recorded_state(inner, dir, &summary)? {
         return Ok(state);
     }
     // The shim is gone, so its last writes are visible. Read the journal again under the lock.
-    let mut journal = Journal::lock(place)?;
-    if let Some(state) = settled(inner, place, &journal.summary)? {
+    let mut journal = Journal::lock(dir)?;
+    if let Some(state) = recorded_state(inner, dir, &journal.summary)? {
         return Ok(state);
     }
-    let evidence = bury(&journal.summary);
+    let evidence = kill_leftovers(&journal.summary);
     journal.append(JournalLine::Lost { evidence: evidence.clone(), at_us: wall_us() })?;
     Ok(CommandState::Unknown { evidence })
 }
 
 /// The command's state; `None` if its shim vanished and the journal does not say so yet.
-fn settled(
-    inner: &Inner,
-    place: &CommandDir,
+fn recorded_state(
+    inner: &HostInner,
+    dir: &CommandDir,
     summary: &JournalSummary,
 ) -> Result<Option<CommandState>, HostError> {
-    Ok(Some(match summary.status(ProcessMark::runs) {
+    Ok(Some(match summary.status(ProcessIdentity::is_running) {
         JournalStatus::Vanished => return Ok(None),
         JournalStatus::NotStarted => CommandState::NotStarted,
         JournalStatus::Starting => CommandState::Starting,
         JournalStatus::Running => CommandState::Running,
         JournalStatus::Ended(end) => {
-            CommandState::Ended(report(inner, place, summary, end)?.into())
+            CommandState::Ended(build_command_end(inner, dir, summary, end)?.into())
         }
         JournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
         JournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
@@ -57,7 +60,7 @@ fn settled(
 }
 
 /// Kills what a vanished shim left and says what is known.
-fn bury(summary: &JournalSummary) -> String {
+fn kill_leftovers(summary: &JournalSummary) -> String {
     let Some((shim, cgroup, _)) = &summary.running else {
         return String::new();
     };
@@ -65,17 +68,17 @@ fn bury(summary: &JournalSummary) -> String {
         || "whether the program had been started is not known".to_owned(),
         |pid| format!("its program was process {pid}"),
     );
-    if !shim.of_this_boot() {
+    if !shim.is_from_current_boot() {
         return format!("the node was started again while the command ran; {program}");
     }
     let rest = match cgroup.as_ref().filter(|cgroup| cgroup.exists()) {
         Some(cgroup) => {
-            let tree = ProcessTree::left_by(Some(cgroup.clone()));
-            let (killed, immortal) = tree.end();
+            let tree = ProcessTree::from_cgroup(Some(cgroup.clone()));
+            let (killed, survivors) = tree.kill_and_reap();
             tree.remove();
-            match immortal {
+            match survivors {
                 0 => format!("{killed} processes of it were killed"),
-                _ => format!("{killed} processes of it were killed, {immortal} did not die"),
+                _ => format!("{killed} processes of it were killed, {survivors} did not die"),
             }
         }
         None => "without a cgroup what it had started cannot be found".to_owned(),
@@ -84,10 +87,13 @@ fn bury(summary: &JournalSummary) -> String {
 }
 
 /// The result of a command whose end is unknown: the evidence, and the output that was captured.
-pub(super) fn doubt(place: &CommandDir, evidence: String) -> Result<CommandEnd, HostError> {
-    let (path, summary) = (place.output(), place.read()?);
+pub(super) fn indeterminate_end(
+    dir: &CommandDir,
+    evidence: String,
+) -> Result<CommandEnd, HostError> {
+    let (path, summary) = (dir.output_path(), dir.read_summary()?);
     let bytes = fs::metadata(&path).map_or(0, |found| found.len());
-    let (output, truncated) = excerpt(&path, &place.output_end(), bytes, bytes)
+    let (output, truncated) = read_excerpt(&path, &dir.output_tail_path(), bytes, bytes)
         .map_err(HostError::file("read", &path))?;
     Ok(CommandEnd {
         started_us: summary.running.map_or(0, |(_, _, at_us)| at_us),
@@ -99,12 +105,12 @@ pub(super) fn doubt(place: &CommandDir, evidence: String) -> Result<CommandEnd, 
 }
 
 /// Voids an attempt that no shim has taken over. Only a daemon that has just started may do this.
-pub(super) fn void_orphan(place: &CommandDir) -> Result<(), HostError> {
-    if place.read()?.orphan().is_none() {
+pub(super) fn void_orphan(dir: &CommandDir) -> Result<(), HostError> {
+    if dir.read_summary()?.orphaned_attempt().is_none() {
         return Ok(());
     }
-    let mut journal = Journal::lock(place)?;
-    match journal.summary.orphan().map(str::to_owned) {
+    let mut journal = Journal::lock(dir)?;
+    match journal.summary.orphaned_attempt().map(str::to_owned) {
         Some(nonce) => {
             let why = "the daemon ended before the shim began".to_owned();
             journal.append(JournalLine::Void { nonce, why })
@@ -114,26 +120,26 @@ pub(super) fn void_orphan(place: &CommandDir) -> Result<(), HostError> {
 }
 
 /// Builds the command's result with an excerpt of its output. A long output becomes a blob.
-fn report(
-    inner: &Inner,
-    place: &CommandDir,
+fn build_command_end(
+    inner: &HostInner,
+    dir: &CommandDir,
     summary: &JournalSummary,
-    end: &EndLine,
+    end: &JournalEndLine,
 ) -> Result<CommandEnd, HostError> {
-    remove_cgroup_of_the_dead(summary);
-    let shown = |path: &Path| {
-        excerpt(path, &place.output_end(), end.kept_bytes, end.output_bytes)
+    remove_stale_cgroup(summary);
+    let excerpt_of = |path: &Path| {
+        read_excerpt(path, &dir.output_tail_path(), end.kept_bytes, end.output_bytes)
             .map_err(HostError::file("read", path))
     };
-    let own = place.output();
-    let (mut output, mut truncated) = shown(&own)?;
+    let own = dir.output_path();
+    let (mut output, mut truncated) = excerpt_of(&own)?;
     let mut blob = false;
     // An output becomes a blob only if the record lacks a part of it: it was truncated, or is not
     // UTF-8. A missing file was moved earlier.
     if truncated || output.contains(char::REPLACEMENT_CHARACTER) || !own.exists() {
-        let (path, there) = store_output(inner, place, end)?;
-        (output, truncated) = shown(&path)?;
-        blob = there;
+        let (path, is_blob) = store_output(inner, dir, end)?;
+        (output, truncated) = excerpt_of(&path)?;
+        blob = is_blob;
     }
     Ok(CommandEnd {
         result: end.result,
@@ -152,13 +158,13 @@ fn report(
 }
 
 /// A shim that was killed between its last line and the removal of its cgroup leaves it to us.
-pub(super) fn remove_cgroup_of_the_dead(summary: &JournalSummary) {
+pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
     if let Some((shim, Some(cgroup), _)) = &summary.running
         && cgroup.exists()
-        && !shim.runs()
+        && !shim.is_running()
     {
-        let tree = ProcessTree::left_by(Some(cgroup.clone()));
-        tree.end();
+        let tree = ProcessTree::from_cgroup(Some(cgroup.clone()));
+        tree.kill_and_reap();
         tree.remove();
     }
 }
@@ -166,15 +172,15 @@ pub(super) fn remove_cgroup_of_the_dead(summary: &JournalSummary) {
 /// Moves an output that the record cannot hold to the blobs. Returns where it is, and whether it
 /// is a blob. The shim has synced it; to do it again does nothing.
 fn store_output(
-    inner: &Inner,
-    place: &CommandDir,
-    end: &EndLine,
+    inner: &HostInner,
+    dir: &CommandDir,
+    end: &JournalEndLine,
 ) -> Result<(PathBuf, bool), HostError> {
-    let own = place.output();
+    let own = dir.output_path();
     let Some(digest) = &end.output_sha256 else { return Ok((own, false)) };
     let blob = inner.blobs.folder().join(digest);
-    let is_to_move = own.exists();
-    let there = match inner.blobs.move_in(digest, &place.job(), &own) {
+    let needs_move = own.exists();
+    let is_blob = match inner.blobs.import_output(digest, &dir.job_id(), &own) {
         Ok(there) => there,
         // The command's result is known, even if its output cannot be stored.
         Err(error) if own.exists() => {
@@ -184,29 +190,30 @@ fn store_output(
         }
         Err(error) => return Err(HostError::Blob(error)),
     };
-    if is_to_move {
-        sync_names(&place.folder).map_err(HostError::file("sync", &place.folder))?;
+    if needs_move {
+        sync_folder_io(&dir.folder).map_err(HostError::file("sync", &dir.folder))?;
     }
-    Ok((blob, there))
+    Ok((blob, is_blob))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ExecPolicy, Host};
+    use crate::{CommandHost, ExecPolicy};
     use sha2::{Digest, Sha256};
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     #[test]
-    fn what_the_record_has_not_whole_is_a_blob() {
-        let data = Folder::new();
-        let (host, _) = Host::open(data.path(), "/none".into(), ExecPolicy::default()).unwrap();
-        let told = |key: &str, kept: &[u8], output_bytes: usize| {
-            let place = CommandDir::new(&data.path().join("journal"), "11.1", key).unwrap();
-            place.create().unwrap();
-            fs::write(place.output(), kept).unwrap();
+    fn incomplete_excerpt_makes_the_output_a_blob() {
+        let data = ScratchFolder::new();
+        let (host, _) =
+            CommandHost::open(data.path(), "/none".into(), ExecPolicy::default()).unwrap();
+        let end_flags = |key: &str, kept: &[u8], output_bytes: usize| {
+            let dir = CommandDir::new(&data.path().join("journal"), "11.1", key).unwrap();
+            dir.create().unwrap();
+            fs::write(dir.output_path(), kept).unwrap();
             let digest = tiebeam_proto::canonical::hex(&Sha256::digest(kept));
-            let end = EndLine {
+            let end = JournalEndLine {
                 result: CommandResult::Ok,
                 status: Some(0),
                 signal: None,
@@ -217,18 +224,21 @@ mod tests {
                 output_sha256: Some(digest.clone()),
                 evidence: None,
             };
-            Journal::lock(&place).unwrap().append(JournalLine::Ended(Box::new(end))).unwrap();
-            let first = state(&host.inner, &place).unwrap();
-            assert_eq!(state(&host.inner, &place).unwrap(), first, "asked again");
+            Journal::lock(&dir).unwrap().append(JournalLine::Ended(Box::new(end))).unwrap();
+            let first = resolve_state(&host.inner, &dir).unwrap();
+            assert_eq!(resolve_state(&host.inner, &dir).unwrap(), first, "asked again");
             let CommandState::Ended(end) = &first else { panic!("{first:?}") };
-            assert_eq!(end.blob, host.blobs().piece(&digest, 0).is_ok_and(|blob| blob == kept));
+            assert_eq!(
+                end.blob,
+                host.blobs().read_chunk(&digest, 0).is_ok_and(|blob| blob == kept)
+            );
             (end.truncated, end.blob)
         };
-        assert_eq!(told("text", &[b'x'; 60_000], 60_000), (false, false));
-        assert_eq!(told("long", &[b'x'; 70_000], 70_000), (true, true));
-        assert_eq!(told("limited", &[b'x'; 1000], 90_000), (true, true));
+        assert_eq!(end_flags("text", &[b'x'; 60_000], 60_000), (false, false));
+        assert_eq!(end_flags("long", &[b'x'; 70_000], 70_000), (true, true));
+        assert_eq!(end_flags("limited", &[b'x'; 1000], 90_000), (true, true));
         // No text: as one it has three times as many bytes.
-        assert_eq!(told("binary", &[0xff; 60_000], 60_000), (true, true));
-        assert_eq!(told("latin-1", b"Gr\xfc\xdfe", 5), (false, true));
+        assert_eq!(end_flags("binary", &[0xff; 60_000], 60_000), (true, true));
+        assert_eq!(end_flags("latin-1", b"Gr\xfc\xdfe", 5), (false, true));
     }
 }

@@ -3,23 +3,23 @@
 //!
 //! Owns `<journal>/<job>/<key>/` and the file `journal` in it: checksummed JSON lines, appended
 //! under an exclusive lock and synced. What the lines mean and what may follow from them is in
-//! [`tiebeam_executor::journal`]. It starts nothing and signals nothing.
+//! [`tiebeam_executor::journal_path`]. It starts nothing and signals nothing.
 
-use super::{HostError, process::ProcessMark};
+use super::{HostError, process::ProcessIdentity};
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
-use tiebeamd_store::durable::{self, sync_names};
+use tiebeamd_store::durable::{self, sync_folder_io};
 
 /// Bytes of a journal file that are read: a life has about ten lines, none longer than 8 KiB.
 const JOURNAL_BYTES_MAX: u64 = 1 << 20;
 
 /// A line of a journal of this node.
-pub type JournalLine = tiebeam_executor::journal::JournalLine<ProcessMark>;
-pub type JournalSummary = tiebeam_executor::journal::JournalSummary<ProcessMark>;
+pub type JournalLine = tiebeam_executor::journal::JournalLine<ProcessIdentity>;
+pub type JournalSummary = tiebeam_executor::journal::JournalSummary<ProcessIdentity>;
 
 /// The folder of one command.
 #[derive(Clone, Debug)]
@@ -35,11 +35,11 @@ impl CommandDir {
     /// [`HostError::BadName`] unless the id is `<number>.<number>` and the key 1 to 64 of
     /// `a-z 0-9 . _ -` and more than dots.
     pub fn new(journal: &Path, job: &str, key: &str) -> Result<CommandDir, HostError> {
-        if !is_job(job) {
-            return Err(HostError::BadName { what: "job id", text: clip(job) });
+        if !is_job_id(job) {
+            return Err(HostError::BadName { what: "job id", text: truncate_name(job) });
         }
-        if !is_key(key) {
-            return Err(HostError::BadName { what: "command key", text: clip(key) });
+        if !is_command_key(key) {
+            return Err(HostError::BadName { what: "command key", text: truncate_name(key) });
         }
         Ok(CommandDir { folder: journal.join(job).join(key) })
     }
@@ -54,33 +54,33 @@ impl CommandDir {
     }
 
     /// The job's id.
-    pub fn job(&self) -> String {
+    pub fn job_id(&self) -> String {
         let job = self.folder.parent().and_then(Path::file_name).unwrap_or_default();
         job.to_string_lossy().into_owned()
     }
 
     /// The journal's file.
-    pub fn journal(&self) -> PathBuf {
+    pub fn journal_path(&self) -> PathBuf {
         self.folder.join("journal")
     }
 
     /// The file with the program's output, up to its limit.
-    pub fn output(&self) -> PathBuf {
+    pub fn output_path(&self) -> PathBuf {
         self.folder.join("output")
     }
 
     /// The last bytes of what lies beyond the limit.
-    pub fn output_end(&self) -> PathBuf {
+    pub fn output_tail_path(&self) -> PathBuf {
         self.folder.join("output.end")
     }
 
     /// Exists if somebody asked for a stop.
-    pub fn stop(&self) -> PathBuf {
+    pub fn stop_marker_path(&self) -> PathBuf {
         self.folder.join("stop")
     }
 
     /// The file with the error of a failed start. It is blank or absent otherwise.
-    pub fn launch(&self) -> PathBuf {
+    pub fn launch_error_path(&self) -> PathBuf {
         self.folder.join("launch")
     }
 
@@ -91,8 +91,8 @@ impl CommandDir {
 
     /// Reads the summary without the lock. What it says may be overtaken at once; only a decision
     /// under [`Journal::lock`] counts.
-    pub fn read(&self) -> Result<JournalSummary, HostError> {
-        let path = self.journal();
+    pub fn read_summary(&self) -> Result<JournalSummary, HostError> {
+        let path = self.journal_path();
         match File::open(&path) {
             Ok(mut file) => {
                 read_summary(&mut file).map(|read| read.0).map_err(HostError::file("read", &path))
@@ -109,15 +109,15 @@ pub struct Journal {
     file: File,
     path: PathBuf,
     /// The length of the complete lines. Anything after them is a torn write.
-    whole: u64,
+    valid_len: u64,
     pub summary: JournalSummary,
 }
 
 impl Journal {
     /// Locks and reads the journal of a place, whose folder must exist. Blocks while the other
     /// side writes a line.
-    pub fn lock(place: &CommandDir) -> Result<Journal, HostError> {
-        let path = place.journal();
+    pub fn lock(dir: &CommandDir) -> Result<Journal, HostError> {
+        let path = dir.journal_path();
         let mut file = OpenOptions::new()
             .read(true)
             .append(true)
@@ -126,8 +126,9 @@ impl Journal {
             .open(&path)
             .map_err(HostError::file("open", &path))?;
         file.lock().map_err(HostError::file("lock", &path))?;
-        let (summary, whole) = read_summary(&mut file).map_err(HostError::file("read", &path))?;
-        Ok(Journal { file, path, whole, summary })
+        let (summary, valid_len) =
+            read_summary(&mut file).map_err(HostError::file("read", &path))?;
+        Ok(Journal { file, path, valid_len, summary })
     }
 
     /// Appends a line and syncs it: when this returns it outlives a power cut. After an error
@@ -136,7 +137,7 @@ impl Journal {
         self.write(&line).map_err(HostError::file("append to", &self.path))?;
         if let Err(error) = self.sync() {
             // Remove the unsynced line, which a later reader would take for durable.
-            let _ = self.file.set_len(self.whole);
+            let _ = self.file.set_len(self.valid_len);
             return Err(error);
         }
         self.advance(line)
@@ -145,25 +146,25 @@ impl Journal {
     /// Makes what was written durable, and with the first line the file's name.
     fn sync(&self) -> Result<(), HostError> {
         self.file.sync_data().map_err(HostError::file("sync", &self.path))?;
-        match self.path.parent().filter(|_| self.whole == 0) {
-            Some(folder) => sync_names(folder).map_err(HostError::file("sync", folder)),
+        match self.path.parent().filter(|_| self.valid_len == 0) {
+            Some(folder) => sync_folder_io(folder).map_err(HostError::file("sync", folder)),
             None => Ok(()),
         }
     }
 
     /// Appends a line that outlives this process and the daemon, but not a power cut.
-    pub fn note(&mut self, line: JournalLine) -> Result<(), HostError> {
+    pub fn append_unsynced(&mut self, line: JournalLine) -> Result<(), HostError> {
         self.write(&line).map_err(HostError::file("append to", &self.path))?;
         self.advance(line)
     }
 
     fn write(&mut self, line: &JournalLine) -> io::Result<()> {
         let bytes = tiebeam_executor::journal::encode(line).map_err(io::Error::other)?;
-        if self.file.metadata()?.len() != self.whole {
-            self.file.set_len(self.whole)?;
+        if self.file.metadata()?.len() != self.valid_len {
+            self.file.set_len(self.valid_len)?;
         }
         if let Err(error) = self.file.write_all(&bytes) {
-            let _ = self.file.set_len(self.whole);
+            let _ = self.file.set_len(self.valid_len);
             return Err(error);
         }
         Ok(())
@@ -171,8 +172,8 @@ impl Journal {
 
     fn advance(&mut self, line: JournalLine) -> Result<(), HostError> {
         let length = self.file.metadata().map_err(HostError::file("read", &self.path))?.len();
-        self.whole = length;
-        self.summary.take(line);
+        self.valid_len = length;
+        self.summary.add_line(line);
         Ok(())
     }
 }
@@ -190,8 +191,8 @@ pub(crate) fn make_folder(folder: &Path) -> io::Result<()> {
 }
 
 /// The names of the folders in a folder, sorted; none if it does not exist.
-pub(crate) fn folders(of: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(of) {
+pub(crate) fn list_subdirs(parent: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(parent) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
@@ -206,7 +207,7 @@ pub(crate) fn folders(of: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Whether this is a job id as the journal takes it: `<node>.<sequence>`.
-pub(crate) fn is_job(text: &str) -> bool {
+pub(crate) fn is_job_id(text: &str) -> bool {
     let number = |part: &str| {
         (1..=20).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
     };
@@ -214,14 +215,14 @@ pub(crate) fn is_job(text: &str) -> bool {
 }
 
 /// Whether this is a command's key as the journal takes it.
-pub(crate) fn is_key(text: &str) -> bool {
+pub(crate) fn is_command_key(text: &str) -> bool {
     let allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-');
     (1..=64).contains(&text.len())
         && text.bytes().all(allowed)
         && text.bytes().any(|byte| byte != b'.')
 }
 
-fn clip(text: &str) -> String {
+fn truncate_name(text: &str) -> String {
     text.chars().take(80).collect()
 }
 
@@ -243,8 +244,8 @@ mod tests {
         for key in ["", ".", "..", "...", "a/b", "A", "a b", "a\0", "ä", long.as_str()] {
             assert!(CommandDir::new(journal, "11.1", key).is_err(), "{key:?}");
         }
-        let place = CommandDir::new(journal, "11.48213", "node-11.run_2").unwrap();
-        assert_eq!(place.folder, Path::new("/j/11.48213/node-11.run_2"));
+        let dir = CommandDir::new(journal, "11.48213", "node-11.run_2").unwrap();
+        assert_eq!(dir.folder, Path::new("/j/11.48213/node-11.run_2"));
     }
 
     #[test]
@@ -252,15 +253,15 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tiebeam-journal-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        let place = CommandDir::new(&folder, "11.1", "k").unwrap();
-        place.create().unwrap();
-        Journal::lock(&place).unwrap().append(intent("a")).unwrap();
-        let mut file = OpenOptions::new().append(true).open(place.journal()).unwrap();
+        let dir = CommandDir::new(&folder, "11.1", "k").unwrap();
+        dir.create().unwrap();
+        Journal::lock(&dir).unwrap().append(intent("a")).unwrap();
+        let mut file = OpenOptions::new().append(true).open(dir.journal_path()).unwrap();
         file.write_all(b"0000 {\"line\":\"refu").unwrap();
-        let mut journal = Journal::lock(&place).unwrap();
-        assert!(journal.summary.awaits("a"));
+        let mut journal = Journal::lock(&dir).unwrap();
+        assert!(journal.summary.is_pending("a"));
         journal.append(JournalLine::Void { nonce: "a".into(), why: "x".into() }).unwrap();
-        let summary = place.read().unwrap();
+        let summary = dir.read_summary().unwrap();
         assert_eq!((summary.intent, summary.damaged), (None, 0));
         fs::remove_dir_all(&folder).unwrap();
     }
@@ -270,11 +271,11 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tiebeam-unsynced-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        let place = CommandDir::new(&folder, "11.1", "k").unwrap();
-        place.create().unwrap();
-        let mut journal = Journal::lock(&place).unwrap();
+        let dir = CommandDir::new(&folder, "11.1", "k").unwrap();
+        dir.create().unwrap();
+        let mut journal = Journal::lock(&dir).unwrap();
         // What has another name by now cannot be synced.
-        fs::rename(&place.folder, folder.join("moved")).unwrap();
+        fs::rename(&dir.folder, folder.join("moved")).unwrap();
         assert!(journal.append(intent("a")).is_err());
         assert!(fs::read(folder.join("moved/journal")).unwrap().is_empty());
         fs::remove_dir_all(&folder).unwrap();

@@ -25,8 +25,8 @@ mod capture;
 mod command;
 mod command_state;
 mod error;
+mod exec_program;
 mod journal;
-mod launch;
 pub mod open_files;
 mod policy;
 mod process;
@@ -39,8 +39,8 @@ mod tests;
 
 pub use capture::EXCERPT_BYTES;
 pub use command::{
-    CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, Fence, OUTPUT_BYTES_MAX,
-    ProgramOrigin, STDIN_BYTES_MAX, STOP_GRACE_US,
+    CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, FenceResult,
+    OUTPUT_BYTES_MAX, ProgramOrigin, STDIN_BYTES_MAX, STOP_GRACE_US,
 };
 pub use error::HostError;
 pub use policy::ExecPolicy;
@@ -48,7 +48,7 @@ pub use shim::{SHIM_ARGUMENT, shim_main};
 pub use tiebeamd_store::crash_point::crash_point;
 
 use arc_swap::ArcSwap;
-use journal::{CommandDir, Journal, JournalLine, folders, make_folder};
+use journal::{CommandDir, Journal, JournalLine, list_subdirs, make_folder};
 use rustix::process::Signal;
 use std::{
     collections::BTreeSet,
@@ -58,19 +58,19 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicUsize},
     time::Duration,
 };
-use tiebeamd_store::blobs::Blobs;
-use tiebeamd_store::durable::sync_names;
+use tiebeamd_store::blobs::BlobStore;
+use tiebeamd_store::durable::sync_folder_io;
 
 /// Commands that a node runs at once: each is a shim, a program and two pipes.
 pub const COMMANDS_MAX: usize = 256;
 /// Time that an archived job's entries stay, microseconds.
-pub const JOURNAL_AGE_US: i64 = 7 * 24 * 3600 * 1_000_000;
-/// Bytes of one [`Host::tail`].
+pub const JOURNAL_RETENTION_US: i64 = 7 * 24 * 3600 * 1_000_000;
+/// Bytes of one [`CommandHost::tail`].
 pub const TAIL_BYTES: usize = 64 << 10;
 /// How often a shim that has not begun is looked for.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Pause before an attempt is voided again for which the disk had no room.
-const VOID_AGAIN: Duration = Duration::from_secs(1);
+const VOID_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A command that the journal held when the daemon started.
 #[derive(Clone, Debug, PartialEq)]
@@ -86,12 +86,12 @@ pub struct RecoveredCommand {
 }
 
 /// Where a command was when the daemon started. What an ended one printed is read on demand
-/// ([`Host::wait`]): there may be a week of them.
+/// ([`CommandHost::wait`]): there may be a week of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveredState {
     /// Nothing of it has run; it may be started.
     NotStarted,
-    /// Its shim lives: [`Host::wait`] attaches to it.
+    /// Its shim lives: [`CommandHost::wait`] attaches to it.
     Running,
     /// It ended.
     Ended,
@@ -115,13 +115,13 @@ pub struct OutputChunk {
 
 /// The commands of this node. A clone is the same host.
 #[derive(Clone)]
-pub struct Host {
-    inner: Arc<Inner>,
+pub struct CommandHost {
+    inner: Arc<HostInner>,
 }
 
-struct Inner {
+struct HostInner {
     journal: PathBuf,
-    blobs: Blobs,
+    blobs: BlobStore,
     shim: PathBuf,
     policy: ArcSwap<ExecPolicy>,
     /// Shims that this daemon started and that have not ended.
@@ -130,7 +130,7 @@ struct Inner {
     orphans: Mutex<BTreeSet<PathBuf>>,
 }
 
-impl Host {
+impl CommandHost {
     /// Opens the journal in `data` and finds out about every command in it. What an earlier
     /// daemon had begun to start and no shim has taken over is voided here.
     ///
@@ -144,12 +144,12 @@ impl Host {
         data: &Path,
         shim: PathBuf,
         policy: ExecPolicy,
-    ) -> Result<(Host, Vec<RecoveredCommand>), HostError> {
+    ) -> Result<(CommandHost, Vec<RecoveredCommand>), HostError> {
         // The shim works in another folder.
         let data = &std::path::absolute(data).map_err(HostError::file("resolve", data))?;
-        let inner = Inner {
+        let inner = HostInner {
             journal: data.join("journal"),
-            blobs: Blobs::of(data),
+            blobs: BlobStore::new(data),
             shim,
             policy: ArcSwap::from_pointee(policy),
             shims: AtomicUsize::new(0),
@@ -159,12 +159,12 @@ impl Host {
             make_folder(folder).map_err(HostError::file("make the folder", folder))?;
         }
         inner.blobs.clear_unfinished().map_err(HostError::Blob)?;
-        let found = inner.find_all()?;
-        Ok((Host { inner: Arc::new(inner) }, found))
+        let found = inner.recover_all()?;
+        Ok((CommandHost { inner: Arc::new(inner) }, found))
     }
 
     /// The whole outputs that records do not hold.
-    pub fn blobs(&self) -> &Blobs {
+    pub fn blobs(&self) -> &BlobStore {
         &self.inner.blobs
     }
 
@@ -191,7 +191,7 @@ impl Host {
     /// # Errors
     /// The command did not run after every error but [`HostError::Unknown`].
     pub async fn start(&self, command: CommandStart) -> Result<(), HostError> {
-        self.blocking(move |inner| start::start(inner, &command)).await
+        self.run_blocking(move |inner| start::start_command(inner, &command)).await
     }
 
     /// Waits until a command ends, whichever daemon started it. A refused one and one of which
@@ -200,27 +200,29 @@ impl Host {
     /// # Errors
     /// [`HostError::NotStarted`], or a journal that cannot be read.
     pub async fn wait(&self, job: &str, key: &str) -> Result<CommandEnd, HostError> {
-        let place = self.place(job, key)?;
+        let dir = self.command_dir(job, key)?;
         loop {
-            match self.state(place.clone()).await? {
+            match self.state(dir.clone()).await? {
                 CommandState::Ended(end) => return Ok(*end),
                 CommandState::Refused { why } => {
                     return Ok(CommandEnd::without_run(CommandResult::Refused, why));
                 }
                 CommandState::Unknown { evidence } => {
-                    return self.blocking(move |_| command_state::doubt(&place, evidence)).await;
+                    return self
+                        .run_blocking(move |_| command_state::indeterminate_end(&dir, evidence))
+                        .await;
                 }
                 CommandState::NotStarted => {
                     return Err(HostError::NotStarted { job: job.into(), key: key.into() });
                 }
                 CommandState::Starting => tokio::time::sleep(POLL_INTERVAL).await,
-                CommandState::Running => self.shim_exited(&place).await?,
+                CommandState::Running => self.wait_for_shim_exit(&dir).await?,
             }
         }
     }
 
-    async fn shim_exited(&self, place: &CommandDir) -> Result<(), HostError> {
-        let Some((shim, ..)) = place.read()?.running else {
+    async fn wait_for_shim_exit(&self, dir: &CommandDir) -> Result<(), HostError> {
+        let Some((shim, ..)) = dir.read_summary()?.running else {
             return Ok(());
         };
         let pid = shim.pid;
@@ -231,53 +233,53 @@ impl Host {
     /// Where a command is. Finds out about a shim that vanished. Of one that an earlier daemon had
     /// begun to start, it tells when the disk has room to void that: no shim will come.
     pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, HostError> {
-        let place = self.place(job, key)?;
+        let dir = self.command_dir(job, key)?;
         loop {
-            let state = self.state(place.clone()).await?;
-            if state != CommandState::Starting || !self.inner.orphans().contains(&place.folder) {
+            let state = self.state(dir.clone()).await?;
+            if state != CommandState::Starting || !self.inner.orphans().contains(&dir.folder) {
                 return Ok(state);
             }
-            tokio::time::sleep(VOID_AGAIN).await;
+            tokio::time::sleep(VOID_RETRY_DELAY).await;
         }
     }
 
-    async fn state(&self, place: CommandDir) -> Result<CommandState, HostError> {
-        self.blocking(move |inner| {
-            inner.void_again(&place);
-            command_state::state(inner, &place)
+    async fn state(&self, dir: CommandDir) -> Result<CommandState, HostError> {
+        self.run_blocking(move |inner| {
+            inner.retry_void(&dir);
+            command_state::resolve_state(inner, &dir)
         })
         .await
     }
 
     /// Asks a command to end: SIGTERM to its tree, SIGKILL after the grace. Its end is
     /// `cancelled`, or `failed` if there is no room to note who asked. One that has ended stays as
-    /// it is; one that has not started is left for [`Host::fence`]. Returns at once;
-    /// [`Host::wait`] tells when it is over.
+    /// it is; one that has not started is left for [`CommandHost::fence_command`]. Returns at once;
+    /// [`CommandHost::wait`] tells when it is over.
     pub async fn stop(&self, job: &str, key: &str) -> Result<(), HostError> {
-        let place = self.place(job, key)?;
-        self.blocking(move |_| stop(&place)).await
+        let dir = self.command_dir(job, key)?;
+        self.run_blocking(move |_| stop_command(&dir)).await
     }
 
     /// Gives a command up: one that has not run can, from now on, never run here. The answer is
-    /// durable. `why` is what a later [`Host::start`] is told.
+    /// durable. `why` is what a later [`CommandHost::start`] is told.
     pub async fn fence(
         &self,
         job: &str,
         key: &str,
         epoch: u64,
         why: &str,
-    ) -> Result<Fence, HostError> {
-        let place = self.place(job, key)?;
+    ) -> Result<FenceResult, HostError> {
+        let dir = self.command_dir(job, key)?;
         let why = why.to_owned();
-        self.blocking(move |inner| fence(inner, &place, epoch, why)).await
+        self.run_blocking(move |inner| fence_command(inner, &dir, epoch, why)).await
     }
 
     /// New output from an offset on, at most [`TAIL_BYTES`]; nothing if there is none yet.
     pub async fn tail(&self, job: &str, key: &str, offset: u64) -> Result<OutputChunk, HostError> {
-        let place = self.place(job, key)?;
-        self.blocking(move |inner| {
-            let path = inner.output_path(&place, &place.read()?);
-            let bytes = capture::read_part(&path, offset, TAIL_BYTES)
+        let dir = self.command_dir(job, key)?;
+        self.run_blocking(move |inner| {
+            let path = inner.output_path(&dir, &dir.read_summary()?);
+            let bytes = capture::read_range(&path, offset, TAIL_BYTES)
                 .map_err(HostError::file("read", &path))?;
             Ok(OutputChunk { offset: offset + bytes.len() as u64, bytes })
         })
@@ -286,37 +288,38 @@ impl Host {
 
     /// The newest output, at most `bytes_max` bytes, and the offset at which it ends: all that is
     /// kept of it so far. Nothing if there is none yet.
-    pub async fn newest(
+    pub async fn latest_output(
         &self,
         job: &str,
         key: &str,
         bytes_max: usize,
     ) -> Result<OutputChunk, HostError> {
-        let place = self.place(job, key)?;
-        self.blocking(move |inner| {
-            let path = inner.output_path(&place, &place.read()?);
-            let kept = fs::metadata(&path).map_or(0, |file| file.len());
-            let from = kept.saturating_sub(bytes_max as u64);
-            let bytes = capture::read_part(&path, from, bytes_max)
+        let dir = self.command_dir(job, key)?;
+        self.run_blocking(move |inner| {
+            let path = inner.output_path(&dir, &dir.read_summary()?);
+            let stored = fs::metadata(&path).map_or(0, |file| file.len());
+            let from = stored.saturating_sub(bytes_max as u64);
+            let bytes = capture::read_range(&path, from, bytes_max)
                 .map_err(HostError::file("read", &path))?;
             Ok(OutputChunk { offset: from + bytes.len() as u64, bytes })
         })
         .await
     }
 
-    /// Drops the entries of jobs that were archived [`JOURNAL_AGE_US`] ago. `archived_us` gives
+    /// Drops the entries of jobs that were archived [`JOURNAL_RETENTION_US`] ago. `archived_us` gives
     /// the time at which this node applied a job's archive; `None` keeps the job. Returns how
     /// many jobs were dropped; one that cannot be dropped keeps no other. Blocks on the disk.
-    pub fn sweep(
+    pub fn prune_journals(
         &self,
         now_us: i64,
         archived_us: impl Fn(&str) -> Option<i64>,
     ) -> Result<usize, HostError> {
         let journal = &self.inner.journal;
-        let jobs = folders(journal).map_err(HostError::file("list", journal))?;
+        let jobs = list_subdirs(journal).map_err(HostError::file("list", journal))?;
         let mut dropped = 0;
-        for job in jobs.iter().filter(|job| journal::is_job(job)) {
-            let old = archived_us(job).is_some_and(|at| now_us.saturating_sub(at) > JOURNAL_AGE_US);
+        for job in jobs.iter().filter(|job| journal::is_job_id(job)) {
+            let old =
+                archived_us(job).is_some_and(|at| now_us.saturating_sub(at) > JOURNAL_RETENTION_US);
             match old.then(|| self.inner.drop_job(job)) {
                 Some(Ok(true)) => dropped += 1,
                 Some(Err(error)) => {
@@ -326,47 +329,48 @@ impl Host {
             }
         }
         if dropped > 0 {
-            sync_names(journal).map_err(HostError::file("sync", journal))?;
+            sync_folder_io(journal).map_err(HostError::file("sync", journal))?;
         }
         Ok(dropped)
     }
 
     /// When something was last written to the journals of this job, in microseconds since 1970;
     /// `None` if it has none. Blocks on the disk.
-    pub fn written_us(&self, job: &str) -> Option<i64> {
+    pub fn last_write_us(&self, job: &str) -> Option<i64> {
         let folder = self.inner.journal.join(job);
-        let keys = folders(&folder).ok()?;
-        let journals = keys.iter().filter_map(|key| Some(self.place(job, key).ok()?.journal()));
+        let keys = list_subdirs(&folder).ok()?;
+        let journals =
+            keys.iter().filter_map(|key| Some(self.command_dir(job, key).ok()?.journal_path()));
         let written = journals.chain([folder]).filter_map(|path| fs::metadata(path).ok());
         written.map(|file| file.mtime().saturating_mul(1_000_000)).max()
     }
 
-    fn place(&self, job: &str, key: &str) -> Result<CommandDir, HostError> {
+    fn command_dir(&self, job: &str, key: &str) -> Result<CommandDir, HostError> {
         CommandDir::new(&self.inner.journal, job, key)
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Arc<Inner>) -> Result<T, HostError> + Send + 'static,
+        work: impl FnOnce(&Arc<HostInner>) -> Result<T, HostError> + Send + 'static,
     ) -> Result<T, HostError> {
         let inner = Arc::clone(&self.inner);
         tokio::task::spawn_blocking(move || work(&inner)).await.map_err(|_| HostError::Stopping)?
     }
 }
 
-impl Inner {
-    fn find_all(&self) -> Result<Vec<RecoveredCommand>, HostError> {
+impl HostInner {
+    fn recover_all(&self) -> Result<Vec<RecoveredCommand>, HostError> {
         let mut found = Vec::new();
-        for job in folders(&self.journal).map_err(HostError::file("list", &self.journal))? {
+        for job in list_subdirs(&self.journal).map_err(HostError::file("list", &self.journal))? {
             let folder = self.journal.join(&job);
-            for key in folders(&folder).map_err(HostError::file("list", &folder))? {
-                let Ok(place) = CommandDir::new(&self.journal, &job, &key) else {
+            for key in list_subdirs(&folder).map_err(HostError::file("list", &folder))? {
+                let Ok(dir) = CommandDir::new(&self.journal, &job, &key) else {
                     tracing::warn!(folder = %folder.display(), key, "no command's folder");
                     continue;
                 };
                 // A full disk or one bad file keeps nobody from starting: who asks for the command
                 // looks again.
-                let (epoch, state) = self.find(&place).unwrap_or_else(|error| {
+                let (epoch, state) = self.recover_command(&dir).unwrap_or_else(|error| {
                     let evidence = error.chain();
                     tracing::warn!(job, key, evidence, "what became of a command is not known");
                     (0, RecoveredState::Unknown { evidence })
@@ -377,13 +381,13 @@ impl Inner {
         Ok(found)
     }
 
-    fn find(&self, place: &CommandDir) -> Result<(u64, RecoveredState), HostError> {
-        command_state::void_orphan(place).inspect_err(|_| {
-            self.orphans().insert(place.folder.clone());
+    fn recover_command(&self, dir: &CommandDir) -> Result<(u64, RecoveredState), HostError> {
+        command_state::void_orphan(dir).inspect_err(|_| {
+            self.orphans().insert(dir.folder.clone());
         })?;
-        let summary = place.read()?;
+        let summary = dir.read_summary()?;
         let epoch = summary.intent.as_ref().map_or(0, |intent| intent.1);
-        Ok((epoch, self.found_state(place, &summary)?))
+        Ok((epoch, self.recovered_state(dir, &summary)?))
     }
 
     fn orphans(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
@@ -391,24 +395,24 @@ impl Inner {
     }
 
     /// Voids what could not be voided when this daemon started.
-    fn void_again(&self, place: &CommandDir) {
+    fn retry_void(&self, dir: &CommandDir) {
         // Locked to the end: the next attempt is this daemon's own.
         let mut orphans = self.orphans();
-        if orphans.contains(&place.folder) && command_state::void_orphan(place).is_ok() {
-            orphans.remove(&place.folder);
+        if orphans.contains(&dir.folder) && command_state::void_orphan(dir).is_ok() {
+            orphans.remove(&dir.folder);
         }
     }
 
-    fn found_state(
+    fn recovered_state(
         &self,
-        place: &CommandDir,
+        dir: &CommandDir,
         summary: &journal::JournalSummary,
     ) -> Result<RecoveredState, HostError> {
         if summary.ended.is_some() {
-            command_state::remove_cgroup_of_the_dead(summary);
+            command_state::remove_stale_cgroup(summary);
             return Ok(RecoveredState::Ended);
         }
-        Ok(match command_state::state(self, place)? {
+        Ok(match command_state::resolve_state(self, dir)? {
             CommandState::NotStarted | CommandState::Starting => RecoveredState::NotStarted,
             CommandState::Running => RecoveredState::Running,
             CommandState::Ended(_) => RecoveredState::Ended,
@@ -419,7 +423,7 @@ impl Inner {
 
     /// Removes the entries of a job; false if a shim of it lives.
     fn drop_job(&self, job: &str) -> Result<bool, HostError> {
-        let runs = self.any_runs(job)?;
+        let runs = self.has_running_shim(job)?;
         if !runs {
             let folder = self.journal.join(job);
             fs::remove_dir_all(&folder).map_err(HostError::file("remove", &folder))?;
@@ -428,13 +432,13 @@ impl Inner {
     }
 
     /// Whether a shim of this job lives.
-    fn any_runs(&self, job: &str) -> Result<bool, HostError> {
+    fn has_running_shim(&self, job: &str) -> Result<bool, HostError> {
         let folder = self.journal.join(job);
-        for key in folders(&folder).map_err(HostError::file("list", &folder))? {
-            let Ok(place) = CommandDir::new(&self.journal, job, &key) else {
+        for key in list_subdirs(&folder).map_err(HostError::file("list", &folder))? {
+            let Ok(dir) = CommandDir::new(&self.journal, job, &key) else {
                 continue;
             };
-            if place.read()?.running.is_some_and(|(shim, ..)| shim.runs()) {
+            if dir.read_summary()?.running.is_some_and(|(shim, ..)| shim.is_running()) {
                 return Ok(true);
             }
         }
@@ -442,8 +446,8 @@ impl Inner {
     }
 
     /// Where a command's output is: in its folder, or among the blobs.
-    fn output_path(&self, place: &CommandDir, summary: &journal::JournalSummary) -> PathBuf {
-        let own = place.output();
+    fn output_path(&self, dir: &CommandDir, summary: &journal::JournalSummary) -> PathBuf {
+        let own = dir.output_path();
         let digest = summary.ended.as_ref().and_then(|end| end.output_sha256.as_ref());
         match digest {
             Some(digest) if !own.exists() => self.blobs.folder().join(digest),
@@ -452,40 +456,45 @@ impl Inner {
     }
 }
 
-fn stop(place: &CommandDir) -> Result<(), HostError> {
-    let summary = place.read()?;
+fn stop_command(dir: &CommandDir) -> Result<(), HostError> {
+    let summary = dir.read_summary()?;
     if !summary.may_stop() {
         return Ok(());
     }
     // First the file, then the look at the journal: a shim that begins does it the other way
     // round, so one of the two sees the other.
-    let path = place.stop();
-    let asked = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
+    let path = dir.stop_marker_path();
+    let marker = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
     // Without the file, on a full disk say, the command is stopped all the same: it ends as one
     // that somebody else stopped.
-    if let Some((shim, ..)) = place.read()?.running {
+    if let Some((shim, ..)) = dir.read_summary()?.running {
         let signal = |source| HostError::Process { operation: "signal", pid: shim.pid, source };
         shim.signal(Signal::TERM).map(drop).map_err(signal)?;
     }
-    asked.map(drop).map_err(HostError::file("write", &path))
+    marker.map(drop).map_err(HostError::file("write", &path))
 }
 
-fn fence(inner: &Inner, place: &CommandDir, epoch: u64, why: String) -> Result<Fence, HostError> {
-    place.create()?;
+fn fence_command(
+    inner: &HostInner,
+    dir: &CommandDir,
+    epoch: u64,
+    why: String,
+) -> Result<FenceResult, HostError> {
+    dir.create()?;
     {
-        let mut journal = Journal::lock(place)?;
+        let mut journal = Journal::lock(dir)?;
         if journal.summary.may_refuse() {
             journal.append(JournalLine::Refused { epoch, why, at_us: shim::wall_us() })?;
         }
     }
-    Ok(match command_state::state(inner, place)? {
-        CommandState::Ended(end) => Fence::Ended(end),
-        CommandState::Unknown { evidence } => Fence::Unknown { evidence },
-        CommandState::Running => Fence::Started,
-        CommandState::Refused { .. } => Fence::Refused,
+    Ok(match command_state::resolve_state(inner, dir)? {
+        CommandState::Ended(end) => FenceResult::Ended(end),
+        CommandState::Unknown { evidence } => FenceResult::Unknown { evidence },
+        CommandState::Running => FenceResult::Started,
+        CommandState::Refused { .. } => FenceResult::Refused,
         // Not reached: the line above excludes both. What is not proven is not claimed.
         CommandState::NotStarted | CommandState::Starting => {
-            Fence::Unknown { evidence: "the refusal is not in the journal".to_owned() }
+            FenceResult::Unknown { evidence: "the refusal is not in the journal".to_owned() }
         }
     })
 }

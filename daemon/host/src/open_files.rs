@@ -9,23 +9,23 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::sync::OnceLock;
 
 /// The limit that this process was started with, if it was raised.
-static BEFORE: OnceLock<u64> = OnceLock::new();
+static ORIGINAL_LIMIT: OnceLock<u64> = OnceLock::new();
 
 /// Raises the limit; to be called once, at the start. Where that fails it stays as it is.
-pub fn raise() {
+pub fn raise_limit() {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return };
     if soft < hard && setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() {
-        let _ = BEFORE.set(soft);
+        let _ = ORIGINAL_LIMIT.set(soft);
     }
 }
 
-/// The limit that this process had before [`raise`]; `None` if it was not raised.
-pub(super) fn before() -> Option<u64> {
-    BEFORE.get().copied()
+/// The limit that this process had before [`raise_limit`]; `None` if it was not raised.
+pub(super) fn original_limit() -> Option<u64> {
+    ORIGINAL_LIMIT.get().copied()
 }
 
 /// Lowers the limit of this process to `most`; the program may raise it again.
-pub(super) fn lower(most: u64) -> Result<(), Errno> {
+pub(super) fn lower_limit(limit: u64) -> Result<(), Errno> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, most.min(hard), hard)
+    setrlimit(Resource::RLIMIT_NOFILE, limit.min(hard), hard)
 }

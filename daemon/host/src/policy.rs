@@ -6,7 +6,7 @@
 
 use super::{
     HostError,
-    command::{Account, CommandSpec, Launch, ProgramOrigin},
+    command::{CommandSpec, LaunchSpec, OsAccount, ProgramOrigin},
     open_files,
 };
 use nix::unistd::{Uid, User};
@@ -98,8 +98,11 @@ impl ExecPolicy {
     ///
     /// # Errors
     /// The policy forbids the program, or there is none.
-    pub fn allowance(&self, argv: &[String]) -> Result<(PathBuf, Option<(u32, u32)>), HostError> {
-        let Launch { program, account, .. } =
+    pub fn authorize_check(
+        &self,
+        argv: &[String],
+    ) -> Result<(PathBuf, Option<(u32, u32)>), HostError> {
+        let LaunchSpec { program, account, .. } =
             self.admit(&CommandSpec::new(argv), ProgramOrigin::Caller)?;
         Ok((program, account.change.then_some((account.uid, account.gid))))
     }
@@ -112,18 +115,18 @@ impl ExecPolicy {
     pub(crate) fn admit(
         &self,
         spec: &CommandSpec,
-        authority: ProgramOrigin,
-    ) -> Result<Launch, HostError> {
-        if authority != ProgramOrigin::BuiltIn {
+        origin: ProgramOrigin,
+    ) -> Result<LaunchSpec, HostError> {
+        if origin != ProgramOrigin::BuiltIn {
             self.check_enabled()?;
         }
-        let program = self.program(spec, authority)?;
-        let account = self.account(spec, authority)?;
-        if authority == ProgramOrigin::Caller {
+        let program = self.resolve_program(spec, origin)?;
+        let account = self.resolve_account(spec, origin)?;
+        if origin == ProgramOrigin::Caller {
             check_env(spec)?;
         }
         let path: Vec<&str> = self.search.iter().filter_map(|folder| folder.to_str()).collect();
-        Ok(Launch {
+        Ok(LaunchSpec {
             program,
             argv: spec.argv.clone(),
             env: spec.env.clone(),
@@ -132,17 +135,22 @@ impl ExecPolicy {
             path: path.join(":"),
             cgroup: None,
             parent: 0,
-            open_files_max: open_files::before(),
+            open_files_max: open_files::original_limit(),
         })
     }
 
-    fn program(&self, spec: &CommandSpec, authority: ProgramOrigin) -> Result<PathBuf, HostError> {
+    fn resolve_program(
+        &self,
+        spec: &CommandSpec,
+        origin: ProgramOrigin,
+    ) -> Result<PathBuf, HostError> {
         let named = spec.argv.first().map(String::as_str).unwrap_or_default();
-        let found = self.find(named)?;
-        if authority != ProgramOrigin::Caller {
+        let found = self.find_program(named)?;
+        if origin != ProgramOrigin::Caller {
             return Ok(found);
         }
-        if self.allow.iter().filter_map(|path| settle(path)).any(|path| path == found) {
+        if self.allow.iter().filter_map(|path| canonicalize_parent(path)).any(|path| path == found)
+        {
             return Ok(found);
         }
         let reason = format!("this node does not allow the program {}", found.display());
@@ -150,7 +158,7 @@ impl ExecPolicy {
     }
 
     /// The file that a program's name stands for.
-    fn find(&self, named: &str) -> Result<PathBuf, HostError> {
+    fn find_program(&self, named: &str) -> Result<PathBuf, HostError> {
         let absent = || HostError::BadSpec { reason: format!("there is no program {named:?}") };
         if named.contains('/') {
             let path = Path::new(named);
@@ -158,32 +166,36 @@ impl ExecPolicy {
                 let reason = format!("the program {named:?} is neither a name nor absolute");
                 return Err(HostError::BadSpec { reason });
             }
-            return settle(path).filter(|path| path.is_file()).ok_or_else(absent);
+            return canonicalize_parent(path).filter(|path| path.is_file()).ok_or_else(absent);
         }
         self.search
             .iter()
             .map(|folder| folder.join(named))
-            .filter_map(|path| settle(&path))
+            .filter_map(|path| canonicalize_parent(&path))
             .find(|path| path.is_file())
             .ok_or_else(absent)
     }
 
-    fn account(&self, spec: &CommandSpec, authority: ProgramOrigin) -> Result<Account, HostError> {
+    fn resolve_account(
+        &self,
+        spec: &CommandSpec,
+        origin: ProgramOrigin,
+    ) -> Result<OsAccount, HostError> {
         let own = Uid::effective();
-        let name = match (&spec.user, authority) {
+        let name = match (&spec.user, origin) {
             (Some(name), _) => Some(name.as_str()),
             (None, ProgramOrigin::Caller) => self.users.first().map(String::as_str),
             (None, ProgramOrigin::Declared | ProgramOrigin::BuiltIn) => None,
         };
-        let Some(user) = look_up(name, own)? else {
+        let Some(user) = lookup_user(name, own)? else {
             let reason = format!("this node has no user {:?}", name.unwrap_or_default());
             return Err(HostError::BadSpec { reason });
         };
         let refused = |reason: String| HostError::NotAllowed { setting: "exec.users", reason };
-        if authority == ProgramOrigin::Caller {
+        if origin == ProgramOrigin::Caller {
             // By number, too: a second name of uid 0 is root all the same.
-            let named = |wanted: &str| self.users.iter().any(|allowed| allowed == wanted);
-            if !named(&user.name) || (user.uid.is_root() && !named("root")) {
+            let is_listed = |wanted: &str| self.users.iter().any(|allowed| allowed == wanted);
+            if !is_listed(&user.name) || (user.uid.is_root() && !is_listed("root")) {
                 return Err(refused(format!("this node runs no commands as {}", user.name)));
             }
         }
@@ -193,7 +205,7 @@ impl ExecPolicy {
                 user.name
             )));
         }
-        Ok(Account {
+        Ok(OsAccount {
             change: own.is_root() && !user.uid.is_root(),
             uid: user.uid.as_raw(),
             gid: user.gid.as_raw(),
@@ -203,7 +215,7 @@ impl ExecPolicy {
     }
 }
 
-fn look_up(name: Option<&str>, own: Uid) -> Result<Option<User>, HostError> {
+fn lookup_user(name: Option<&str>, own: Uid) -> Result<Option<User>, HostError> {
     let found = match name {
         Some(name) => User::from_name(name),
         None => User::from_uid(own),
@@ -215,7 +227,7 @@ fn look_up(name: Option<&str>, own: Uid) -> Result<Option<User>, HostError> {
 ///
 /// So `/bin/ls` and `/usr/bin/ls` are one program where one folder links to the other, but two
 /// links to one file that acts by its name (busybox) remain two programs.
-fn settle(path: &Path) -> Option<PathBuf> {
+fn canonicalize_parent(path: &Path) -> Option<PathBuf> {
     if !path.is_absolute() {
         return None;
     }
@@ -244,7 +256,7 @@ mod tests {
         ExecPolicy { allow: vec!["/bin/ls".into()], ..ExecPolicy::default() }
     }
 
-    fn setting(result: Result<Launch, HostError>) -> &'static str {
+    fn setting(result: Result<LaunchSpec, HostError>) -> &'static str {
         match result {
             Err(HostError::NotAllowed { setting, .. }) => setting,
             Err(other) => panic!("{other}"),

@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One process, for as long as this machine is up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProcessMark {
+pub struct ProcessIdentity {
     /// Its id.
     pub pid: i32,
     /// Its start, in clock ticks after boot: field 22 of `/proc/<pid>/stat`.
@@ -25,7 +25,7 @@ pub struct ProcessMark {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stat {
+pub struct ProcStat {
     /// Its state letter.
     pub state: char,
     /// Its parent.
@@ -34,28 +34,28 @@ pub struct Stat {
     pub start_ticks: u64,
 }
 
-impl Stat {
+impl ProcStat {
     /// Whether it still runs: a zombie has only its exit status left.
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         !matches!(self.state, 'Z' | 'X' | 'x')
     }
 
     /// Reads the text of a `stat` file. The program's name may hold any byte, brackets too, so
     /// the fields are counted from the last closing one.
-    pub fn parse(text: &str) -> Option<Stat> {
+    pub fn parse(text: &str) -> Option<ProcStat> {
         let (_, fields) = text.rsplit_once(')')?;
         let mut fields = fields.split_ascii_whitespace();
         let state = fields.next()?.chars().next()?;
         let parent = fields.next()?.parse().ok()?;
         let start_ticks = fields.nth(17)?.parse().ok()?;
-        Some(Stat { state, parent, start_ticks })
+        Some(ProcStat { state, parent, start_ticks })
     }
 }
 
 /// The stat of a process; `None` if there is no such process.
-pub fn stat(pid: i32) -> Option<Stat> {
+pub fn read_stat(pid: i32) -> Option<ProcStat> {
     let bytes = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    Stat::parse(&String::from_utf8_lossy(&bytes))
+    ProcStat::parse(&String::from_utf8_lossy(&bytes))
 }
 
 /// The id of this boot of the machine.
@@ -68,10 +68,10 @@ pub fn descendants(ancestor: i32) -> Vec<i32> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
     };
-    let all: Vec<(i32, Stat)> = entries
+    let all: Vec<(i32, ProcStat)> = entries
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok())
-        .filter_map(|pid| Some((pid, stat(pid)?)))
+        .filter_map(|pid| Some((pid, read_stat(pid)?)))
         .collect();
     let mut family = vec![ancestor];
     let mut next = 0;
@@ -79,30 +79,31 @@ pub fn descendants(ancestor: i32) -> Vec<i32> {
         family.extend(all.iter().filter(|(_, of)| of.parent == parent).map(|(pid, _)| *pid));
         next += 1;
     }
-    let runs = |pid: &i32| all.iter().any(|(of, stat)| of == pid && stat.runs());
+    let runs = |pid: &i32| all.iter().any(|(of, stat)| of == pid && stat.is_running());
     family.into_iter().skip(1).filter(runs).collect()
 }
 
-impl ProcessMark {
+impl ProcessIdentity {
     /// The mark of a living process.
-    pub fn of(pid: i32) -> io::Result<ProcessMark> {
-        let start_ticks = stat(pid).ok_or(io::ErrorKind::NotFound)?.start_ticks;
-        Ok(ProcessMark { pid, start_ticks, boot_id: boot_id()? })
+    pub fn from_pid(pid: i32) -> io::Result<ProcessIdentity> {
+        let start_ticks = read_stat(pid).ok_or(io::ErrorKind::NotFound)?.start_ticks;
+        Ok(ProcessIdentity { pid, start_ticks, boot_id: boot_id()? })
     }
 
     /// The mark of this process.
-    pub fn of_self() -> io::Result<ProcessMark> {
-        ProcessMark::of(nix::unistd::getpid().as_raw())
+    pub fn current() -> io::Result<ProcessIdentity> {
+        ProcessIdentity::from_pid(nix::unistd::getpid().as_raw())
     }
 
     /// Whether this very process still runs.
-    pub fn runs(&self) -> bool {
-        self.of_this_boot()
-            && stat(self.pid).is_some_and(|now| now.runs() && now.start_ticks == self.start_ticks)
+    pub fn is_running(&self) -> bool {
+        self.is_from_current_boot()
+            && read_stat(self.pid)
+                .is_some_and(|now| now.is_running() && now.start_ticks == self.start_ticks)
     }
 
     /// Whether the machine is still up since this process was seen.
-    pub fn of_this_boot(&self) -> bool {
+    pub fn is_from_current_boot(&self) -> bool {
         boot_id().is_ok_and(|now| now == self.boot_id)
     }
 
@@ -111,17 +112,17 @@ impl ProcessMark {
     /// The handle is opened before the start time is compared: from then on the id cannot be
     /// given to another process behind our back.
     pub fn signal(&self, signal: Signal) -> io::Result<bool> {
-        match self.handle() {
+        match self.open_pidfd() {
             Ok(None) => Ok(false),
             Ok(Some(handle)) => was_sent(pidfd_send_signal(&handle, signal)),
-            Err(error) if has_no_pidfd(&error) => self.signal_by_id(signal),
+            Err(error) if is_pidfd_unsupported(&error) => self.signal_by_pid(signal),
             Err(error) => Err(error),
         }
     }
 
     /// Sends the signal on a kernel without pidfd, after comparing the process's start time.
-    fn signal_by_id(&self, signal: Signal) -> io::Result<bool> {
-        match Pid::from_raw(self.pid).filter(|_| self.runs()) {
+    fn signal_by_pid(&self, signal: Signal) -> io::Result<bool> {
+        match Pid::from_raw(self.pid).filter(|_| self.is_running()) {
             Some(pid) => was_sent(kill_process(pid, signal)),
             None => Ok(false),
         }
@@ -129,11 +130,11 @@ impl ProcessMark {
 
     /// Ends when this very process has ended.
     pub async fn exited(&self) -> io::Result<()> {
-        match self.handle() {
+        match self.open_pidfd() {
             Ok(None) => Ok(()),
-            Ok(Some(handle)) => watch(handle)?.readable().await.map(drop),
-            Err(error) if has_no_pidfd(&error) => {
-                while self.runs() {
+            Ok(Some(handle)) => register_pidfd(handle)?.readable().await.map(drop),
+            Err(error) if is_pidfd_unsupported(&error) => {
+                while self.is_running() {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 Ok(())
@@ -143,12 +144,12 @@ impl ProcessMark {
     }
 
     /// A handle on this very process, zombies included no more; `None` if it is gone.
-    fn handle(&self) -> io::Result<Option<OwnedFd>> {
+    fn open_pidfd(&self) -> io::Result<Option<OwnedFd>> {
         let Some(pid) = Pid::from_raw(self.pid) else {
             return Ok(None);
         };
         match pidfd_open(pid, PidfdFlags::empty()) {
-            Ok(handle) => Ok(self.runs().then_some(handle)),
+            Ok(handle) => Ok(self.is_running().then_some(handle)),
             Err(rustix::io::Errno::SRCH) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -156,7 +157,7 @@ impl ProcessMark {
 }
 
 /// Whether this says that there is no pidfd: older containers refuse calls that they do not know.
-fn has_no_pidfd(error: &io::Error) -> bool {
+fn is_pidfd_unsupported(error: &io::Error) -> bool {
     [Errno::ENOSYS, Errno::EPERM].iter().any(|no| error.raw_os_error() == Some(*no as i32))
 }
 
@@ -173,7 +174,7 @@ fn was_sent(sent: rustix::io::Result<()>) -> io::Result<bool> {
 // The safe constructor is deprecated in favour of an unsafe one that asks for what an `OwnedFd`
 // always keeps: the descriptor is its own and open until it is dropped.
 #[expect(deprecated, reason = "unsound for other types only; this crate forbids unsafe code")]
-fn watch(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+fn register_pidfd(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(handle, Interest::READABLE)
 }
 
@@ -184,33 +185,33 @@ mod tests {
     #[test]
     fn a_name_full_of_brackets_does_not_shift_the_fields() {
         let text = "7 (a) R 1 (b) S 42 7 7 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 98765 1 2";
-        let stat = Stat::parse(text).unwrap();
-        assert_eq!(stat, Stat { state: 'S', parent: 42, start_ticks: 98765 });
-        assert!(Stat::parse("7 (a) S 42").is_none());
-        assert!(Stat::parse("").is_none());
+        let stat = ProcStat::parse(text).unwrap();
+        assert_eq!(stat, ProcStat { state: 'S', parent: 42, start_ticks: 98765 });
+        assert!(ProcStat::parse("7 (a) S 42").is_none());
+        assert!(ProcStat::parse("").is_none());
     }
 
     #[test]
-    fn a_process_id_that_was_given_again_is_another_process() {
-        let own = ProcessMark::of_self().unwrap();
-        assert!(own.runs());
-        let earlier = ProcessMark { start_ticks: own.start_ticks - 1, ..own.clone() };
-        assert!(!earlier.runs());
+    fn reused_pid_is_another_process() {
+        let own = ProcessIdentity::current().unwrap();
+        assert!(own.is_running());
+        let earlier = ProcessIdentity { start_ticks: own.start_ticks - 1, ..own.clone() };
+        assert!(!earlier.is_running());
         // Were it taken for us, this would end the test.
         assert!(!earlier.signal(Signal::KILL).unwrap());
-        let other_boot = ProcessMark { boot_id: "another".into(), ..own };
-        assert!(!other_boot.runs());
+        let other_boot = ProcessIdentity { boot_id: "another".into(), ..own };
+        assert!(!other_boot.is_running());
         assert!(!other_boot.signal(Signal::KILL).unwrap());
     }
 
     #[test]
     fn where_there_is_no_pidfd_a_process_is_signalled_by_its_id() {
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
-        let mark = ProcessMark::of(i32::try_from(child.id()).unwrap()).unwrap();
-        let earlier = ProcessMark { start_ticks: mark.start_ticks - 1, ..mark.clone() };
-        assert!(!earlier.signal_by_id(Signal::KILL).unwrap());
-        assert!(mark.signal_by_id(Signal::KILL).unwrap());
+        let mark = ProcessIdentity::from_pid(i32::try_from(child.id()).unwrap()).unwrap();
+        let earlier = ProcessIdentity { start_ticks: mark.start_ticks - 1, ..mark.clone() };
+        assert!(!earlier.signal_by_pid(Signal::KILL).unwrap());
+        assert!(mark.signal_by_pid(Signal::KILL).unwrap());
         child.wait().unwrap();
-        assert!(!mark.signal_by_id(Signal::KILL).unwrap());
+        assert!(!mark.signal_by_pid(Signal::KILL).unwrap());
     }
 }

@@ -5,7 +5,7 @@
 //! and looks for descendants until none is left. Either way a child that called `setsid` is
 //! found. Only the shim's own descendants and the members of its own cgroup are ever signalled.
 
-use super::process::{descendants, stat};
+use super::process::{descendants, read_stat};
 use nix::{
     errno::Errno,
     sys::{
@@ -22,7 +22,7 @@ use std::{
 
 /// After SIGKILL, survivors are reported once this time has passed. A process in an uninterruptible
 /// wait dies only when its device answers.
-const DEATH_WAIT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Removal of a cgroup that is still in use is retried for this long.
 const REMOVE_WAIT: Duration = Duration::from_secs(1);
 /// Time between two looks.
@@ -38,7 +38,7 @@ pub(crate) struct ProcessTree {
 
 /// A child of the shim that ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Exit {
+pub(crate) struct ChildExit {
     pub pid: i32,
     pub status: Option<i32>,
     pub signal: Option<i32>,
@@ -50,16 +50,16 @@ impl ProcessTree {
     /// that no journal knows.
     pub fn below_self(name: &str) -> ProcessTree {
         let reaper = nix::unistd::getpid().as_raw();
-        ProcessTree { cgroup: place_of_cgroup(name), reaper }
+        ProcessTree { cgroup: child_cgroup_path(name), reaper }
     }
 
     /// Makes the cgroup. Where that cannot be done the tree has none from now on.
-    pub fn make(&mut self) {
+    pub fn create_cgroup(&mut self) {
         self.cgroup = self.cgroup.take().filter(|cgroup| make_cgroup(cgroup));
     }
 
     /// The processes that a vanished shim left, found by its cgroup.
-    pub fn left_by(cgroup: Option<PathBuf>) -> ProcessTree {
+    pub fn from_cgroup(cgroup: Option<PathBuf>) -> ProcessTree {
         // No process descends from process id 0 but the kernel's own, so none is looked for.
         ProcessTree { cgroup, reaper: 0 }
     }
@@ -94,27 +94,27 @@ impl ProcessTree {
 
     /// Kills and collects until none is left: the program's own exit status must have been
     /// collected before. Returns how many there were and how many would not die.
-    pub fn end(&self) -> (usize, usize) {
+    pub fn kill_and_reap(&self) -> (usize, usize) {
         let begun = Instant::now();
-        let mut seen = self.members();
-        let mut left = seen.clone();
-        while !left.is_empty() && begun.elapsed() < DEATH_WAIT {
+        let mut found = self.members();
+        let mut left = found.clone();
+        while !left.is_empty() && begun.elapsed() < KILL_TIMEOUT {
             self.kill();
             std::thread::sleep(POLL_INTERVAL);
             if self.reaper != 0 {
                 reap();
             }
             left = self.members();
-            seen.extend(&left);
+            found.extend(&left);
         }
-        seen.sort_unstable();
-        seen.dedup();
-        (seen.len(), left.len())
+        found.sort_unstable();
+        found.dedup();
+        (found.len(), left.len())
     }
 
     /// Lets every process run on where nobody looks for it: beside the shim, in the cgroup above,
     /// and no more likely than others to go when memory is short.
-    pub fn release(&self) {
+    pub fn detach(&self) {
         let above = self.cgroup.as_ref().and_then(|cgroup| cgroup.parent());
         for pid in self.members() {
             let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
@@ -140,16 +140,16 @@ impl ProcessTree {
 }
 
 /// Collects every child of this process that has ended, adopted ones too.
-pub(crate) fn reap() -> Vec<Exit> {
+pub(crate) fn reap() -> Vec<ChildExit> {
     let mut exits = Vec::new();
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             Ok(WaitStatus::Exited(pid, status)) => {
-                exits.push(Exit { pid: pid.as_raw(), status: Some(status), signal: None });
+                exits.push(ChildExit { pid: pid.as_raw(), status: Some(status), signal: None });
             }
             Ok(WaitStatus::Signaled(pid, signal, _)) => {
                 let signal = Some(signal as i32);
-                exits.push(Exit { pid: pid.as_raw(), status: None, signal });
+                exits.push(ChildExit { pid: pid.as_raw(), status: None, signal });
             }
             Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return exits,
             Ok(_) | Err(Errno::EINTR) => {}
@@ -159,7 +159,7 @@ pub(crate) fn reap() -> Vec<Exit> {
 }
 
 /// A cgroup below the one this process is in; `None` where there is no version 2 hierarchy.
-fn place_of_cgroup(name: &str) -> Option<PathBuf> {
+fn child_cgroup_path(name: &str) -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let own = fs::read_to_string("/proc/self/cgroup").ok()?;
     Some(own_cgroup(&mounts, &own)?.join(name))
@@ -196,7 +196,7 @@ fn own_cgroup(mounts: &str, own: &str) -> Option<PathBuf> {
 /// Adds the members of a cgroup and of all cgroups below it.
 fn cgroup_members(cgroup: &Path, members: &mut Vec<i32>) {
     let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
-    let runs = |pid: &i32| stat(*pid).is_some_and(|stat| stat.runs());
+    let runs = |pid: &i32| read_stat(*pid).is_some_and(|stat| stat.is_running());
     members.extend(text.lines().filter_map(|line| line.parse().ok()).filter(runs));
     for entry in fs::read_dir(cgroup).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {

@@ -4,13 +4,13 @@
 //! Owns the daemon's side of a start. It blocks (the disk, a pipe) and therefore runs on a
 //! blocking thread; it starts the shim with `posix_spawn` (nothing that would make the standard
 //! library fork: a copy of a large daemon's page tables stalls all its threads). Called by
-//! [`super::Host::start`] only.
+//! [`super::Host::start_command`] only.
 
 use super::command::{CommandStart, ShimRequest, write_frame};
 use super::journal::{CommandDir, Journal, JournalLine};
-use super::process::ProcessMark;
+use super::process::ProcessIdentity;
 use super::shim::{RUNNING, SHIM_ARGUMENT, wall_us};
-use super::{COMMANDS_MAX, HostError, Inner, command_state};
+use super::{COMMANDS_MAX, HostError, HostInner, command_state};
 use crate::CommandState;
 use std::{
     fs::OpenOptions,
@@ -24,46 +24,49 @@ use tiebeam_executor::journal::{FailedStart, StartDecision};
 use tiebeamd_store::crash_point::crash_point;
 
 /// The size limit of a shim's last message.
-const WORDS_BYTES_MAX: u64 = 4096;
+const MESSAGE_BYTES_MAX: u64 = 4096;
 
 /// Starts a command, if nothing of it has begun.
-pub(super) fn start(inner: &Arc<Inner>, command: &CommandStart) -> Result<(), HostError> {
-    let place = CommandDir::new(&inner.journal, &command.job, &command.key)?;
-    command.spec.check()?;
-    let launch = inner.policy.load().admit(&command.spec, command.authority)?;
+pub(super) fn start_command(
+    inner: &Arc<HostInner>,
+    command: &CommandStart,
+) -> Result<(), HostError> {
+    let dir = CommandDir::new(&inner.journal, &command.job, &command.key)?;
+    command.spec.validate()?;
+    let launch = inner.policy.load().admit(&command.spec, command.origin)?;
     if inner.shims.load(Ordering::Relaxed) >= COMMANDS_MAX {
         return Err(HostError::TooMany { limit: COMMANDS_MAX });
     }
-    let order = ShimRequest {
+    let request = ShimRequest {
         launch,
         timeout_us: command.spec.timeout_us,
         grace_us: command.spec.grace_us,
         output_bytes_max: command.spec.output_bytes_max,
         secrets: command.spec.secrets.iter().map(|secret| secret.to_string()).collect(),
         stdin_is_secret: command.spec.stdin_is_secret,
-        leave: command.spec.leave,
+        leave: command.spec.leave_running,
     };
-    let Some(nonce) = write_intent(inner, &place, command)? else {
+    let Some(nonce) = write_intent(inner, &dir, command)? else {
         return Ok(());
     };
     crash_point("command.intent");
-    let begun = run_shim(inner, &place, &nonce, &order, &command.spec.stdin);
+    let begun = run_shim(inner, &dir, &nonce, &request, &command.spec.stdin);
     match begun {
         Ok(()) => Ok(()),
-        Err(error) => give_back(&place, &nonce, command, error),
+        Err(error) => void_failed_start(&dir, &nonce, command, error),
     }
 }
 
 /// Writes the intent; `None` if the command is under way or over.
 fn write_intent(
-    inner: &Inner,
-    place: &CommandDir,
+    inner: &HostInner,
+    dir: &CommandDir,
     command: &CommandStart,
 ) -> Result<Option<String>, HostError> {
-    place.create()?;
+    dir.create()?;
     let (job, key) = (command.job.clone(), command.key.clone());
-    let mut journal = Journal::lock(place)?;
-    match journal.summary.admit(&command.digest, &NoFaults) {
+    let mut journal = Journal::lock(dir)?;
+    match journal.summary.decide_start(&command.digest, &NoFaults) {
         StartDecision::OtherArguments => return Err(HostError::OtherArguments { job, key }),
         StartDecision::Begin => {
             let nonce = uuid::Uuid::now_v7().simple().to_string();
@@ -75,7 +78,7 @@ fn write_intent(
         StartDecision::Known => {}
     }
     drop(journal);
-    match command_state::state(inner, place)? {
+    match command_state::resolve_state(inner, dir)? {
         CommandState::Refused { why } => Err(HostError::Refused { job, key, why }),
         CommandState::Unknown { evidence } => Err(HostError::Unknown { job, key, evidence }),
         _ => Ok(None),
@@ -84,35 +87,35 @@ fn write_intent(
 
 /// Starts the shim, gives it the order and waits for its word.
 fn run_shim(
-    inner: &Arc<Inner>,
-    place: &CommandDir,
+    inner: &Arc<HostInner>,
+    dir: &CommandDir,
     nonce: &str,
-    order: &ShimRequest,
+    request: &ShimRequest,
     input: &[u8],
 ) -> Result<(), HostError> {
-    let mut child = spawn(inner, place, nonce)?;
+    let mut child = spawn_shim(inner, dir, nonce)?;
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
-    collect(inner, child);
+    reap_in_background(inner, child);
     if let Some(mut pipe) = stdin {
         crash_point("command.spawned");
         // A shim that does not read has said why, or is dead; its word decides.
-        let _ = write_frame(&mut pipe, order, input);
+        let _ = write_frame(&mut pipe, request, input);
         crash_point("command.ordered");
     }
-    let mut words = String::new();
+    let mut message = String::new();
     if let Some(pipe) = stdout {
-        let _ = BufReader::new(pipe.take(WORDS_BYTES_MAX)).read_line(&mut words);
+        let _ = BufReader::new(pipe.take(MESSAGE_BYTES_MAX)).read_line(&mut message);
     }
-    match words.trim() {
+    match message.trim() {
         RUNNING => Ok(()),
         "" => Err(HostError::ShimFailed { reason: "the shim ended without a word".to_owned() }),
         reason => Err(HostError::ShimFailed { reason: reason.to_owned() }),
     }
 }
 
-fn spawn(inner: &Inner, place: &CommandDir, nonce: &str) -> Result<Child, HostError> {
-    let path = place.shim_stderr();
-    let words = OpenOptions::new()
+fn spawn_shim(inner: &HostInner, dir: &CommandDir, nonce: &str) -> Result<Child, HostError> {
+    let path = dir.shim_stderr();
+    let stderr = OpenOptions::new()
         .append(true)
         .create(true)
         .mode(0o600)
@@ -122,12 +125,12 @@ fn spawn(inner: &Inner, place: &CommandDir, nonce: &str) -> Result<Child, HostEr
     command
         .arg0("tiebeamd")
         .args([SHIM_ARGUMENT, "--nonce", nonce, "--dir"])
-        .arg(&place.folder)
+        .arg(&dir.folder)
         .env_clear()
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(words);
+        .stderr(stderr);
     #[cfg(feature = "crash-points")]
     for name in tiebeamd_store::crash_point::VARIABLES {
         command.envs(std::env::var_os(name).map(|value| (name, value)));
@@ -137,12 +140,14 @@ fn spawn(inner: &Inner, place: &CommandDir, nonce: &str) -> Result<Child, HostEr
 
 /// Reaps the shim when it ends, so that no zombie remains. The command's result is read from the
 /// journal later.
-fn collect(inner: &Arc<Inner>, mut child: Child) {
+fn reap_in_background(inner: &Arc<HostInner>, mut child: Child) {
     inner.shims.fetch_add(1, Ordering::Relaxed);
     let inner = Arc::clone(inner);
     tokio::spawn(async move {
-        if let Ok(mark) = ProcessMark::of(i32::try_from(child.id()).unwrap_or_default()) {
-            let _ = mark.exited().await;
+        if let Ok(identity) =
+            ProcessIdentity::from_pid(i32::try_from(child.id()).unwrap_or_default())
+        {
+            let _ = identity.exited().await;
         }
         let _ = tokio::task::spawn_blocking(move || child.wait()).await;
         inner.shims.fetch_sub(1, Ordering::Relaxed);
@@ -150,14 +155,14 @@ fn collect(inner: &Arc<Inner>, mut child: Child) {
 }
 
 /// Takes the attempt back after a failed start, unless the shim had begun after all.
-fn give_back(
-    place: &CommandDir,
+fn void_failed_start(
+    dir: &CommandDir,
     nonce: &str,
     command: &CommandStart,
     error: HostError,
 ) -> Result<(), HostError> {
     let (job, key) = (command.job.clone(), command.key.clone());
-    let mut journal = Journal::lock(place)?;
+    let mut journal = Journal::lock(dir)?;
     match journal.summary.on_failed_start(nonce) {
         FailedStart::Void => {
             journal.append(JournalLine::Void { nonce: nonce.to_owned(), why: error.chain() })?;
@@ -165,6 +170,6 @@ fn give_back(
         }
         FailedStart::Begun => Ok(()),
         FailedStart::Refused(why) => Err(HostError::Refused { job, key, why: why.to_owned() }),
-        FailedStart::Gone => Err(error),
+        FailedStart::AlreadyVoid => Err(error),
     }
 }

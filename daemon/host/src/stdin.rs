@@ -21,7 +21,7 @@ impl StdinWriter {
     /// Takes a pipe and all that is to go through it.
     pub fn new(pipe: Option<ChildStdin>, bytes: Zeroizing<Vec<u8>>) -> io::Result<StdinWriter> {
         if let Some(pipe) = &pipe {
-            unblock(pipe)?;
+            set_nonblocking(pipe)?;
         }
         Ok(StdinWriter { pipe, bytes, written: 0 })
     }
@@ -49,7 +49,7 @@ impl StdinWriter {
 }
 
 /// Makes this end of a pipe answer at once; the other end is not changed.
-pub(crate) fn unblock(pipe: &impl AsFd) -> io::Result<()> {
+pub(crate) fn set_nonblocking(pipe: &impl AsFd) -> io::Result<()> {
     let flags = rustix::fs::fcntl_getfl(pipe)?;
     Ok(rustix::fs::fcntl_setfl(pipe, flags | OFlags::NONBLOCK)?)
 }

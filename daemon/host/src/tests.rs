@@ -3,10 +3,10 @@
 //! `TIEBEAM_SHIM` names the binary; without it, `tiebeamd` beside the folder of this test.
 
 use super::{
-    CommandEnd, CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy, Fence, Host,
-    HostError, ProgramOrigin, RecoveredCommand, RecoveredState,
+    CommandEnd, CommandHost, CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy,
+    FenceResult, HostError, ProgramOrigin, RecoveredCommand, RecoveredState,
     journal::{CommandDir, Journal, JournalLine},
-    process::{ProcessMark, stat},
+    process::{ProcessIdentity, read_stat},
 };
 use rustix::process::Signal;
 use sha2::{Digest, Sha256};
@@ -26,47 +26,47 @@ mod restart;
 const JOB: &str = "11.48213";
 
 /// A data folder that goes with the test, and whatever still runs in it with it.
-struct Data {
+struct HostTestDir {
     folder: PathBuf,
 }
 
-impl Data {
-    fn new() -> Data {
+impl HostTestDir {
+    fn new() -> HostTestDir {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("tiebeam-host-{}-{count}", std::process::id());
         let folder = std::env::temp_dir().join(name);
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        Data { folder }
+        HostTestDir { folder }
     }
 
-    fn open(&self) -> (Host, Vec<RecoveredCommand>) {
+    fn open(&self) -> (CommandHost, Vec<RecoveredCommand>) {
         let own = nix::unistd::User::from_uid(nix::unistd::Uid::effective()).unwrap().unwrap();
         let policy = ExecPolicy {
             allow: vec!["/bin/sh".into(), "/bin/cat".into()],
             users: vec![own.name, "nobody".into()],
             ..ExecPolicy::default()
         };
-        Host::open(&self.folder, shim(), policy).unwrap()
+        CommandHost::open(&self.folder, shim_path(), policy).unwrap()
     }
 
-    fn place(&self, key: &str) -> CommandDir {
+    fn command_dir(&self, key: &str) -> CommandDir {
         CommandDir::new(&self.folder.join("journal"), JOB, key).unwrap()
     }
 
-    fn shim_of(&self, key: &str) -> ProcessMark {
-        self.place(key).read().unwrap().running.expect("a shim").0
+    fn shim_process(&self, key: &str) -> ProcessIdentity {
+        self.command_dir(key).read_summary().unwrap().running.expect("a shim").0
     }
 }
 
-impl Drop for Data {
+impl Drop for HostTestDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
-fn shim() -> PathBuf {
+fn shim_path() -> PathBuf {
     if let Some(path) = std::env::var_os("TIEBEAM_SHIM") {
         return path.into();
     }
@@ -86,19 +86,19 @@ fn command(key: &str, spec: CommandSpec) -> CommandStart {
         key: key.into(),
         epoch: 7,
         digest: "d".into(),
-        authority: ProgramOrigin::Caller,
+        origin: ProgramOrigin::Caller,
         spec,
     }
 }
 
-async fn run(host: &Host, start: CommandStart) -> CommandEnd {
+async fn run(host: &CommandHost, start: CommandStart) -> CommandEnd {
     let key = start.key.clone();
     host.start(start).await.unwrap();
     host.wait(JOB, &key).await.unwrap()
 }
 
 /// Waits until a file has a line, and returns its words as process ids.
-async fn pids(path: &Path) -> Vec<i32> {
+async fn wait_for_pids(path: &Path) -> Vec<i32> {
     let text = eventually_async("a line of process ids", async || {
         fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
     })
@@ -106,13 +106,13 @@ async fn pids(path: &Path) -> Vec<i32> {
     text.split_whitespace().map(|word| word.parse().unwrap()).collect()
 }
 
-fn runs(pid: i32) -> bool {
-    stat(pid).is_some_and(|stat| stat.runs())
+fn is_running(pid: i32) -> bool {
+    read_stat(pid).is_some_and(|stat| stat.is_running())
 }
 
 #[tokio::test]
-async fn a_command_ends_as_its_program_does() {
-    let data = Data::new();
+async fn a_command_reports_the_exit_status_and_output_of_its_program() {
+    let data = HostTestDir::new();
     let (host, found) = data.open();
     assert!(found.is_empty());
     let end = run(&host, shell("ok", "echo one; echo two >&2; echo three")).await;
@@ -135,12 +135,12 @@ async fn a_command_ends_as_its_program_does() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_named_where_the_program_cannot_be_started() {
-    let data = Data::new();
+async fn a_launch_failure_reports_a_full_disk() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
-    let place = data.place("full");
-    place.create().unwrap();
-    std::os::unix::fs::symlink("/dev/full", place.launch()).unwrap();
+    let dir = data.command_dir("full");
+    dir.create().unwrap();
+    std::os::unix::fs::symlink("/dev/full", dir.launch_error_path()).unwrap();
     let mut start = shell("full", "true");
     start.spec.cwd = Some("/no/such/folder".into());
     let end = run(&host, start).await;
@@ -150,21 +150,21 @@ async fn a_full_disk_is_named_where_the_program_cannot_be_started() {
 
 #[tokio::test]
 async fn starting_again_does_nothing_and_other_arguments_are_an_error() {
-    let data = Data::new();
+    let data = HostTestDir::new();
     let (host, _) = data.open();
-    let mark = data.folder.join("mark");
-    let once = shell("once", &format!("echo ran >> {}", mark.display()));
+    let marker = data.folder.join("mark");
+    let once = shell("once", &format!("echo ran >> {}", marker.display()));
     run(&host, once.clone()).await;
     run(&host, once.clone()).await;
-    assert_eq!(fs::read_to_string(&mark).unwrap(), "ran\n");
+    assert_eq!(fs::read_to_string(&marker).unwrap(), "ran\n");
     let other = CommandStart { digest: "other".into(), ..once };
     assert!(matches!(host.start(other).await, Err(HostError::OtherArguments { .. })));
     assert!(matches!(host.wait(JOB, "never").await, Err(HostError::NotStarted { .. })));
 }
 
 #[tokio::test]
-async fn input_and_environment_reach_the_program_and_nobody_else() {
-    let data = Data::new();
+async fn stdin_and_environment_reach_only_the_program() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let gate = data.folder.join("gate");
     let script =
@@ -174,7 +174,7 @@ async fn input_and_environment_reach_the_program_and_nobody_else() {
     spec.stdin = Zeroizing::new(b"input-secret ".to_vec());
     spec.secrets = vec![Zeroizing::new("input-secret".into())];
     host.start(command("secrets", spec)).await.unwrap();
-    for pid in [data.shim_of("secrets").pid, nix::unistd::getpid().as_raw()] {
+    for pid in [data.shim_process("secrets").pid, nix::unistd::getpid().as_raw()] {
         for file in ["cmdline", "environ"] {
             // Not even the own user may read a shim's environment; root may, and finds nothing.
             let Ok(bytes) = fs::read(format!("/proc/{pid}/{file}")) else { continue };
@@ -190,7 +190,7 @@ async fn input_and_environment_reach_the_program_and_nobody_else() {
     spec.stdin_is_secret = true;
     assert_eq!(run(&host, command("input", spec)).await.output, "[secret]\n");
     for key in ["secrets", "input"] {
-        for entry in fs::read_dir(data.place(key).folder).unwrap() {
+        for entry in fs::read_dir(data.command_dir(key).folder).unwrap() {
             let bytes = fs::read(entry.unwrap().path()).unwrap();
             assert!(!String::from_utf8_lossy(&bytes).contains("input-secret"));
         }
@@ -198,8 +198,8 @@ async fn input_and_environment_reach_the_program_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn more_input_than_a_pipe_holds_comes_back_whole_and_unread_input_hinders_nobody() {
-    let data = Data::new();
+async fn large_stdin_arrives_intact_and_unread_stdin_does_not_block() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let input: Vec<u8> = (0..1_000_000_u32).map(|n| b'a' + (n % 26) as u8).collect();
     let mut spec = CommandSpec::new(["/bin/cat"]);
@@ -211,7 +211,7 @@ async fn more_input_than_a_pipe_holds_comes_back_whole_and_unread_input_hinders_
     assert!(fs::read(blob).unwrap() == input);
     let tail = host.tail(JOB, "echo", 999_990).await.unwrap();
     assert_eq!((tail.bytes.as_slice(), tail.offset), (&input[999_990..], 1_000_000));
-    assert_eq!(host.newest(JOB, "echo", 10).await.unwrap(), tail);
+    assert_eq!(host.latest_output(JOB, "echo", 10).await.unwrap(), tail);
     let mut spec = CommandSpec::new(["/bin/sh", "-c", "exit 0"]);
     spec.stdin = Zeroizing::new(input);
     assert_eq!(run(&host, command("unread", spec)).await.result, CommandResult::Ok);
@@ -219,7 +219,7 @@ async fn more_input_than_a_pipe_holds_comes_back_whole_and_unread_input_hinders_
 
 #[tokio::test]
 async fn output_beyond_the_limit_is_counted_and_its_end_is_shown() {
-    let data = Data::new();
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let script = "head -c 3000000 /dev/zero | tr '\\0' x; echo the end";
     let mut spec = CommandSpec::new(["/bin/sh", "-c", script]);
@@ -232,8 +232,8 @@ async fn output_beyond_the_limit_is_counted_and_its_end_is_shown() {
 }
 
 #[tokio::test]
-async fn an_end_is_told_although_its_long_output_has_no_place() {
-    let data = Data::new();
+async fn a_result_is_reported_even_if_its_output_blob_cannot_be_stored() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let output = vec![b'x'; 100_000];
     let digest = tiebeam_proto::canonical::hex(&Sha256::digest(&output));
@@ -245,21 +245,21 @@ async fn an_end_is_told_although_its_long_output_has_no_place() {
     assert_eq!((end.result, end.status), (CommandResult::Ok, Some(0)), "{end:?}");
     assert_eq!((end.output_sha256, end.blob), (Some(digest), false));
     assert!(end.truncated && end.output.ends_with("xxx"));
-    assert!(fs::read(data.place("long").output()).unwrap() == output);
+    assert!(fs::read(data.command_dir("long").output_path()).unwrap() == output);
 }
 
 #[tokio::test]
-async fn a_journal_that_cannot_be_read_keeps_no_daemon_from_starting() {
-    let data = Data::new();
-    fs::create_dir_all(data.place("bad").journal()).unwrap();
+async fn an_unreadable_journal_does_not_prevent_startup() {
+    let data = HostTestDir::new();
+    fs::create_dir_all(data.command_dir("bad").journal_path()).unwrap();
     let (host, found) = data.open();
     assert!(matches!(found[0].state, RecoveredState::Unknown { .. }), "{found:?}");
     assert_eq!(run(&host, shell("good", "true")).await.result, CommandResult::Ok);
 }
 
 #[tokio::test]
-async fn a_command_ends_although_somebody_else_goes_on_printing() {
-    let data = Data::new();
+async fn a_command_ends_while_another_process_writes_to_its_output_pipe() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let gate = data.folder.join("gate");
     let script = format!("while [ ! -e {} ]; do sleep 0.01; done", gate.display());
@@ -268,7 +268,7 @@ async fn a_command_ends_although_somebody_else_goes_on_printing() {
     host.start(start).await.unwrap();
     let mut pipe = eventually_async("the program's output can be opened", async || {
         // Until it is the program, its last stage is closed to others.
-        let program = data.place("pipe").read().unwrap().program.unwrap_or_default();
+        let program = data.command_dir("pipe").read_summary().unwrap().program.unwrap_or_default();
         let printed = format!("/proc/{program}/fd/1");
         fs::OpenOptions::new().write(true).open(printed).ok()
     })
@@ -281,7 +281,7 @@ async fn a_command_ends_although_somebody_else_goes_on_printing() {
 }
 
 /// A script that starts a child and a child of its own session, and writes their process ids.
-fn family(path: &Path) -> String {
+fn process_tree_script(path: &Path) -> String {
     format!(
         "trap '' TERM; sleep 1000 & a=$!; setsid sleep 1000 & b=$!; \
          setsid sh -c 'sleep 1000 & echo $! > {p}.c; wait' & \
@@ -292,34 +292,34 @@ fn family(path: &Path) -> String {
 
 #[tokio::test]
 async fn a_timeout_ends_the_whole_tree() {
-    let data = Data::new();
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let path = data.folder.join("pids");
-    let mut start = shell("late", &family(&path));
+    let mut start = shell("late", &process_tree_script(&path));
     // Longer than a busy machine takes to start all of them.
     start.spec.timeout_us = Some(5_000_000);
     start.spec.grace_us = 200_000;
     host.start(start).await.unwrap();
-    let family = pids(&path).await;
-    assert!(family.len() == 3 && family.iter().all(|pid| runs(*pid)));
+    let family = wait_for_pids(&path).await;
+    assert!(family.len() == 3 && family.iter().all(|pid| is_running(*pid)));
     let end = host.wait(JOB, "late").await.unwrap();
     assert_eq!((end.result, end.status), (CommandResult::Timeout, None), "{end:?}");
-    assert!(!family.iter().any(|pid| runs(*pid)));
+    assert!(!family.iter().any(|pid| is_running(*pid)));
 }
 
 #[tokio::test]
 async fn a_stop_ends_the_whole_tree_and_a_later_one_changes_nothing() {
-    let data = Data::new();
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let path = data.folder.join("pids");
-    let mut start = shell("stopped", &family(&path));
+    let mut start = shell("stopped", &process_tree_script(&path));
     start.spec.grace_us = 200_000;
     host.start(start).await.unwrap();
-    let family = pids(&path).await;
+    let family = wait_for_pids(&path).await;
     host.stop(JOB, "stopped").await.unwrap();
     let end = host.wait(JOB, "stopped").await.unwrap();
     assert_eq!(end.result, CommandResult::Cancelled);
-    assert!(!family.iter().any(|pid| runs(*pid)));
+    assert!(!family.iter().any(|pid| is_running(*pid)));
     host.stop(JOB, "stopped").await.unwrap();
     assert_eq!(host.wait(JOB, "stopped").await.unwrap(), end);
     let polite = shell("polite", "trap 'echo bye; exit 0' TERM; echo up; sleep 1000 & wait");
@@ -335,57 +335,58 @@ async fn a_stop_ends_the_whole_tree_and_a_later_one_changes_nothing() {
 }
 
 #[tokio::test]
-async fn what_somebody_else_stops_is_not_called_cancelled() {
-    let data = Data::new();
+async fn an_externally_stopped_command_is_not_reported_as_cancelled() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let path = data.folder.join("pids");
-    let mut start = shell("foreign", &family(&path));
+    let mut start = shell("foreign", &process_tree_script(&path));
     start.spec.grace_us = 200_000;
     host.start(start).await.unwrap();
-    let family = pids(&path).await;
-    data.shim_of("foreign").signal(Signal::TERM).unwrap();
+    let family = wait_for_pids(&path).await;
+    data.shim_process("foreign").signal(Signal::TERM).unwrap();
     let end = host.wait(JOB, "foreign").await.unwrap();
     assert_eq!(end.result, CommandResult::Failed, "nobody cancelled it: {end:?}");
     assert!(end.evidence.unwrap().contains("from outside"));
-    assert!(!family.iter().any(|pid| runs(*pid)));
+    assert!(!family.iter().any(|pid| is_running(*pid)));
 }
 
 #[tokio::test]
-async fn a_stop_that_cannot_be_noted_ends_the_command_all_the_same() {
-    let data = Data::new();
+async fn a_stop_ends_the_command_even_if_the_stop_file_cannot_be_written() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let path = data.folder.join("pids");
-    let mut start = shell("unnoted", &family(&path));
+    let mut start = shell("unnoted", &process_tree_script(&path));
     start.spec.grace_us = 200_000;
     host.start(start).await.unwrap();
-    let family = pids(&path).await;
+    let family = wait_for_pids(&path).await;
     // A file of this name cannot be made.
-    std::os::unix::fs::symlink("/nowhere/stop", data.place("unnoted").stop()).unwrap();
+    std::os::unix::fs::symlink("/nowhere/stop", data.command_dir("unnoted").stop_marker_path())
+        .unwrap();
     let error = host.stop(JOB, "unnoted").await.unwrap_err();
     assert!(error.to_string().contains("write"), "{error}");
     let end = host.wait(JOB, "unnoted").await.unwrap();
     assert_eq!(end.result, CommandResult::Failed, "{end:?}");
-    assert!(!family.iter().any(|pid| runs(*pid)));
+    assert!(!family.iter().any(|pid| is_running(*pid)));
 }
 
 #[tokio::test]
-async fn a_child_that_holds_the_output_open_does_not_hold_the_command() {
-    let data = Data::new();
+async fn a_child_that_keeps_the_output_open_does_not_block_completion() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let path = data.folder.join("pids");
     let script = format!("setsid sleep 1000 & echo $! > {}; echo done", path.display());
     let end = run(&host, shell("lingering", &script)).await;
     assert_eq!((end.result, end.output.as_str()), (CommandResult::Ok, "done\n"));
     assert!(end.evidence.unwrap().contains("1 processes outlived the program"));
-    assert!(!runs(pids(&path).await[0]));
+    assert!(!is_running(wait_for_pids(&path).await[0]));
 }
 
 #[tokio::test]
-async fn a_command_runs_as_the_user_it_is_to_run_as() {
+async fn a_command_runs_as_the_requested_user() {
     if !nix::unistd::Uid::effective().is_root() {
         return;
     }
-    let data = Data::new();
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let mut start =
         shell("user", "id -un; id -G; umask; ulimit -c; grep NoNewPrivs /proc/self/status");
@@ -401,8 +402,8 @@ async fn a_command_runs_as_the_user_it_is_to_run_as() {
 }
 
 #[tokio::test]
-async fn unsafe_names_and_old_jobs_go() {
-    let data = Data::new();
+async fn unsafe_names_are_rejected_and_old_journals_are_swept() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     for (job, key) in [("../x", "k"), (JOB, ".."), (JOB, "a/b")] {
         assert!(matches!(host.status(job, key).await, Err(HostError::BadName { .. })));
@@ -410,15 +411,15 @@ async fn unsafe_names_and_old_jobs_go() {
     }
     run(&host, shell("old", "true")).await;
     // The end is in the journal a moment before the shim has gone.
-    data.shim_of("old").exited().await.unwrap();
-    assert!(host.written_us(JOB) > Some(0));
-    let week = super::JOURNAL_AGE_US;
-    assert_eq!(host.sweep(week + 1, |_| None).unwrap(), 0);
-    assert_eq!(host.sweep(week + 1, |_| Some(1)).unwrap(), 0);
+    data.shim_process("old").exited().await.unwrap();
+    assert!(host.last_write_us(JOB) > Some(0));
+    let week = super::JOURNAL_RETENTION_US;
+    assert_eq!(host.prune_journals(week + 1, |_| None).unwrap(), 0);
+    assert_eq!(host.prune_journals(week + 1, |_| Some(1)).unwrap(), 0);
     // One that cannot be read, and comes first.
     let bad = CommandDir::new(&data.folder.join("journal"), "11.1", "bad").unwrap();
-    fs::create_dir_all(bad.journal()).unwrap();
-    assert_eq!(host.sweep(week + 2, |_| Some(1)).unwrap(), 1);
-    assert_eq!(host.written_us(JOB), None);
+    fs::create_dir_all(bad.journal_path()).unwrap();
+    assert_eq!(host.prune_journals(week + 2, |_| Some(1)).unwrap(), 1);
+    assert_eq!(host.last_write_us(JOB), None);
     assert_eq!(host.status(JOB, "old").await.unwrap(), CommandState::NotStarted);
 }

@@ -3,8 +3,8 @@
 //! One node of many that fails makes the whole job fail, with each node's result in the output; it
 //! is never plain ok. A node whose end is not known makes it indeterminate.
 
-use crate::error::{invalid, within};
-use crate::select;
+use crate::error::{check_range, invalid};
+use crate::node_selector;
 use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
@@ -27,12 +27,12 @@ pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
 );
 
 /// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].
-pub(crate) fn check(params: &Params) -> Result<(), RpcError> {
+pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
     let batch = params.get("batch").and_then(Value::as_str);
-    if batch.is_some_and(|text| Batches::size_of(text, 1).is_none()) {
+    if batch.is_some_and(|text| BatchPolicy::parse_size(text, 1).is_none()) {
         return Err(invalid("batch", "`batch` must be a number of nodes or a share: 3 or \"20%\""));
     }
-    within(params, "stop_after_failures", 1..=i64::MAX)
+    check_range(params, "stop_after_failures", 1..=i64::MAX)
 }
 
 #[derive(Clone, Debug)]
@@ -41,22 +41,22 @@ pub(crate) struct NodeResult {
     pub output: Value,
     pub outcome: Outcome,
     /// The error, if the outcome is not ok.
-    pub why: String,
+    pub error: String,
     /// Whether the whole job has to stop: it was cancelled, its deadline passed, or the command is
     /// not waited for any more.
-    pub last: bool,
+    pub stops_job: bool,
 }
 
 impl NodeResult {
     /// Summarises a command's record.
-    pub fn of(result: &Result<CommandRecord, JobError>) -> NodeResult {
+    pub fn from_result(result: &Result<CommandRecord, JobError>) -> NodeResult {
         match result {
-            Ok(record) => NodeResult::of_record(record),
+            Ok(record) => NodeResult::from_record(record),
             Err(error) => NodeResult {
-                output: json!({"result": result_of(error), "error": error.to_string()}),
+                output: json!({"result": result_name(error), "error": error.to_string()}),
                 outcome: error.outcome(),
-                why: error.to_string(),
-                last: matches!(
+                error: error.to_string(),
+                stops_job: matches!(
                     error,
                     JobError::Cancelled(_) | JobError::Timeout(_) | JobError::Indeterminate(_)
                 ),
@@ -64,7 +64,7 @@ impl NodeResult {
         }
     }
 
-    fn of_record(record: &CommandRecord) -> NodeResult {
+    fn from_record(record: &CommandRecord) -> NodeResult {
         let mut output = json!({
             "result": record.result,
             "status": record.status,
@@ -79,26 +79,26 @@ impl NodeResult {
             0.. => format!("exit status {status}"),
             _ => format!("ended by signal {}", status.unsigned_abs()),
         });
-        let known = record.evidence.clone().or(ended).unwrap_or_else(|| "no more is known".into());
+        let detail = record.evidence.clone().or(ended).unwrap_or_else(|| "no more is known".into());
         let (outcome, why) = match record.result.as_str() {
             "ok" => (Outcome::Ok, String::new()),
             "timeout" => (Outcome::Failed, "did not end in time".to_owned()),
             "cancelled" => (Outcome::Cancelled, "cancelled".to_owned()),
-            "refused" => (Outcome::Failed, format!("refused: {known}")),
-            "indeterminate" | "open" => (Outcome::Indeterminate, format!("unknown: {known}")),
-            _ => (Outcome::Failed, known),
+            "refused" => (Outcome::Failed, format!("refused: {detail}")),
+            "indeterminate" | "open" => (Outcome::Indeterminate, format!("unknown: {detail}")),
+            _ => (Outcome::Failed, detail),
         };
-        NodeResult { output, outcome, why, last: outcome == Outcome::Cancelled }
+        NodeResult { output, outcome, error: why, stops_job: outcome == Outcome::Cancelled }
     }
 
     /// The same as a failure.
-    pub fn failed(self, why: impl Into<String>) -> NodeResult {
-        NodeResult { outcome: Outcome::Failed, why: why.into(), ..self }
+    pub fn into_failure(self, why: impl Into<String>) -> NodeResult {
+        NodeResult { outcome: Outcome::Failed, error: why.into(), ..self }
     }
 }
 
 /// The word for a command that has no record of its own.
-fn result_of(error: &JobError) -> &'static str {
+fn result_name(error: &JobError) -> &'static str {
     match error {
         JobError::NotRun(_) => "not_run",
         other => other.outcome().name(),
@@ -107,23 +107,27 @@ fn result_of(error: &JobError) -> &'static str {
 
 /// The batch size, and the number of failures after which to stop.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Batches {
+pub(crate) struct BatchPolicy {
     /// Nodes of a batch.
     pub size: usize,
     /// Nodes that may fail before no further batch is begun.
     pub failures_max: usize,
 }
 
-impl Batches {
+impl BatchPolicy {
     /// Reads [`BATCH`] and [`STOP_AFTER_FAILURES`]. By default all nodes run at once.
-    pub fn of(run: &Run, nodes: usize) -> Batches {
-        let size = run.text("batch").and_then(|text| Batches::size_of(text, nodes));
-        let failures = run.int("stop_after_failures").and_then(|most| usize::try_from(most).ok());
-        Batches { size: size.unwrap_or(usize::MAX), failures_max: failures.unwrap_or(usize::MAX) }
+    pub fn from_params(run: &Run, nodes: usize) -> BatchPolicy {
+        let size = run.str_param("batch").and_then(|text| BatchPolicy::parse_size(text, nodes));
+        let failures =
+            run.int_param("stop_after_failures").and_then(|most| usize::try_from(most).ok());
+        BatchPolicy {
+            size: size.unwrap_or(usize::MAX),
+            failures_max: failures.unwrap_or(usize::MAX),
+        }
     }
 
     /// Reads `3` or `20%` of `nodes`; `None` if it is neither.
-    pub fn size_of(text: &str, nodes: usize) -> Option<usize> {
+    pub fn parse_size(text: &str, nodes: usize) -> Option<usize> {
         let size = match text.strip_suffix('%') {
             None => text.parse().ok()?,
             Some(percent) => {
@@ -136,40 +140,40 @@ impl Batches {
 }
 
 /// Does `each` on every node and gathers the ends.
-pub(crate) async fn on_nodes(
+pub(crate) async fn run_in_batches(
     run: &Run,
     nodes: &[u32],
-    batches: Batches,
+    batches: BatchPolicy,
     each: impl Fn(u32) -> BoxFuture<'static, NodeResult>,
 ) -> Result<Value, JobError> {
     let mut ends: Vec<(u32, NodeResult)> = Vec::new();
     for batch in nodes.chunks(batches.size.max(1)) {
         let failures = ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).count();
-        if failures >= batches.failures_max || ends.iter().any(|(_, end)| end.last) {
+        if failures >= batches.failures_max || ends.iter().any(|(_, end)| end.stops_job) {
             break;
         }
         let percent = ends.len() * 100 / nodes.len().max(1);
-        run.world().progress(u8::try_from(percent).unwrap_or(100), &under_way(run, batch));
+        run.world().progress(u8::try_from(percent).unwrap_or(100), &progress_text(run, batch));
         let results = join_all(batch.iter().map(|node| each(*node))).await;
         ends.extend(batch.iter().copied().zip(results));
     }
     let not_run: Vec<u32> = nodes.iter().skip(ends.len()).copied().collect();
-    gather(&ends, &not_run)
+    merge_results(&ends, &not_run)
 }
 
 /// The progress text for a batch. An offline node is awaited, because it may return, and may have
 /// started the command.
-fn under_way(run: &Run, batch: &[u32]) -> String {
+fn progress_text(run: &Run, batch: &[u32]) -> String {
     let is_offline = |node: &u32| run.cluster().node_state(*node) == NodeState::Offline;
     let offline: Vec<u32> = batch.iter().copied().filter(is_offline).collect();
-    let named = select::listed(batch);
+    let named = node_selector::format_nodes(batch);
     if offline.is_empty() {
         return named;
     }
-    format!("{named}; {} offline and waited for", select::be(&offline))
+    format!("{named}; {} offline and waited for", node_selector::format_nodes_are(&offline))
 }
 
-fn gather(ends: &[(u32, NodeResult)], not_run: &[u32]) -> Result<Value, JobError> {
+fn merge_results(ends: &[(u32, NodeResult)], not_run: &[u32]) -> Result<Value, JobError> {
     let mut output: Map<String, Value> =
         ends.iter().map(|(node, end)| (node.to_string(), end.output.clone())).collect();
     output.extend(not_run.iter().map(|node| (node.to_string(), json!({"result": "not_run"}))));
@@ -179,12 +183,12 @@ fn gather(ends: &[(u32, NodeResult)], not_run: &[u32]) -> Result<Value, JobError
     if bad.is_empty() {
         return Ok(output);
     }
-    let whole = ends.len() + not_run.len();
+    let total = ends.len() + not_run.len();
     let named: Vec<String> =
-        bad.iter().map(|(node, end)| format!("node {node}: {}", end.why)).collect();
-    let mut text = format!("{} of {whole} nodes did not succeed: {}", bad.len(), named.join("; "));
+        bad.iter().map(|(node, end)| format!("node {node}: {}", end.error)).collect();
+    let mut text = format!("{} of {total} nodes did not succeed: {}", bad.len(), named.join("; "));
     if !not_run.is_empty() {
-        text.push_str(&format!("; not run on {}", select::listed(not_run)));
+        text.push_str(&format!("; not run on {}", node_selector::format_nodes(not_run)));
     }
     let worst = [Outcome::Indeterminate, Outcome::Cancelled, Outcome::Timeout];
     let worst = worst.into_iter().find(|worst| bad.iter().any(|(_, end)| end.outcome == *worst));

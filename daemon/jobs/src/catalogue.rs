@@ -111,42 +111,42 @@ pub static JOBS: &[&Job] = &[
 ];
 
 /// The job of this name.
-pub fn find(name: &str) -> Option<&'static Job> {
+pub fn find_job(name: &str) -> Option<&'static Job> {
     JOBS.binary_search_by(|job| job.declaration.name.cmp(name)).ok().map(|at| JOBS[at])
 }
 
 /// Finds a job, including the internal ones that no caller starts by name.
-pub fn find_any(name: &str) -> Option<&'static Job> {
+pub fn find_job_or_internal(name: &str) -> Option<&'static Job> {
     use crate::firmware::{device_claim, device_repin};
     let unlisted = [&crate::users::user_init::USER_INIT, &device_claim::JOB, &device_repin::JOB];
-    find(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
+    find_job(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
 }
 
 /// The jobs of a cluster at this feature level, in the order of names.
-pub fn listed(level: u32) -> impl Iterator<Item = &'static Job> {
+pub fn jobs_at_level(level: u32) -> impl Iterator<Item = &'static Job> {
     JOBS.iter().copied().filter(move |job| job.declaration.since_level <= level)
 }
 
 /// The job of this name, if a cluster at this feature level has it.
-pub fn find_at(name: &str, level: u32) -> Option<&'static Job> {
-    find(name).filter(|job| job.declaration.since_level <= level)
+pub fn find_at_level(name: &str, level: u32) -> Option<&'static Job> {
+    find_job(name).filter(|job| job.declaration.since_level <= level)
 }
 
 /// The rights that a job with these parameters requires. They travel in the log entry.
-pub fn needs(declaration: &Declaration, params: &Params) -> RequiredRights {
+pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredRights {
     let owned = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
-    let about = declaration.self_param.and_then(|name| params.get(name)?.as_str());
+    let self_user = declaration.self_param.and_then(|name| params.get(name)?.as_str());
     RequiredRights {
         users: owned(declaration.users),
         groups: owned(declaration.groups),
-        self_user: about.map(str::to_owned),
+        self_user: self_user.map(str::to_owned),
         everyone: declaration.everyone,
         scope: None,
     }
 }
 
 /// The same with the caller's permits.
-pub fn needs_of(
+pub fn scoped_rights(
     state: &State,
     caller: Principal<'_>,
     declaration: &Declaration,
@@ -154,5 +154,5 @@ pub fn needs_of(
 ) -> RequiredRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= level::ACTS);
     let scope = scope.map(|scope| Box::new(scope(state, caller, params)));
-    RequiredRights { scope, ..needs(declaration, params) }
+    RequiredRights { scope, ..declared_rights(declaration, params) }
 }

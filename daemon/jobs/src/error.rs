@@ -4,7 +4,7 @@ use serde_json::Value;
 use std::ops::RangeInclusive;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::job::CommandRefusal;
-use tiebeam_core::schema::Violation;
+use tiebeam_core::schema::ConfigViolation;
 use tiebeam_core::tree::TreeError;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
@@ -71,7 +71,7 @@ impl JobError {
     }
 
     /// The error with which a cancelled or timed-out job ends.
-    pub fn to_stop(job: &tiebeam_core::Job, clock_us: u64) -> Option<JobError> {
+    pub fn stop_reason(job: &tiebeam_core::Job, clock_us: u64) -> Option<JobError> {
         if let Some(by) = &job.cancel {
             return Some(JobError::Cancelled(format!("cancelled by {by}")));
         }
@@ -107,14 +107,17 @@ impl From<RpcError> for JobError {
 impl From<TreeError> for JobError {
     fn from(error: TreeError) -> JobError {
         if matches!(error, TreeError::TreeTooLarge { .. }) {
-            return JobError::Failed(format!("{error}; {}", tiebeam_core::size_limit::WAY_OUT));
+            return JobError::Failed(format!(
+                "{error}; {}",
+                tiebeam_core::size_limit::FULL_CONFIG_HINT
+            ));
         }
         JobError::Failed(error.to_string())
     }
 }
 
-impl From<Violation> for JobError {
-    fn from(violation: Violation) -> JobError {
+impl From<ConfigViolation> for JobError {
+    fn from(violation: ConfigViolation) -> JobError {
         JobError::Declined(violation.to_string())
     }
 }
@@ -125,7 +128,7 @@ pub(crate) fn invalid(field: impl Into<String>, message: impl Into<String>) -> R
 }
 
 /// Refuses an integer parameter that is given and out of bounds.
-pub(crate) fn within(
+pub(crate) fn check_range(
     params: &Params,
     name: &str,
     bounds: RangeInclusive<i64>,

@@ -5,7 +5,7 @@
 //! clock or network; they ask the [`world::World`]. To add a job, write its file and name it in
 //! [`JOBS`]; the tests of this crate check everything else.
 //!
-//! Jobs of every group may use `select` (which nodes are meant) and `batch` (doing something on
+//! Jobs of every group may use `node_selector` (which nodes are meant) and `batch` (doing something on
 //! many nodes); `reserved` has the names of later jobs. A group knows no other group.
 
 mod batch;
@@ -21,18 +21,21 @@ mod firmware;
 mod history;
 mod job;
 mod jobs;
+mod node_selector;
 mod nodes;
 pub mod reserved;
 pub mod run;
-mod select;
 mod storage;
 mod users;
 pub mod world;
 
-pub use catalogue::{JOBS, find, find_any, find_at, listed, needs, needs_of};
+pub use catalogue::{
+    JOBS, declared_rights, find_at_level, find_job, find_job_or_internal, jobs_at_level,
+    scoped_rights,
+};
 pub use cluster::node_add::NODE_JOIN;
 pub use error::JobError;
-pub use feeds::entry as feed;
+pub use feeds::feed_config as feed;
 pub use history::reader;
 pub use job::{Job, JobFn};
 pub use run::Run;

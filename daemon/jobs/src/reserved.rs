@@ -65,11 +65,11 @@ fn successor(name: &str) -> Option<&'static str> {
 pub fn is_reserved(name: &str) -> bool {
     NAMES.binary_search(&name).is_ok()
         || successor(name).is_some()
-        || FAMILIES.iter().any(|family| name.starts_with(family)) && crate::find(name).is_none()
+        || FAMILIES.iter().any(|family| name.starts_with(family)) && crate::find_job(name).is_none()
 }
 
 /// The refusal of a call of a reserved job.
-pub fn refusal(name: &str) -> RpcError {
+pub fn reserved_name_error(name: &str) -> RpcError {
     if let Some(job) = successor(name) {
         let error = RpcError::invalid("name", format!("the job {name} has another name"));
         return error.hint(format!("use {job}"));
@@ -87,18 +87,18 @@ mod tests {
     use tiebeam_proto::ErrorCode;
 
     #[test]
-    fn a_reserved_name_is_no_job_and_is_refused_by_name() {
+    fn reserved_names_are_rejected_with_a_specific_error() {
         assert!(NAMES.windows(2).all(|pair| pair[0] < pair[1]));
         for name in NAMES {
-            assert!(is_reserved(name) && crate::find(name).is_none(), "{name}");
-            let error = refusal(name);
+            assert!(is_reserved(name) && crate::find_job(name).is_none(), "{name}");
+            let error = reserved_name_error(name);
             assert!(error.message.contains(name), "{}", error.message);
             assert_eq!(error.code, ErrorCode::InvalidParameter);
             assert_eq!(error.hint.as_deref(), Some("not in this version"));
         }
         for (old, new) in REPLACED {
-            assert!(is_reserved(old) && crate::find(new).is_some(), "{old}");
-            assert_eq!(refusal(old).hint, Some(format!("use {new}")));
+            assert!(is_reserved(old) && crate::find_job(new).is_some(), "{old}");
+            assert_eq!(reserved_name_error(old).hint, Some(format!("use {new}")));
         }
         for job in crate::JOBS {
             assert!(!is_reserved(job.declaration.name), "{}", job.declaration.name);

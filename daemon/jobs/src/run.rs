@@ -9,9 +9,9 @@ use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tiebeam_core::account::Viewer;
+use tiebeam_core::account::JobViewer;
+use tiebeam_core::config_transaction::Draft;
 use tiebeam_core::declaration::{Params, Principal};
-use tiebeam_core::draft::Draft;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::member::MemberChange;
 use tiebeam_core::proposal::{DerivedSecretRef, Plan, Write};
@@ -22,15 +22,15 @@ use tiebeam_proto::record::{Change, CommandRecord};
 /// One run of a job function. Cloning it gives another handle of the same run.
 #[derive(Clone)]
 pub struct Run {
-    shared: Arc<Shared>,
+    shared: Arc<RunInner>,
 }
 
-struct Shared {
+struct RunInner {
     caller: String,
     params: Params,
     draft: Mutex<Draft>,
     /// Keys of the commands that it asked for.
-    asked: Mutex<BTreeSet<String>>,
+    requested: Mutex<BTreeSet<String>>,
     world: Arc<dyn World>,
 }
 
@@ -38,16 +38,16 @@ impl Run {
     /// A run by `caller` against `base`.
     pub fn new(caller: String, params: Params, base: Arc<State>, world: Arc<dyn World>) -> Run {
         let draft = Mutex::new(Draft::new(base));
-        let asked = Mutex::default();
-        Run { shared: Arc::new(Shared { caller, params, draft, asked, world }) }
+        let requested = Mutex::default();
+        Run { shared: Arc::new(RunInner { caller, params, draft, requested, world }) }
     }
 
     fn draft(&self) -> MutexGuard<'_, Draft> {
         self.shared.draft.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn asked(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.shared.asked.lock().unwrap_or_else(PoisonError::into_inner)
+    fn requested_keys(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.shared.requested.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The user who started the job.
@@ -61,8 +61,8 @@ impl Run {
     }
 
     /// The caller, for the question of which jobs are the caller's to see.
-    pub fn viewer(&self) -> Viewer {
-        Viewer::new(
+    pub fn viewer(&self) -> JobViewer {
+        JobViewer::new(
             &self.state(),
             self.caller(),
             self.world().history().first_job_of(self.caller()),
@@ -90,7 +90,7 @@ impl Run {
 
     /// The error with which the job ends, if it is cancelled or past its deadline.
     pub fn stop_reason(&self) -> Option<JobError> {
-        JobError::to_stop(&*self.world().own_job()?, self.world().clock().clock_us())
+        JobError::stop_reason(&*self.world().own_job()?, self.world().clock().clock_us())
     }
 
     /// Reports that `done` of `count` items are finished.
@@ -111,8 +111,8 @@ impl Run {
     }
 
     /// Runs a child job. If it fails, this job is declined.
-    pub async fn run_required_child(&self, part: ChildJob) -> Result<(), JobError> {
-        let record = self.world().run_child(part).await?;
+    pub async fn run_required_child(&self, child: ChildJob) -> Result<(), JobError> {
+        let record = self.world().run_child(child).await?;
         let why = || JobError::Declined(record.result.result_desc.clone().unwrap_or_default());
         (record.outcome == Some(Outcome::Ok)).then_some(()).ok_or_else(why)
     }
@@ -128,29 +128,29 @@ impl Run {
     }
 
     /// A text parameter.
-    pub fn text(&self, name: &str) -> Option<&str> {
+    pub fn str_param(&self, name: &str) -> Option<&str> {
         self.param(name).and_then(Value::as_str)
     }
 
     /// An integer parameter.
-    pub fn int(&self, name: &str) -> Option<i64> {
+    pub fn int_param(&self, name: &str) -> Option<i64> {
         self.param(name).and_then(Value::as_i64)
     }
 
     /// A flag, or `default`.
-    pub fn flag(&self, name: &str, default: bool) -> bool {
+    pub fn bool_param(&self, name: &str, default: bool) -> bool {
         self.param(name).and_then(Value::as_bool).unwrap_or(default)
     }
 
     /// The texts of a list parameter; empty if it was not given.
-    pub fn texts(&self, name: &str) -> Vec<String> {
+    pub fn list_param(&self, name: &str) -> Vec<String> {
         let list = self.param(name).and_then(Value::as_array).into_iter().flatten();
         list.filter_map(|value| value.as_str().map(str::to_owned)).collect()
     }
 
     /// A path parameter; the root if it was not given.
-    pub fn path(&self, name: &str) -> Path {
-        self.text(name).and_then(|text| Path::parse(text).ok()).unwrap_or_default()
+    pub fn path_param(&self, name: &str) -> Path {
+        self.str_param(name).and_then(|text| Path::parse(text).ok()).unwrap_or_default()
     }
 
     /// The outside.
@@ -215,7 +215,7 @@ impl Run {
     }
 
     /// Whether there is something at a path; remembered as read.
-    pub fn has(&self, path: &Path) -> bool {
+    pub fn has_path(&self, path: &Path) -> bool {
         self.draft().has(path)
     }
 
@@ -252,7 +252,7 @@ impl Run {
     /// As [`Run::set_secret`], but makes a revision even if the value is the same.
     pub fn replace_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
         let sealed = self.world().secrets().seal(path, value)?;
-        self.set(path, tree::sealed(&sealed.text, &sealed.digest))
+        self.set(path, tree::sealed_value(&sealed.text, &sealed.digest))
     }
 
     /// Takes a path out of the configuration.
@@ -293,7 +293,7 @@ impl Run {
 
     fn derive(&self, field: &str, purpose: &str, subject: &str, form: Option<String>) -> String {
         let derived = self.world().secrets().derive(purpose, subject);
-        self.draft().derive(DerivedSecretRef {
+        self.draft().add_derived_secret(DerivedSecretRef {
             field: field.to_owned(),
             purpose: purpose.to_owned(),
             subject: subject.to_owned(),
@@ -308,7 +308,7 @@ impl Run {
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        self.asked().insert(request.key.clone());
+        self.requested_keys().insert(request.key.clone());
         self.shared.world.command(request)
     }
 
@@ -332,8 +332,8 @@ impl Run {
 
     /// Checks that a function which ended by itself requested every command that earlier runs
     /// recorded. If not, its code has changed, and its result does not describe what was done.
-    fn is_the_same(&self) -> Result<(), JobError> {
-        match self.shared.world.unreplayed_command(&self.asked()) {
+    fn check_replay(&self) -> Result<(), JobError> {
+        match self.shared.world.unreplayed_command(&self.requested_keys()) {
             None => Ok(()),
             Some(key) => Err(JobError::Indeterminate(format!(
                 "the job's code changed: it does not ask any more for {key}, which was recorded"
@@ -345,35 +345,35 @@ impl Run {
     pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> Plan {
         let ended = result.as_ref().map_or_else(JobError::outcome, |_| Outcome::Ok);
         let result = match ended {
-            Outcome::Ok | Outcome::Failed => self.is_the_same().and(result),
+            Outcome::Ok | Outcome::Failed => self.check_replay().and(result),
             _ => result,
         };
         let draft = self.draft().take();
-        let checked = result.and_then(|output| {
+        let validated = result.and_then(|output| {
             draft.check()?;
             Ok(output)
         });
-        match checked {
+        match validated {
             Err(error) => {
                 let output = error.output().cloned().map(Arc::new);
-                Plan { output, ..draft.failed(error.outcome(), error.to_string()) }
+                Plan { output, ..draft.into_failed_plan(error.outcome(), error.to_string()) }
             }
             Ok(output) if dry_run && self.is_preview() => {
-                Plan { output: Some(Arc::new(output)), ..dry_plan(&draft) }
+                Plan { output: Some(Arc::new(output)), ..dry_run_plan(&draft) }
             }
-            Ok(_) if dry_run => dry_plan(&draft),
-            Ok(output) => draft.done((!output.is_null()).then_some(output)),
+            Ok(_) if dry_run => dry_run_plan(&draft),
+            Ok(output) => draft.into_ok_plan((!output.is_null()).then_some(output)),
         }
     }
 }
 
-fn dry_plan(draft: &Draft) -> Plan {
+fn dry_run_plan(draft: &Draft) -> Plan {
     let plan = json!({
         "base_revision": draft.state().revision,
         "diff": draft.changes(),
         "commands": [],
         "locks": [],
     });
-    let done = draft.clone().done(None);
+    let done = draft.clone().into_ok_plan(None);
     Plan { writes: Vec::new(), member: None, derived: Vec::new(), dry_run: Some(plan), ..done }
 }

@@ -12,13 +12,13 @@ mod users;
 mod world;
 
 use crate::{JOBS, Job, NODE_JOIN, USER_INIT};
-use cluster::{Cluster, record};
+use cluster::{Cluster, command_record};
 use serde_json::{Map, Value, json};
-use tiebeam_core::admit::check_params;
 use tiebeam_core::declaration::{Declaration, ExecutionMode, ParamType, Secrecy};
+use tiebeam_core::validate_call::check_params;
 use tiebeam_proto::{Kind, Outcome, RpcError};
 
-fn all() -> Vec<&'static Job> {
+fn all_jobs() -> Vec<&'static Job> {
     JOBS.iter().copied().chain([&USER_INIT, &NODE_JOIN]).collect()
 }
 
@@ -27,7 +27,7 @@ fn examples(job: &Job) -> Vec<Map<String, Value>> {
     examples.map(|example| example.as_object().expect("an example is an object").clone()).collect()
 }
 
-fn refused(declaration: &Declaration, given: &Map<String, Value>) -> RpcError {
+fn expect_param_error(declaration: &Declaration, given: &Map<String, Value>) -> RpcError {
     match check_params(declaration, given) {
         Err(error) => error,
         Ok(_) => panic!("{} takes {given:?}", declaration.name),
@@ -35,14 +35,14 @@ fn refused(declaration: &Declaration, given: &Map<String, Value>) -> RpcError {
 }
 
 #[test]
-fn jobs_stand_in_the_order_of_their_names() {
+fn jobs_are_sorted_by_name() {
     assert!(JOBS.windows(2).all(|pair| pair[0].declaration.name < pair[1].declaration.name));
-    assert!(crate::find("user_init").is_none(), "user_init is no job of the catalogue");
+    assert!(crate::find_job("user_init").is_none(), "user_init is no job of the catalogue");
 }
 
 #[test]
 fn every_declaration_is_complete() {
-    for job in all() {
+    for job in all_jobs() {
         let d = &job.declaration;
         assert!(!d.examples.is_empty(), "{} has no example", d.name);
         assert_eq!(d.example_values().len(), d.examples.len(), "{}: no JSON", d.name);
@@ -55,12 +55,15 @@ fn every_declaration_is_complete() {
             assert!(!param.about.is_empty(), "{named} is not explained");
             let known = param.substitutes.iter().all(|other| d.param(other).is_some());
             assert!(known, "{named}: a substitute is no parameter");
-            let telling = ["password", "secret", "key", "stdin", "env", "params"];
-            let telling = telling.contains(&param.name);
-            assert!(!telling || param.secrecy != Secrecy::Open, "{named} would be in the record");
+            let sensitive_names = ["password", "secret", "key", "stdin", "env", "params"];
+            let is_sensitive = sensitive_names.contains(&param.name);
+            assert!(
+                !is_sensitive || param.secrecy != Secrecy::Open,
+                "{named} would be in the record"
+            );
         }
         assert!(
-            d.kind != Kind::Act || d.way == ExecutionMode::Long,
+            d.kind != Kind::Act || d.execution == ExecutionMode::Long,
             "{}: acts in one entry",
             d.name
         );
@@ -72,25 +75,35 @@ fn every_declaration_is_complete() {
 }
 
 #[test]
-fn wrong_parameters_are_refused_by_name_and_never_repeated() {
-    for job in all() {
+fn parameter_errors_name_the_field_and_never_echo_the_value() {
+    for job in all_jobs() {
         let d = &job.declaration;
         for example in examples(job) {
             let mut more = example.clone();
             more.insert("nonsense".to_owned(), json!("canary"));
-            assert_eq!(refused(d, &more).field.as_deref(), Some("nonsense"), "{}", d.name);
+            assert_eq!(
+                expect_param_error(d, &more).field.as_deref(),
+                Some("nonsense"),
+                "{}",
+                d.name
+            );
             for param in d.params.iter().filter(|param| param.mandatory) {
                 let mut less = example.clone();
                 less.remove(param.name);
                 param.substitutes.iter().for_each(|other| drop(less.remove(*other)));
-                assert_eq!(refused(d, &less).field.as_deref(), Some(param.name), "{}", d.name);
+                assert_eq!(
+                    expect_param_error(d, &less).field.as_deref(),
+                    Some(param.name),
+                    "{}",
+                    d.name
+                );
             }
             for param in d.params {
                 for other in param.substitutes {
                     let mut both = example.clone();
                     both.insert(param.name.to_owned(), json!("alice"));
                     both.insert((*other).to_owned(), json!("1001"));
-                    assert_eq!(refused(d, &both).field.as_deref(), Some(param.name));
+                    assert_eq!(expect_param_error(d, &both).field.as_deref(), Some(param.name));
                 }
                 if matches!(param.kind, ParamType::Dict | ParamType::Object) {
                     continue;
@@ -98,7 +111,7 @@ fn wrong_parameters_are_refused_by_name_and_never_repeated() {
                 let mut wrong = example.clone();
                 param.substitutes.iter().for_each(|other| drop(wrong.remove(*other)));
                 wrong.insert(param.name.to_owned(), json!({"name": ["canary"]}));
-                let error = refused(d, &wrong);
+                let error = expect_param_error(d, &wrong);
                 assert_eq!(error.field.as_deref(), Some(param.name), "{}", d.name);
                 assert!(!format!("{error:?}").contains("canary"), "{}: {error:?}", d.name);
             }
@@ -107,8 +120,8 @@ fn wrong_parameters_are_refused_by_name_and_never_repeated() {
 }
 
 #[test]
-fn a_substitute_stands_in() {
-    let mut cluster = Cluster::furnished();
+fn a_substitute_parameter_is_accepted() {
+    let mut cluster = Cluster::with_sample_data();
     let by_name = cluster.exec("root", "user_info", json!({"username": "alice"}));
     let by_id = cluster.exec("root", "user_info", json!({"userid": "1001"}));
     assert_eq!(by_name.output, by_id.output);
@@ -119,22 +132,22 @@ fn a_substitute_stands_in() {
 /// Every job, run twice on the same inputs, asks for the same commands and comes to the same plan;
 /// a dry run changes nothing; a read job never writes.
 #[test]
-fn every_job_run_again_does_the_same() {
-    for job in all() {
+fn every_job_is_deterministic() {
+    for job in all_jobs() {
         for example in examples(job) {
-            let cluster = Cluster::furnished();
+            let cluster = Cluster::with_sample_data();
             let name = job.declaration.name;
             let example = Value::Object(example);
             let user = if name == "user_init" { "alice" } else { "root" };
             let first = cluster.plan(user, job, example.clone(), false);
-            let asked = cluster.world.take_asked();
+            let asked = cluster.world.take_requests();
             let second = cluster.plan(user, job, example.clone(), false);
-            assert_eq!(cluster.world.take_asked(), asked, "{name} asks for other commands");
+            assert_eq!(cluster.world.take_requests(), asked, "{name} asks for other commands");
             assert_eq!(second, first, "{name}");
             let bad = first.outcome != Outcome::Ok;
             assert_eq!(first.error.is_some(), bad, "{name} says nothing of its end");
             assert!(job.declaration.kind != Kind::Read || first.writes.is_empty(), "{name} writes");
-            if job.declaration.way == ExecutionMode::Once {
+            if job.declaration.execution == ExecutionMode::Once {
                 assert!(asked.is_empty(), "{name} runs commands on the one-entry path");
                 let dry = cluster.plan(user, job, example, true);
                 assert!(dry.writes.is_empty() && dry.derived.is_empty(), "{name}");
@@ -146,14 +159,14 @@ fn every_job_run_again_does_the_same() {
 
 /// Every command of every job, failing or of unknown end, is in the outcome and in the text.
 #[test]
-fn no_job_is_ok_when_a_command_of_it_is_not() {
-    let mut seen = 0;
-    for job in JOBS.iter().filter(|job| job.declaration.way == ExecutionMode::Long) {
+fn no_job_succeeds_if_one_of_its_commands_does_not() {
+    let mut cases = 0;
+    for job in JOBS.iter().filter(|job| job.declaration.execution == ExecutionMode::Long) {
         for example in examples(job).into_iter().map(Value::Object) {
             let name = job.declaration.name;
-            let cluster = Cluster::furnished();
-            let well = cluster.plan("root", job, example.clone(), false);
-            for request in cluster.world.take_asked() {
+            let cluster = Cluster::with_sample_data();
+            let baseline = cluster.plan("root", job, example.clone(), false);
+            for request in cluster.world.take_requests() {
                 for (result, outcome) in [
                     ("failed", Outcome::Failed),
                     ("timeout", Outcome::Failed),
@@ -161,20 +174,20 @@ fn no_job_is_ok_when_a_command_of_it_is_not() {
                     ("cancelled", Outcome::Cancelled),
                     ("indeterminate", Outcome::Indeterminate),
                 ] {
-                    let cluster = Cluster::furnished();
-                    let ended = record(&request.key, request.node, result, "");
+                    let cluster = Cluster::with_sample_data();
+                    let ended = command_record(&request.key, request.node, result, "");
                     cluster.world.script(&request.key, Ok(ended));
                     let plan = cluster.plan("root", job, example.clone(), false);
                     assert_eq!(plan.outcome, outcome, "{name} when {} is {result}", request.key);
                     let text = plan.error.unwrap_or_default();
                     assert!(text.contains(&format!("node {}", request.node)), "{name}: {text}");
-                    let (output, all) = (plan.output.unwrap(), well.output.clone().unwrap());
+                    let (output, all) = (plan.output.unwrap(), baseline.output.clone().unwrap());
                     let nodes = |output: &Value| output.as_object().map(|map| map.len());
                     assert_eq!(nodes(&output), nodes(&all), "{name} loses the other nodes");
-                    seen += 1;
+                    cases += 1;
                 }
             }
         }
     }
-    assert!(seen >= 60, "only {seen} commands were tried");
+    assert!(cases >= 60, "only {cases} commands were tried");
 }

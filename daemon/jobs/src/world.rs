@@ -7,7 +7,7 @@
 pub mod stub;
 
 use crate::error::JobError;
-use crate::reader::Reading;
+use crate::reader::HistoryReadFn;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -18,9 +18,9 @@ use tiebeam_core::expiry::Now;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::member::NodeState;
 use tiebeam_core::{Path, State, Tree};
-use tiebeam_devices::act::Act;
+use tiebeam_devices::act::DeviceAction;
 use tiebeam_devices::firmware::image_requests::ImageRequest;
-use tiebeam_devices::probe_protocol::{Survey, SurveyResult};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -62,7 +62,7 @@ pub struct CommandRequest {
     pub leave: bool,
     /// An act on a device, which takes the place of `argv` and `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub act: Option<Box<Act>>,
+    pub act: Option<Box<DeviceAction>>,
     /// For the intent; no part of the digest.
     #[serde(skip)]
     pub terms: RequestPolicy,
@@ -71,7 +71,7 @@ pub struct CommandRequest {
 /// Parts of a variable's name that say that its value is a secret, whatever it is.
 const SECRET_NAMES: [&str; 5] = ["PASS", "PIN", "SECRET", "TOKEN", "KEY"];
 /// Values that turn up in any output, and tell nothing there.
-const WORDS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
+const COMMON_VALUES: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 /// Digits of a number that is no secret by itself: a port has five.
 const NUMBER_DIGITS_MAX: usize = 5;
 
@@ -86,7 +86,7 @@ impl CommandRequest {
 fn is_secret(name: &str, value: &str) -> bool {
     let name = name.to_ascii_uppercase();
     let is_number = value.len() <= NUMBER_DIGITS_MAX && value.bytes().all(|b| b.is_ascii_digit());
-    let is_word = WORDS.contains(&value.to_ascii_lowercase().as_str());
+    let is_word = COMMON_VALUES.contains(&value.to_ascii_lowercase().as_str());
     SECRET_NAMES.iter().any(|part| name.contains(part)) || !is_number && !is_word
 }
 
@@ -166,19 +166,23 @@ pub struct ChildJob {
 pub struct ChildOptions {
     /// Whether the child continues when its parent is stopped. The parent then gets the record so
     /// far.
-    pub goes_on: bool,
+    pub outlives_parent: bool,
     /// The permits that the child job inherits.
     pub permits: Vec<u64>,
     /// The permit of which an earlier part has used this device's use.
-    pub paid: Option<u64>,
+    pub charged_permit: Option<u64>,
 }
 
 impl ChildJob {
     /// A part that only writes a revision, and is known by its job's name.
-    pub fn short(job: &'static str, params: Value, child_options: &ChildOptions) -> ChildJob {
+    pub fn config_write(
+        job: &'static str,
+        params: Value,
+        child_options: &ChildOptions,
+    ) -> ChildJob {
         let (params, child_options) = (
             params.as_object().cloned().unwrap_or_default(),
-            ChildOptions { goes_on: false, ..child_options.clone() },
+            ChildOptions { outlives_parent: false, ..child_options.clone() },
         );
         ChildJob { job, params, key: job.to_owned(), deadline_s: 600, child_options }
     }
@@ -298,7 +302,7 @@ pub trait History: Send + Sync {
     /// The record of the job that made `revision`; `None` for the first revision of a cluster.
     fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
     /// Runs `reading` on a thread where it may block, once few others read.
-    fn read_history(&self, reading: Reading) -> BoxFuture<'static, Result<Value, JobError>>;
+    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>>;
     /// The sequence number from which the jobs of this name are those of its present account.
     fn first_job_of(&self, user: &str) -> u64;
     /// A job, live or archived; `None` if there is none of this id.
@@ -358,7 +362,7 @@ pub trait Cluster: Send + Sync {
 /// Requests to probes and image stores. They leave nothing in the log.
 pub trait Devices: Send + Sync {
     /// Has a member probe devices.
-    fn survey(&self, node: u32, survey: Survey) -> BoxFuture<'static, SurveyResult>;
+    fn survey(&self, node: u32, survey: DeviceSurvey) -> BoxFuture<'static, SurveyResult>;
     /// Sends a request to a member's image store.
     fn image_request(
         &self,

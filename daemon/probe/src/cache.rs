@@ -8,7 +8,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 /// Answers of one kind that are kept. Beyond that all are forgotten, which only costs looks.
-const KEPT_MAX: usize = 100_000;
+const ENTRIES_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Freshness {
@@ -19,13 +19,13 @@ pub struct Freshness {
     pub max_age: Duration,
 }
 
-struct Slot<T> {
+struct CacheSlot<T> {
     began: Instant,
-    answer: OnceCell<(Instant, T)>,
+    result: OnceCell<(Instant, T)>,
 }
 
 /// Answers by the hash of their question.
-pub struct ResultCache<T>(Mutex<BTreeMap<[u8; 32], Arc<Slot<T>>>>);
+pub struct ResultCache<T>(Mutex<BTreeMap<[u8; 32], Arc<CacheSlot<T>>>>);
 
 /// Locks a table that stays usable whatever happened to another task.
 pub fn lock<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -40,28 +40,28 @@ impl<T: Clone> ResultCache<T> {
 
     /// A fresh answer to the question, or else that of `look`. If the survey that looks runs out of
     /// time, the next one that waits takes over.
-    pub async fn get(&self, question: &str, fresh: Freshness, look: impl Future<Output = T>) -> T {
-        let slot = self.slot(Sha256::digest(question).into(), fresh);
+    pub async fn get(&self, key: &str, fresh: Freshness, compute: impl Future<Output = T>) -> T {
+        let slot = self.slot(Sha256::digest(key).into(), fresh);
         let stamped = async || {
-            let answer = look.await;
-            (Instant::now(), answer)
+            let result = compute.await;
+            (Instant::now(), result)
         };
-        slot.answer.get_or_init(stamped).await.1.clone()
+        slot.result.get_or_init(stamped).await.1.clone()
     }
 
-    fn slot(&self, key: [u8; 32], Freshness { began, max_age }: Freshness) -> Arc<Slot<T>> {
+    fn slot(&self, key: [u8; 32], Freshness { began, max_age }: Freshness) -> Arc<CacheSlot<T>> {
         let mut slots = lock(&self.0);
-        let is_fresh = |slot: &&Arc<Slot<T>>| match max_age.is_zero() {
+        let is_fresh = |slot: &&Arc<CacheSlot<T>>| match max_age.is_zero() {
             true => slot.began >= began,
-            false => slot.answer.get().is_none_or(|(ended, _)| *ended + max_age >= began),
+            false => slot.result.get().is_none_or(|(ended, _)| *ended + max_age >= began),
         };
         if let Some(slot) = slots.get(&key).filter(is_fresh) {
             return slot.clone();
         }
-        if slots.len() >= KEPT_MAX {
+        if slots.len() >= ENTRIES_MAX {
             slots.clear();
         }
-        let slot = Arc::new(Slot { began: Instant::now(), answer: OnceCell::new() });
+        let slot = Arc::new(CacheSlot { began: Instant::now(), result: OnceCell::new() });
         slots.insert(key, slot.clone());
         slot
     }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_is_shared_while_it_is_fresh() {
+    async fn a_result_is_reused_while_it_is_fresh() {
         let (memo, hour) = (ResultCache::new(), Duration::from_secs(3600));
         let later = |max_age| Freshness { began: Instant::now() + hour, max_age };
         assert_eq!(memo.get("a", later(2 * hour), async { 1 }).await, 1);

@@ -2,10 +2,10 @@
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 
 /// The variable that holds the end, in milliseconds of [`uptime`].
-pub const VARIABLE: &str = "TIEBEAM_ACT_UNTIL_MS";
+pub const DEADLINE_VAR: &str = "TIEBEAM_ACT_UNTIL_MS";
 
 /// A clock that all processes of a machine share, and that also runs while the machine sleeps.
 pub fn uptime() -> Duration {
@@ -13,11 +13,11 @@ pub fn uptime() -> Duration {
 }
 
 /// Refuses to send unless more than so many seconds are left. Asked right before each request.
-pub(crate) fn check(needed_s: u64) -> Result<(), CheckFailure> {
-    let Ok(end) = std::env::var(VARIABLE) else { return Ok(()) };
+pub(crate) fn ensure_time_left(needed_s: u64) -> Result<(), CheckFailure> {
+    let Ok(end) = std::env::var(DEADLINE_VAR) else { return Ok(()) };
     match uptime() + Duration::from_secs(needed_s) < Duration::from_millis(end.parse().unwrap_or(0))
     {
         true => Ok(()),
-        false => Err(CheckFailureKind::Late.because("the request's time is over")),
+        false => Err(CheckFailureKind::Late.with_reason("the request's time is over")),
     }
 }

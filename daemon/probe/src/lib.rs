@@ -39,7 +39,7 @@ use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::process::ExitCode;
 
 /// The first argument that makes `tiebeamd` a probe.
-pub const ARGUMENT: &str = "device";
+pub const SUBCOMMAND: &str = "device";
 /// The second argument of a probe that answers surveys until its input ends.
 pub const SURVEY: &str = "survey";
 /// The second argument of a probe that does one act.
@@ -47,17 +47,18 @@ pub const ACT: &str = "act";
 /// The second argument of a probe that brings images in.
 pub const LOAD: &str = "load";
 /// The variables that a probe and the programs that it calls get from the daemon.
-pub const INHERITED: [&str; 5] = ["HOME", "PATH", "SLURM_CONF", "SSH_AUTH_SOCK", "SSL_CERT_FILE"];
+pub const INHERITED_ENV: [&str; 5] =
+    ["HOME", "PATH", "SLURM_CONF", "SSH_AUTH_SOCK", "SSL_CERT_FILE"];
 
 /// Threads that poll names up: a resolver that hangs must not use up the machine.
-const LOOK_UPS_MAX: usize = 128;
+const DNS_THREADS_MAX: usize = 128;
 
 /// The whole program. The working directory is the probe's own, for the files that ssh needs.
 pub fn main() -> ExitCode {
     // Passwords are in memory.
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = match builder.max_blocking_threads(LOOK_UPS_MAX).enable_all().build() {
+    let runtime = match builder.max_blocking_threads(DNS_THREADS_MAX).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("tiebeamd: the probe cannot start: {error}");

@@ -10,7 +10,7 @@ static CHILDREN: Semaphore = Semaphore::const_new(256);
 /// Children that have just begun and need the processor. More would make each other late.
 static STARTING: Semaphore = Semaphore::const_new(32);
 /// After this time a child waits for a device, which must not delay the other devices.
-const START: Duration = Duration::from_secs(1);
+const STARTUP_TIME: Duration = Duration::from_secs(1);
 
 /// Does work that needs a socket.
 pub async fn with_socket<T>(work: impl Future<Output = T>) -> T {
@@ -23,7 +23,7 @@ pub async fn with_child<T>(work: impl Future<Output = T>) -> T {
     let _child = CHILDREN.acquire().await;
     let starting = STARTING.acquire().await;
     tokio::pin!(work);
-    if let Ok(done) = tokio::time::timeout(START, &mut work).await {
+    if let Ok(done) = tokio::time::timeout(STARTUP_TIME, &mut work).await {
         return done;
     }
     drop(starting);

@@ -3,7 +3,7 @@
 use crate::limits::with_socket;
 use crate::net;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
-use tiebeam_devices::cell::{self, Cell, CheckFailureKind};
+use tiebeam_devices::check_result::{self, Cell, CheckFailureKind};
 use tokio::net::UdpSocket;
 
 /// An echo request without payload: type, code, checksum, identifier, sequence number. The sequence
@@ -17,24 +17,24 @@ pub async fn ping(host: &str) -> Cell {
     let address = net::resolve(host, 0).await?;
     let (request, reply) = if address.is_ipv4() { (REQUEST_V4, 0) } else { (REQUEST_V6, 129) };
     // A raw IPv4 socket gets the IP header, too, so the reply is read from its end.
-    let fits = |packet: &[u8]| {
+    let is_reply = |packet: &[u8]| {
         packet.last_chunk::<8>().is_some_and(|icmp| icmp[0] == reply && icmp[6..] == request[6..])
     };
     with_socket(async {
-        let socket = open(address.is_ipv4()).map_err(|error| {
+        let socket = open_icmp_socket(address.is_ipv4()).map_err(|error| {
             let help = "give the daemon CAP_NET_RAW, or add its group to net.ipv4.ping_group_range";
-            CheckFailureKind::Failed.because(format!("{help}: {error}"))
+            CheckFailureKind::Failed.with_reason(format!("{help}: {error}"))
         })?;
-        match net::is_answered(&socket, (address, &request), fits).await? {
-            true => cell::ok(),
-            false => Err(CheckFailureKind::Silent.because("no answer to two pings")),
+        match net::probe_datagram(&socket, (address, &request), is_reply).await? {
+            true => check_result::ok(),
+            false => Err(CheckFailureKind::Silent.with_reason("no answer to two pings")),
         }
     })
     .await
 }
 
 /// A ping socket needs no privilege where the system allows it; a raw one is the second choice.
-fn open(is_ipv4: bool) -> std::io::Result<UdpSocket> {
+fn open_icmp_socket(is_ipv4: bool) -> std::io::Result<UdpSocket> {
     let (family, protocol) = match is_ipv4 {
         true => (AddressFamily::INET, ipproto::ICMP),
         false => (AddressFamily::INET6, ipproto::ICMPV6),

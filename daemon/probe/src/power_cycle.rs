@@ -2,12 +2,12 @@
 //! The BMC's own cycle is never used, because reading "on" after it would prove nothing.
 
 use crate::bmc::{self, BmcOperation};
-use crate::report::{Done, print_line};
+use crate::report::{ActCompletion, print_line};
 use crate::{deadline, snmp};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
-use tiebeam_devices::act::{Act, BACK_ON_S, Power};
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::act::{DeviceAction, POWER_ON_RESERVE_S, PowerRequest};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::pdu::PowerFeed;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,30 +25,30 @@ const SEND_ON_EVERY: Duration = Duration::from_secs(1);
 /// The switch of a machine's power: its PDU outlets, or else its BMC.
 pub struct PowerSwitch<'a> {
     /// The order.
-    pub act: &'a Act,
+    pub act: &'a DeviceAction,
     /// The outlets.
     pub feeds: &'a [PowerFeed],
 }
 
 impl PowerSwitch<'_> {
     /// True if the power was read off, and then on.
-    pub async fn cycle(&self, down_s: u64) -> Done {
+    pub async fn cycle(&self, down_s: u64) -> ActCompletion {
         // An outlet that cannot be read now could never confirm that it is on again.
-        let mut is_off = self.reads(Power::Off).await?;
+        let mut is_off = self.has_power_state(PowerRequest::Off).await?;
         if !is_off {
-            self.switch(Power::Off, down_s + BACK_ON_S).await?;
-            is_off = self.comes_to(Power::Off, down_s).await;
+            self.switch(PowerRequest::Off, down_s + POWER_ON_RESERVE_S).await?;
+            is_off = self.wait_for_power(PowerRequest::Off, down_s).await;
             let pause_s = if self.feeds.is_empty() { PAUSE_S.0 } else { PAUSE_S.1 };
             sleep(Duration::from_secs(if is_off { pause_s } else { 0 })).await;
         }
-        Ok(self.restore().await && is_off)
+        Ok(self.power_on().await && is_off)
     }
 
     /// Switches on; true if that was read.
-    pub async fn restore(&self) -> bool {
+    pub async fn power_on(&self) -> bool {
         for _ in 0..ON_TRIES {
             self.send_on().await;
-            if self.comes_to(Power::On, ON_WITHIN_S).await {
+            if self.wait_for_power(PowerRequest::On, ON_WITHIN_S).await {
                 return true;
             }
         }
@@ -58,7 +58,7 @@ impl PowerSwitch<'_> {
     /// A BMC that is busy or denies the login has got no request, so sending again is safe.
     async fn send_on(&self) {
         let began = Instant::now();
-        while let Err(failure) = self.switch(Power::On, 0).await {
+        while let Err(failure) = self.switch(PowerRequest::On, 0).await {
             let is_hopeless =
                 matches!(failure.fault, CheckFailureKind::Late | CheckFailureKind::Changed);
             if is_hopeless || began.elapsed() >= SEND_ON_WITHIN {
@@ -68,15 +68,17 @@ impl PowerSwitch<'_> {
         }
     }
 
-    async fn switch(&self, to: Power, needed_s: u64) -> Result<(), CheckFailure> {
-        let Act { target, logins, .. } = self.act;
+    async fn switch(&self, to: PowerRequest, needed_s: u64) -> Result<(), CheckFailure> {
+        let DeviceAction { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
-            let report = bmc::talk(target, logins, BmcOperation::Switch { to, needed_s }).await?;
+            let report =
+                bmc::run_operation(target, logins, BmcOperation::Switch { to, needed_s }).await?;
             print_line(format!("sent {}", report.sent));
             return Ok(());
         }
-        deadline::check(needed_s)?;
-        let answers = join_all(self.feeds.iter().map(|feed| snmp::set(feed, logins, to))).await;
+        deadline::ensure_time_left(needed_s)?;
+        let answers =
+            join_all(self.feeds.iter().map(|feed| snmp::switch_outlet(feed, logins, to))).await;
         for (feed, answer) in self.feeds.iter().zip(answers) {
             print_line(
                 answer
@@ -87,19 +89,21 @@ impl PowerSwitch<'_> {
     }
 
     /// Whether the power is so, at all feeds in one poll.
-    async fn reads(&self, power: Power) -> Result<bool, CheckFailure> {
-        let Act { target, logins, .. } = self.act;
+    async fn has_power_state(&self, power: PowerRequest) -> Result<bool, CheckFailure> {
+        let DeviceAction { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
-            let systems = bmc::talk(target, logins, BmcOperation::Glance).await?.systems;
+            let systems =
+                bmc::run_operation(target, logins, BmcOperation::ReadStatus).await?.systems;
             return Ok(systems.iter().any(|one| one.power.as_deref() == Some(power.as_str())));
         }
-        let all = try_join_all(self.feeds.iter().map(|feed| snmp::read(feed, logins))).await?;
+        let all =
+            try_join_all(self.feeds.iter().map(|feed| snmp::read_outlet(feed, logins))).await?;
         Ok(all.iter().all(|read| *read == power))
     }
 
-    async fn comes_to(&self, power: Power, within_s: u64) -> bool {
+    async fn wait_for_power(&self, power: PowerRequest, within_s: u64) -> bool {
         let wait = async {
-            while self.reads(power).await != Ok(true) {
+            while self.has_power_state(power).await != Ok(true) {
                 sleep(POLL_INTERVAL).await;
             }
         };

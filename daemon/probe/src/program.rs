@@ -1,31 +1,31 @@
 //! Running a site's own program, on the member or on the device.
 
-use crate::subprocess::{self, Ended, OUTPUT_BYTES_MAX};
+use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use crate::{credential, ssh};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::entry::ProbeTarget;
-use tiebeam_devices::probe_protocol::{DeviceCredentials, Grant};
-use tiebeam_devices::program::{Program, RunOn};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::probe_protocol::{DeviceCredentials, ExecGrant};
+use tiebeam_devices::program::{ProgramLocation, SiteProgram};
 
 /// The cell of a program that overran its time.
-pub fn late(program: &Program) -> CheckFailure {
+pub fn timeout_failure(program: &SiteProgram) -> CheckFailure {
     CheckFailureKind::Silent
-        .because(format!("the program did not end within {} s", program.seconds()))
+        .with_reason(format!("the program did not end within {} s", program.effective_timeout_s()))
 }
 
 /// Runs a program for one device. An error means that the program did not begin.
 pub async fn run(
-    (program, grant): (&Program, &Grant),
+    (program, grant): (&SiteProgram, &ExecGrant),
     target: &ProbeTarget,
     logins: &DeviceCredentials,
-    words: &BTreeMap<String, String>,
-) -> Result<Ended, CheckFailure> {
+    placeholders: &BTreeMap<String, String>,
+) -> Result<SubprocessOutput, CheckFailure> {
     let argv: Result<Vec<_>, _> =
-        program.argv.iter().map(|word| target.fill(word, words)).collect();
-    let argv = argv.map_err(|why| CheckFailureKind::Failed.because(why))?;
+        program.argv.iter().map(|word| target.expand_template(word, placeholders)).collect();
+    let argv = argv.map_err(|why| CheckFailureKind::Failed.with_reason(why))?;
     // Callers write the reason, and must not pass options by it.
     if argv
         .iter()
@@ -33,27 +33,34 @@ pub async fn run(
         .any(|(word, own)| word.starts_with('-') && own.starts_with('{'))
     {
         return Err(
-            CheckFailureKind::Refused.because("a placeholder would begin an argument with `-`")
+            CheckFailureKind::Refused.with_reason("a placeholder would begin an argument with `-`")
         );
     }
-    let limit = Duration::from_secs(program.seconds());
+    let limit = Duration::from_secs(program.effective_timeout_s());
     match program.on {
-        RunOn::Device => {
-            let ended =
-                ssh::run(target, logins, &format!("exec {}", ssh::line(&argv)), limit).await;
+        ProgramLocation::Device => {
+            let ended = ssh::run_script(
+                target,
+                logins,
+                &format!("exec {}", ssh::command_line(&argv)),
+                limit,
+            )
+            .await;
             ended.map_err(|failure| CheckFailure { fault: CheckFailureKind::Skipped, ..failure })
         }
-        RunOn::Member => on_member((program, grant), &argv, target, logins, limit).await,
+        ProgramLocation::Member => {
+            run_locally((program, grant), &argv, target, logins, limit).await
+        }
     }
 }
 
-async fn on_member(
-    (program, grant): (&Program, &Grant),
+async fn run_locally(
+    (program, grant): (&SiteProgram, &ExecGrant),
     argv: &[String],
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     limit: Duration,
-) -> Result<Ended, CheckFailure> {
+) -> Result<SubprocessOutput, CheckFailure> {
     let mut command = subprocess::command(&grant.program);
     command.args(argv.iter().skip(1)).current_dir("/").env_remove("SSH_AUTH_SOCK").env("HOME", "/");
     if let Some((uid, gid)) = grant.account {
@@ -62,12 +69,16 @@ async fn on_member(
     if program.credential.is_none() {
         return subprocess::run(command, limit, OUTPUT_BYTES_MAX).await;
     }
-    let login = credential::login(logins, program.credential.as_ref())?;
+    let login = credential::find_credential(logins, program.credential.as_ref())?;
     let input = json!({
         "device": target.name, "address": target.address.host, "labels": target.labels,
         "user": login.user, "secret": login.secret,
     });
     command.stdin(subprocess::memory_file(&format!("{input}\n"))?);
     let ended = subprocess::run(command, limit, OUTPUT_BYTES_MAX).await?;
-    Ok(Ended { output: login.mask(&ended.output), errors: login.mask(&ended.errors), ..ended })
+    Ok(SubprocessOutput {
+        output: login.mask_secret(&ended.output),
+        errors: login.mask_secret(&ended.errors),
+        ..ended
+    })
 }

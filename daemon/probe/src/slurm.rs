@@ -1,137 +1,143 @@
 //! Slurm: one `sinfo` and one `squeue` for all of its nodes, and `scontrol` to change one.
 
-use crate::report::{Done, print_line};
+use crate::report::{ActCompletion, print_line};
 use crate::{deadline, subprocess};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_devices::act::{DrainRequest, NOT_RESPONDING, REASON_KEPT};
-use tiebeam_devices::cell::{self, CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
+use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind};
 use tiebeam_devices::probe_protocol::{DeviceReport, SurveyResult};
 use tiebeam_devices::{hostlist, slurm};
 
 /// Without a controller Slurm's programs try again for minutes.
-const LIMIT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// `squeue` also gets all pending jobs from the controller.
-const QUEUE_LIMIT: Duration = Duration::from_secs(14);
+const SQUEUE_TIMEOUT: Duration = Duration::from_secs(14);
 /// Ten thousand nodes in ten partitions each.
 const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 /// Begins each record: a reason may hold `|` and line ends, so it comes last.
-const RECORD: char = '\u{1e}';
+const RECORD_SEPARATOR: char = '\u{1e}';
 
 /// Runs one of Slurm's programs and returns its output.
-async fn call(program: &str, arguments: &[&str]) -> Result<String, CheckFailure> {
+async fn run_slurm_command(program: &str, arguments: &[&str]) -> Result<String, CheckFailure> {
     let mut command = subprocess::command(program);
     command.args(arguments).env("TZ", "UTC");
     let ended = subprocess::run(
         command,
-        if program == "squeue" { QUEUE_LIMIT } else { LIMIT },
+        if program == "squeue" { SQUEUE_TIMEOUT } else { TIMEOUT },
         OUTPUT_BYTES_MAX,
     )
     .await?;
-    if ended.is_late || ended.errors.contains("Unable to contact slurm controller") {
-        return Err(CheckFailureKind::Silent.because("Slurm's controller does not answer"));
+    if ended.timed_out || ended.errors.contains("Unable to contact slurm controller") {
+        return Err(CheckFailureKind::Silent.with_reason("Slurm's controller does not answer"));
     }
     match ended.status {
         Some(0) => Ok(ended.output),
-        _ => {
-            Err(CheckFailureKind::Failed
-                .because(format!("{program} failed: {}", ended.complaint())))
-        }
+        _ => Err(CheckFailureKind::Failed
+            .with_reason(format!("{program} failed: {}", ended.last_error_line()))),
     }
 }
 
 /// The cells `slurm`, `reason` and `since` by Slurm's names of its nodes.
 pub async fn sinfo() -> SurveyResult {
-    let format = format!("{RECORD}%N|%T|%H|%E");
-    Ok(read(&call("sinfo", &["--noheader", "--all", "--Node", "--format", &format]).await?))
+    let format = format!("{RECORD_SEPARATOR}%N|%T|%H|%E");
+    Ok(parse_sinfo(
+        &run_slurm_command("sinfo", &["--noheader", "--all", "--Node", "--format", &format])
+            .await?,
+    ))
 }
 
 /// Queries the nodes, and their jobs for the cell `jobs`. A node's state does not show a suspended
 /// job.
-pub async fn ask_with_jobs() -> SurveyResult {
+pub async fn sinfo_with_jobs() -> SurveyResult {
     let mut nodes = sinfo().await?;
     let counts = count_jobs().await;
-    for (name, finding) in &mut nodes {
+    for (name, report) in &mut nodes {
         let count = counts.as_ref().map(|counts| json!(counts.get(name).unwrap_or(&0)));
-        finding.cells.insert(Check::Jobs, count.map_err(CheckFailure::clone));
+        report.cells.insert(Check::Jobs, count.map_err(CheckFailure::clone));
     }
     Ok(nodes)
 }
 
 async fn count_jobs() -> Result<BTreeMap<String, u64>, CheckFailure> {
     // By default `squeue` lists every job that has not ended. A pending job has no nodes.
-    let queue = call("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
+    let queue = run_slurm_command("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
     let mut counts = BTreeMap::new();
     for list in queue.lines() {
         let names = hostlist::expand(list);
         let names =
-            names.map_err(|why| CheckFailureKind::Failed.because(format!("squeue: {why}")))?;
+            names.map_err(|why| CheckFailureKind::Failed.with_reason(format!("squeue: {why}")))?;
         names.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
     }
     Ok(counts)
 }
 
 /// Drains or resumes a node, and never overwrites or lifts a person's drain.
-pub async fn change(change: DrainRequest, node: &str, ours: &str) -> Done {
+pub async fn change_drain(change: DrainRequest, node: &str, our_reason: &str) -> ActCompletion {
     let found = sinfo().await?.remove(node);
-    let found = found.ok_or_else(|| CheckFailureKind::Failed.because("Slurm has no such node"))?;
+    let found =
+        found.ok_or_else(|| CheckFailureKind::Failed.with_reason("Slurm has no such node"))?;
     let state = found.value(&Check::Slurm).as_str().unwrap_or_default();
     let reason = found.value(&Check::Reason).as_str();
-    let mark = format!("Reason={ours}");
+    let reason_arg = format!("Reason={our_reason}");
     let same_reason = format!("Reason={}", reason.unwrap_or_default());
-    let is_ours = |reason: &str| slurm::drain_job(reason) == slurm::drain_job(ours);
+    let is_ours = |reason: &str| slurm::drain_job_id(reason) == slurm::drain_job_id(our_reason);
     let update: &[&str] = match (change, reason) {
-        (DrainRequest::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &mark],
-        (DrainRequest::Drain, Some(reason)) if slurm::takes_jobs(state) => {
-            &["State=DRAIN", &format!("Reason={}", slurm::with_former_reason(ours, reason))]
+        (DrainRequest::Drain, None | Some(NOT_RESPONDING)) => &["State=DRAIN", &reason_arg],
+        (DrainRequest::Drain, Some(reason)) if slurm::is_in_service(state) => {
+            &["State=DRAIN", &format!("Reason={}", slurm::with_former_reason(our_reason, reason))]
         }
         // The reason may belong to a person's drain that the state's word hides.
         (DrainRequest::Drain, Some(_)) if !slurm::is_out_of_service(state) => {
             &["State=DRAIN", &same_reason]
         }
         (DrainRequest::Undrain, Some(reason)) if is_ours(reason) => &["State=UNDRAIN"],
-        (DrainRequest::Resume, Some(reason)) if slurm::is_of_restart(reason) => &["State=RESUME"],
+        (DrainRequest::Resume, Some(reason)) if slurm::is_restart_reason(reason) => {
+            &["State=RESUME"]
+        }
         (_, None) => return Ok(true),
         (_, Some(reason)) => {
             print_line(format!("{REASON_KEPT}{reason}"));
             return Ok(true);
         }
     };
-    deadline::check(2 * LIMIT.as_secs())?;
+    deadline::ensure_time_left(2 * TIMEOUT.as_secs())?;
     if change == DrainRequest::Resume && state.starts_with("drained") {
         // slurmd may start after sshd, and Slurm would then call the restart unexpected. Of a node
         // that is resumed from down, Slurm expects a new start.
-        set(node, &["State=DOWN", &mark]).await;
+        update_node(node, &["State=DOWN", &reason_arg]).await;
     }
-    Ok(set(node, update).await)
+    Ok(update_node(node, update).await)
 }
 
-async fn set(node: &str, update: &[&str]) -> bool {
-    let said = call("scontrol", &[&["update", &format!("NodeName={node}")], update].concat()).await;
+async fn update_node(node: &str, update: &[&str]) -> bool {
+    let result =
+        run_slurm_command("scontrol", &[&["update", &format!("NodeName={node}")], update].concat())
+            .await;
     print_line(
-        said.as_ref().map_or_else(CheckFailure::to_string, |_| format!("sent {}", update[0])),
+        result.as_ref().map_or_else(CheckFailure::to_string, |_| format!("sent {}", update[0])),
     );
-    said.is_ok()
+    result.is_ok()
 }
 
 /// A node in two partitions is printed twice, and is one entry.
-fn read(output: &str) -> BTreeMap<String, DeviceReport> {
+fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceReport> {
     let node = |record: &str| {
         let [name, state, since, reason] = record.splitn(4, '|').collect::<Vec<_>>()[..] else {
             return None;
         };
-        let reason = Some(cell::printable(reason).collect::<String>());
+        let reason = Some(check_result::printable_chars(reason).collect::<String>());
         let reason = reason.filter(|reason| !["", "none"].contains(&reason.as_str()));
         let since = since.starts_with(char::is_numeric).then(|| format!("{}Z", since.trim()));
         let cells: [(Check, Value); 3] = [
-            (Check::Slurm, json!(cell::line(state))),
+            (Check::Slurm, json!(check_result::sanitize_line(state))),
             (Check::Since, json!(since)),
             (Check::Reason, json!(reason)),
         ];
         let cells = cells.map(|(check, value)| (check, Ok(value))).into();
         Some((name.trim().to_owned(), DeviceReport { cells, ..DeviceReport::default() }))
     };
-    output.split(RECORD).filter_map(node).collect()
+    output.split(RECORD_SEPARATOR).filter_map(node).collect()
 }

@@ -3,27 +3,32 @@
 use crate::{credential, net};
 use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
-use tiebeam_devices::act::Power;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::pdu::{PowerFeed, Switch};
+use tiebeam_devices::act::PowerRequest;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::pdu::{PowerFeed, SnmpSwitch};
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// Time for an answer.
-const LIMIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Packets get lost, and setting a value twice does no harm.
 const TRIES: usize = 2;
 
-fn number(switch: &Switch, power: Power) -> i64 {
-    if power == Power::On { switch.on } else { switch.off }
+fn snmp_value(switch: &SnmpSwitch, power: PowerRequest) -> i64 {
+    if power == PowerRequest::On { switch.on } else { switch.off }
 }
 
 /// The outlet's power. A value that is neither on nor off is an error: it could confirm nothing.
-pub async fn read(feed: &PowerFeed, logins: &DeviceCredentials) -> Result<Power, CheckFailure> {
-    let Switch { oid, on, off, .. } = &feed.status;
-    let value = ask(feed, logins, oid, None).await?;
-    let power = [Power::On, Power::Off].into_iter().find(|one| number(&feed.status, *one) == value);
+pub async fn read_outlet(
+    feed: &PowerFeed,
+    logins: &DeviceCredentials,
+) -> Result<PowerRequest, CheckFailure> {
+    let SnmpSwitch { oid, on, off, .. } = &feed.status;
+    let value = get_or_set(feed, logins, oid, None).await?;
+    let power = [PowerRequest::On, PowerRequest::Off]
+        .into_iter()
+        .find(|one| snmp_value(&feed.status, *one) == value);
     power.ok_or_else(|| {
-        CheckFailureKind::Failed.because(format!(
+        CheckFailureKind::Failed.with_reason(format!(
             "{} reads {value}, which is neither on ({on}) nor off ({off}); see `pdu.status`",
             feed.name
         ))
@@ -31,26 +36,26 @@ pub async fn read(feed: &PowerFeed, logins: &DeviceCredentials) -> Result<Power,
 }
 
 /// Switches the outlet.
-pub async fn set(
+pub async fn switch_outlet(
     feed: &PowerFeed,
     logins: &DeviceCredentials,
-    to: Power,
+    to: PowerRequest,
 ) -> Result<(), CheckFailure> {
-    let off_oid = feed.control.off_oid.as_ref().filter(|_| to == Power::Off);
+    let off_oid = feed.control.off_oid.as_ref().filter(|_| to == PowerRequest::Off);
     let oid = off_oid.unwrap_or(&feed.control.oid);
-    ask(feed, logins, oid, Some(number(&feed.control, to))).await.map(drop)
+    get_or_set(feed, logins, oid, Some(snmp_value(&feed.control, to))).await.map(drop)
 }
 
-async fn ask(
+async fn get_or_set(
     feed: &PowerFeed,
     logins: &DeviceCredentials,
     object: &[u64],
     new: Option<i64>,
 ) -> Result<i64, CheckFailure> {
     let failed = |why: &dyn std::fmt::Display| {
-        CheckFailureKind::Failed.because(format!("{}: {why}", feed.name))
+        CheckFailureKind::Failed.with_reason(format!("{}: {why}", feed.name))
     };
-    let community = credential::login(logins, Some(&feed.credential))?.secret.as_bytes();
+    let community = credential::find_credential(logins, Some(&feed.credential))?.secret.as_bytes();
     let address = net::resolve(&feed.address.host, feed.address.port.unwrap_or_default()).await?;
     let oid = Oid::from(object).map_err(|_| failed(&"its `oid` is malformed"))?;
     let exchange = async || {
@@ -68,10 +73,10 @@ async fn ask(
         }
     };
     for _ in 0..TRIES {
-        if let Ok(answer) = tokio::time::timeout(LIMIT, exchange()).await {
+        if let Ok(answer) = tokio::time::timeout(TIMEOUT, exchange()).await {
             return answer;
         }
     }
     Err(CheckFailureKind::Silent
-        .because(format!("{}: no answer to SNMP, or a wrong community", feed.name)))
+        .with_reason(format!("{}: no answer to SNMP, or a wrong community", feed.name)))
 }

@@ -8,38 +8,38 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Stdio;
 use std::time::Duration;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
 /// Bytes that are kept of what a program prints about one device.
 pub const OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// Time for the rest of the output after the exit: a grandchild may keep the pipes open.
-const AFTER_EXIT: Duration = Duration::from_millis(200);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Default)]
-pub struct Ended {
+pub struct SubprocessOutput {
     /// The exit status; `None` after a signal.
     pub status: Option<i32>,
     /// Whether the program was killed because its time was over.
-    pub is_late: bool,
+    pub timed_out: bool,
     /// Standard output, also of a program that was late.
     pub output: String,
     /// Standard error.
     pub errors: String,
 }
 
-impl Ended {
+impl SubprocessOutput {
     /// The last line of standard error, where tools say why they failed.
-    pub fn complaint(&self) -> &str {
+    pub fn last_error_line(&self) -> &str {
         self.errors.trim().lines().last().unwrap_or("no message")
     }
 }
 
 /// Kills a program with its children when the program is late or nobody waits any more.
-struct Group(Option<Pid>);
+struct ProcessGroupGuard(Option<Pid>);
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         let _ = self.0.map(|leader| kill_process_group(leader, Signal::KILL));
     }
@@ -61,7 +61,7 @@ pub fn memory_file(content: &str) -> Result<File, CheckFailure> {
         Ok(file)
     };
     make().map_err(|error| {
-        CheckFailureKind::Failed.because(format!("cannot make a file in memory: {error}"))
+        CheckFailureKind::Failed.with_reason(format!("cannot make a file in memory: {error}"))
     })
 }
 
@@ -70,24 +70,26 @@ pub async fn run(
     mut command: Command,
     limit: Duration,
     bytes_max: u64,
-) -> Result<Ended, CheckFailure> {
+) -> Result<SubprocessOutput, CheckFailure> {
     with_child(async {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         let mut child = command.spawn().map_err(|error| {
             let program = command.as_std().get_program().display();
-            CheckFailureKind::Failed.because(format!("install {program} on the member: {error}"))
+            CheckFailureKind::Failed
+                .with_reason(format!("install {program} on the member: {error}"))
         })?;
-        let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+        let mut group =
+            ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
         let (mut output, mut errors) = (Vec::new(), Vec::new());
-        let out = read(child.stdout.take(), &mut output, bytes_max);
-        let err = read(child.stderr.take(), &mut errors, OUTPUT_BYTES_MAX);
+        let out = capture_pipe(child.stdout.take(), &mut output, bytes_max);
+        let err = capture_pipe(child.stderr.take(), &mut errors, OUTPUT_BYTES_MAX);
         let exit = tokio::time::timeout(limit, async {
             tokio::select! {
                 biased;
                 _ = async { tokio::join!(out, err) } => {}
                 () = async {
                     let _ = child.wait().await;
-                    tokio::time::sleep(AFTER_EXIT).await;
+                    tokio::time::sleep(DRAIN_TIMEOUT).await;
                 } => {}
             }
             child.wait().await
@@ -96,8 +98,8 @@ pub async fn run(
         // The id of a process that was waited for may be another one's soon.
         group.0.take_if(|_| child.id().is_none());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(Ended {
-            is_late: exit.is_err(),
+        Ok(SubprocessOutput {
+            timed_out: exit.is_err(),
             status: exit.ok().and_then(|exit| exit.ok()?.code()),
             output: text(&output),
             errors: text(&errors),
@@ -107,9 +109,13 @@ pub async fn run(
 }
 
 /// Reads a pipe to its end and keeps the beginning.
-async fn read(pipe: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>, bytes_max: u64) {
+async fn capture_pipe(
+    pipe: Option<impl AsyncRead + Unpin>,
+    captured: &mut Vec<u8>,
+    bytes_max: u64,
+) {
     let Some(mut pipe) = pipe else { return };
     let mut beginning = (&mut pipe).take(bytes_max);
-    while beginning.read_buf(kept).await.is_ok_and(|count| count > 0) {}
+    while beginning.read_buf(captured).await.is_ok_and(|count| count > 0) {}
     let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await;
 }

@@ -8,9 +8,9 @@ use crate::{net, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_devices::cell::{self, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::ProbeTarget;
+use tiebeam_devices::check_result::{self, CheckFailureKind};
+use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::{DeviceReport, ProbeRequest, SurveyKind, SurveyResult};
 use tokio::time::Instant;
 
@@ -23,74 +23,79 @@ pub async fn run(ProbeRequest { mut survey, grants, .. }: ProbeRequest) -> Surve
     let scope = Arc::new(SurveyContext { survey, grants, fresh });
     if scope.survey.question == SurveyKind::Slurm {
         if scope.survey.counts_jobs {
-            return scope.in_time(SLURM.get("jobs", fresh, slurm::ask_with_jobs())).await;
+            return scope.with_deadline(SLURM.get("jobs", fresh, slurm::sinfo_with_jobs())).await;
         }
-        return scope.in_time(SLURM.get("", fresh, slurm::sinfo())).await;
+        return scope.with_deadline(SLURM.get("", fresh, slurm::sinfo())).await;
     }
     // If the time does not reach for all, the next survey begins with the others.
-    targets.sort_by_cached_key(|(target, _)| checks::last_seen(&target.name));
+    targets.sort_by_cached_key(|(target, _)| checks::last_state_time(&target.name));
     let start = |(target, checks): (ProbeTarget, Vec<Check>)| {
         let scope = scope.clone();
-        (target.name.clone(), tokio::spawn(async move { scope.finding(&target, &checks).await }))
+        (
+            target.name.clone(),
+            tokio::spawn(async move { scope.probe_device(&target, &checks).await }),
+        )
     };
     let mut findings = BTreeMap::new();
     for (name, task) in targets.into_iter().map(start).collect::<Vec<_>>() {
         findings.insert(
             name,
-            task.await.map_err(|_| CheckFailureKind::Failed.because("the probe failed"))?,
+            task.await.map_err(|_| CheckFailureKind::Failed.with_reason("the probe failed"))?,
         );
     }
     Ok(findings)
 }
 
 impl SurveyContext {
-    async fn finding(&self, target: &ProbeTarget, checks: &[Check]) -> DeviceReport {
+    async fn probe_device(&self, target: &ProbeTarget, checks: &[Check]) -> DeviceReport {
         match &self.survey.question {
             SurveyKind::Checks | SurveyKind::Slurm => {
-                DeviceChecker { scope: self, target, checks }.finding().await
+                DeviceChecker { context: self, target, checks }.run_checks().await
             }
             SurveyKind::Machine => {
                 let addresses = net::addresses(&target.address.host).await;
                 DeviceReport {
                     addresses,
-                    ..Box::pin(self.ask_bmc(target, BmcOperation::Identify)).await
+                    ..Box::pin(self.query_bmc(target, BmcOperation::Identify)).await
                 }
             }
             SurveyKind::Firmware(depth) => {
-                Box::pin(self.ask_bmc(target, BmcOperation::Inventory(depth))).await
+                Box::pin(self.query_bmc(target, BmcOperation::Inventory(depth))).await
             }
             SurveyKind::Hosts(name) => {
-                let ask = Box::pin(vcenter::query(target, &self.survey.logins, name.as_deref()));
-                self.in_time(ask)
+                let ask =
+                    Box::pin(vcenter::query_hosts(target, &self.survey.logins, name.as_deref()));
+                self.with_deadline(ask)
                     .await
-                    .unwrap_or_else(|failure| DeviceReport::missed(checks, &failure))
+                    .unwrap_or_else(|failure| DeviceReport::all_failed(checks, &failure))
             }
-            SurveyKind::Trust => Box::pin(self.trust(target)).await,
+            SurveyKind::Trust => Box::pin(self.fetch_pins(target)).await,
             SurveyKind::Discover(credentials) => Box::pin(self.discover(target, credentials)).await,
         }
     }
 
     /// Queries the BMC. The cell `bmc` has the result of the session itself.
-    async fn ask_bmc(&self, target: &ProbeTarget, purpose: BmcOperation<'_>) -> DeviceReport {
+    async fn query_bmc(&self, target: &ProbeTarget, operation: BmcOperation<'_>) -> DeviceReport {
         if target.bmc.is_none() {
             return DeviceReport::default();
         }
-        let report = self.in_time(bmc::talk(target, &self.survey.logins, purpose)).await;
-        let cells = [(Check::Bmc, report.clone().and(cell::ok()))].into();
-        let bmc::Report { pins, systems, firmware, .. } = report.unwrap_or_default();
+        let report =
+            self.with_deadline(bmc::run_operation(target, &self.survey.logins, operation)).await;
+        let cells = [(Check::Bmc, report.clone().and(check_result::ok()))].into();
+        let bmc::BmcReport { pins, systems, firmware, .. } = report.unwrap_or_default();
         DeviceReport { cells, pins, systems, firmware, ..DeviceReport::default() }
     }
 
-    async fn trust(&self, target: &ProbeTarget) -> DeviceReport {
+    async fn fetch_pins(&self, target: &ProbeTarget) -> DeviceReport {
         let host_key = async {
             target.ssh.as_ref()?;
-            Some(self.in_time(ssh::host_key(target)).await)
+            Some(self.with_deadline(ssh::host_key(target)).await)
         };
         let (mut finding, host_key) =
-            tokio::join!(self.ask_bmc(target, BmcOperation::Trust), host_key);
+            tokio::join!(self.query_bmc(target, BmcOperation::Trust), host_key);
         if let Some(host_key) = host_key {
             finding.pins.ssh = host_key.clone().ok();
-            finding.cells.insert(Check::Ssh, host_key.and(cell::ok()));
+            finding.cells.insert(Check::Ssh, host_key.and(check_result::ok()));
         }
         finding
     }
@@ -100,9 +105,11 @@ impl SurveyContext {
         for name in credentials {
             let credential = Some(name.clone());
             target.bmc.iter_mut().for_each(|bmc| bmc.credential.clone_from(&credential));
-            finding =
-                DeviceReport { credential, ..self.ask_bmc(&target, BmcOperation::Discover).await };
-            if !finding.misses().any(cell::CheckFailure::is_denial) {
+            finding = DeviceReport {
+                credential,
+                ..self.query_bmc(&target, BmcOperation::Discover).await
+            };
+            if !finding.failures().any(check_result::CheckFailure::is_denial) {
                 break;
             }
         }

@@ -40,7 +40,7 @@ pub struct Entry {
 
 impl Entry {
     /// Its position.
-    pub fn mark(&self) -> LogPosition {
+    pub fn position(&self) -> LogPosition {
         LogPosition { index: self.index, term: self.term }
     }
 }

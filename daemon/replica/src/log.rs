@@ -25,11 +25,11 @@ use crate::entry::{Entry, HardState, LogPosition, WriteBatch};
 use crate::env::{Disk, DiskError, FileId, OpenMode, Rng};
 pub use error::{Damage, DamageReason, Finding, FindingKind, LogError};
 use format::{
-    Encoder, HARD_STATE_BYTES, HEAD_OFFSETS, Head, LINK_BYTES, Link, RECORD_HEADER, RECORDS_START,
-    RecordKind,
+    HARD_STATE_BYTES, HEAD_OFFSETS, LINK_BYTES, RECORD_HEADER, RECORDS_START, RecordEncoder,
+    RecordKind, SegmentHead, SegmentLink,
 };
-use preallocate::{Prepared, SegmentAllocator};
-use scan::{Scan, ScannedSegment};
+use preallocate::{PreparedSegment, SegmentAllocator};
+use scan::{LogScan, ScannedSegment};
 use std::collections::VecDeque;
 
 /// Sizes of the log.
@@ -41,12 +41,16 @@ pub struct LogSettings {
     /// Bytes of the very first segment. 4 MiB: filled in milliseconds, so a new node starts fast.
     pub first_segment_bytes: u64,
     /// Syncs between two durable marks in the head. 1: every sync.
-    pub mark_every: u32,
+    pub syncs_per_watermark: u32,
 }
 
 impl Default for LogSettings {
     fn default() -> Self {
-        LogSettings { segment_bytes: 64 << 20, first_segment_bytes: 4 << 20, mark_every: 1 }
+        LogSettings {
+            segment_bytes: 64 << 20,
+            first_segment_bytes: 4 << 20,
+            syncs_per_watermark: 1,
+        }
     }
 }
 
@@ -67,7 +71,7 @@ pub struct Recovered {
 impl Recovered {
     /// Position of the last entry.
     pub fn last(&self) -> LogPosition {
-        self.entries.last().map_or(self.floor, Entry::mark)
+        self.entries.last().map_or(self.floor, Entry::position)
     }
 }
 
@@ -75,9 +79,9 @@ impl Recovered {
 #[derive(Debug)]
 // Made once per start and taken apart at once: a box would save nothing.
 #[allow(clippy::large_enum_variant)]
-pub enum Opened<D> {
+pub enum LogOpenResult<D> {
     /// All that was ever acknowledged is there.
-    Sound(Log<D>, Recovered),
+    Intact(Log<D>, Recovered),
     /// Something acknowledged is lost: what is intact may be read, nothing may be written, and the
     /// node does not vote.
     Damaged(Damage, Recovered),
@@ -97,7 +101,7 @@ pub struct LogCounters {
 }
 
 #[derive(Debug)]
-struct Sealed {
+struct SealedSegment {
     path: String,
     sequence: u64,
     file_len: u64,
@@ -105,11 +109,11 @@ struct Sealed {
 }
 
 #[derive(Debug)]
-struct Current {
+struct ActiveSegment {
     file: FileId,
     path: String,
     sequence: u64,
-    head: Head,
+    head: SegmentHead,
     head_slot: usize,
     /// End of what is meant to be used; a group that is larger than a whole segment passes it.
     capacity: u64,
@@ -126,16 +130,16 @@ pub struct Log<D> {
     disk: D,
     rng: Box<dyn Rng>,
     settings: LogSettings,
-    sealed: VecDeque<Sealed>,
-    current: Current,
+    sealed: VecDeque<SealedSegment>,
+    current: ActiveSegment,
     /// End and last checksum of the segment before the current one.
     previous: (u64, u32),
-    supply: SegmentAllocator,
+    allocator: SegmentAllocator,
     last: LogPosition,
     hard_state: HardState,
-    announced: bool,
+    wrote_open_record: bool,
     poisoned: bool,
-    syncs_unmarked: u32,
+    syncs_since_watermark: u32,
     buffer: Vec<u8>,
     counters: LogCounters,
 }
@@ -158,16 +162,16 @@ impl<D: Disk> Log<D> {
         folder: &str,
         settings: LogSettings,
         rng: Box<dyn Rng>,
-    ) -> Result<Opened<D>, LogError> {
+    ) -> Result<LogOpenResult<D>, LogError> {
         let failed = |source| LogError::Open { folder: folder.to_owned(), source };
         disk.create_folder(folder).map_err(failed)?;
         let mut found = scan::scan(&mut disk, folder).map_err(failed)?;
-        let recovered = recovered(&mut found);
+        let recovered = take_recovered(&mut found);
         if let Some(damage) = found.damage.take() {
-            return Ok(Opened::Damaged(damage, recovered));
+            return Ok(LogOpenResult::Damaged(damage, recovered));
         }
         let log = Self::resume(disk, folder, settings, rng, found, &recovered).map_err(failed)?;
-        Ok(Opened::Sound(log, recovered))
+        Ok(LogOpenResult::Intact(log, recovered))
     }
 
     fn resume(
@@ -175,33 +179,37 @@ impl<D: Disk> Log<D> {
         folder: &str,
         settings: LogSettings,
         mut rng: Box<dyn Rng>,
-        mut found: Scan,
+        mut found: LogScan,
         recovered: &Recovered,
     ) -> Result<Self, DiskError> {
         // A name or record that survived a killed process need not survive a power cut yet.
         disk.sync_folder(folder)?;
         let next_sequence = found.segments.last().map_or(1, |last| last.sequence + 1);
-        let mut supply = SegmentAllocator::new(folder, settings.segment_bytes, next_sequence);
-        supply.adopt_spares(&mut disk, std::mem::take(&mut found.spares))?;
+        let mut allocator = SegmentAllocator::new(folder, settings.segment_bytes, next_sequence);
+        allocator.adopt_spares(&mut disk, std::mem::take(&mut found.spares))?;
         let open_at = found.segments.iter().rposition(|one| one.linked).unwrap_or(0);
         let after = found.segments.split_off(open_at.min(found.segments.len()));
         let mut after = after.into_iter();
         let current = match after.next() {
-            Some(open) => Current::reopen(&mut disk, open, &settings)?,
+            Some(open) => ActiveSegment::reopen(&mut disk, open, &settings)?,
             None => {
-                let first = supply.first(&mut disk, rng.as_mut(), settings.first_segment_bytes)?;
-                Current::fresh(first, settings.first_segment_bytes)
+                let first = allocator.create_first(
+                    &mut disk,
+                    rng.as_mut(),
+                    settings.first_segment_bytes,
+                )?;
+                ActiveSegment::from_prepared(first, settings.first_segment_bytes)
             }
         };
         for empty in after {
-            supply.adopt(prepared(&mut disk, empty)?);
+            allocator.adopt(open_prepared(&mut disk, empty)?);
         }
         let mut previous = (0, 0);
         let mut sealed = VecDeque::new();
         for one in found.segments {
             previous = (one.end, one.chain);
             let ScannedSegment { path, sequence, file_len, max_index, .. } = one;
-            sealed.push_back(Sealed { path, sequence, file_len, max_index });
+            sealed.push_back(SealedSegment { path, sequence, file_len, max_index });
         }
         let mut log = Log {
             disk,
@@ -210,17 +218,17 @@ impl<D: Disk> Log<D> {
             sealed,
             current,
             previous,
-            supply,
+            allocator,
             last: recovered.last(),
             hard_state: recovered.hard_state,
-            announced: false,
+            wrote_open_record: false,
             poisoned: false,
-            syncs_unmarked: 0,
+            syncs_since_watermark: 0,
             buffer: Vec::new(),
             counters: LogCounters::default(),
         };
         if log.current.linked {
-            log.write_again()?;
+            log.rewrite_tail()?;
             log.disk.sync(log.current.file)?;
             log.mark_durable()?;
         }
@@ -230,7 +238,7 @@ impl<D: Disk> Log<D> {
     /// Writes again what no sync vouches for. After a failed sync of a former run the cache may
     /// show records that are not on the platter, and no further sync would bring them there: what
     /// failed once counts as written back.
-    fn write_again(&mut self) -> Result<(), DiskError> {
+    fn rewrite_tail(&mut self) -> Result<(), DiskError> {
         let current = &self.current;
         let from = current.head.durable_to.clamp(RECORDS_START, current.offset);
         let mut bytes = vec![0; (current.offset - from) as usize];
@@ -245,18 +253,18 @@ impl<D: Disk> Log<D> {
     ///
     /// If the entries do not follow what is in the log: the node has a bug, and going on would
     /// write it down.
-    pub fn append(&mut self, group: &WriteBatch) -> Result<(), LogError> {
+    pub fn append(&mut self, batch: &WriteBatch) -> Result<(), LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
         }
-        self.assert_follows(group);
+        self.assert_follows(batch);
         // Poisoned until proven otherwise: whatever ends this call early leaves it so.
         self.poisoned = true;
-        self.write(group).map_err(|source| {
+        self.write(batch).map_err(|source| {
             let path = self.current.path.clone();
             LogError::Append { path, source }
         })?;
-        if group.must_sync {
+        if batch.must_sync {
             self.persist().map_err(|source| {
                 let path = self.current.path.clone();
                 LogError::Persist { path, source }
@@ -290,7 +298,7 @@ impl<D: Disk> Log<D> {
                 break;
             }
             self.disk.crash_point("log.compact.before").map_err(LogError::Compact)?;
-            self.supply
+            self.allocator
                 .recycle(&mut self.disk, &oldest.path, oldest.sequence, oldest.file_len)
                 .map_err(LogError::Compact)?;
             self.sealed.pop_front();
@@ -302,11 +310,11 @@ impl<D: Disk> Log<D> {
 
     /// One bounded step of work ahead (at most 1 MiB of zeros, or one sync): call it while no
     /// group waits, until it returns false. An error loses nothing.
-    pub fn prepare(&mut self) -> Result<bool, LogError> {
+    pub fn preallocate_step(&mut self) -> Result<bool, LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
         }
-        self.supply.step(&mut self.disk, self.rng.as_mut()).map_err(LogError::Prepare)
+        self.allocator.step(&mut self.disk, self.rng.as_mut()).map_err(LogError::Prepare)
     }
 
     /// Position of the last entry written.
@@ -324,23 +332,23 @@ impl<D: Disk> Log<D> {
         self.poisoned
     }
 
-    fn assert_follows(&self, group: &WriteBatch) {
-        let mut last = group.reset.map_or(self.last.index, |reset| reset.index);
-        for (nth, entry) in group.entries.iter().enumerate() {
+    fn assert_follows(&self, batch: &WriteBatch) {
+        let mut last = batch.reset.map_or(self.last.index, |reset| reset.index);
+        for (nth, entry) in batch.entries.iter().enumerate() {
             let follows = entry.index == last + 1 || (nth == 0 && entry.index <= last);
             assert!(follows, "entry {} cannot follow index {last} in the log", entry.index);
             last = entry.index;
         }
     }
 
-    fn write(&mut self, group: &WriteBatch) -> Result<(), DiskError> {
-        let payloads: usize = group.entries.iter().map(|entry| entry.payload.len()).sum();
-        let headers = (group.entries.len() + 5) * RECORD_HEADER;
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), DiskError> {
+        let payloads: usize = batch.entries.iter().map(|entry| entry.payload.len()).sum();
+        let headers = (batch.entries.len() + 5) * RECORD_HEADER;
         let bytes = payloads + headers + LINK_BYTES + 2 * HARD_STATE_BYTES;
         if self.current.linked && self.current.offset + bytes as u64 > self.current.capacity {
             self.roll()?;
         }
-        self.encode(group, bytes);
+        self.encode(batch, bytes);
         self.disk.crash_point("log.write.before")?;
         let current = &mut self.current;
         self.disk.write_at(current.file, current.offset, &self.buffer)?;
@@ -351,47 +359,51 @@ impl<D: Disk> Log<D> {
         self.disk.crash_point("log.write.after")
     }
 
-    fn encode(&mut self, group: &WriteBatch, bytes: usize) {
+    fn encode(&mut self, batch: &WriteBatch, bytes: usize) {
         self.buffer.clear();
         self.buffer.reserve(bytes);
         let current = &mut self.current;
         let (generation, chain) = (current.head.generation, current.chain);
-        let mut encoder = Encoder { buffer: &mut self.buffer, generation, chain };
+        let mut encoder = RecordEncoder { buffer: &mut self.buffer, generation, chain };
         if !current.linked {
             let (previous_end, previous_chain) = self.previous;
             let nonce = self.rng.next_u64();
-            let link = Link { previous_end, previous_chain, nonce, hard_state: self.hard_state };
-            encoder.record(RecordKind::Link, self.last.index, self.last.term, &link.encode());
+            let link =
+                SegmentLink { previous_end, previous_chain, nonce, hard_state: self.hard_state };
+            encoder.push_record(RecordKind::Link, self.last.index, self.last.term, &link.encode());
             current.linked = true;
         }
-        if !self.announced {
+        if !self.wrote_open_record {
             let nonce = self.rng.next_u64().to_le_bytes();
-            encoder.record(RecordKind::Opened, self.last.index, self.last.term, &nonce);
-            self.announced = true;
+            encoder.push_record(RecordKind::Opened, self.last.index, self.last.term, &nonce);
+            self.wrote_open_record = true;
         }
-        if let Some(mark) = group.reset {
-            encoder.record(RecordKind::Reset, mark.index, mark.term, &[]);
+        if let Some(mark) = batch.reset {
+            encoder.push_record(RecordKind::Reset, mark.index, mark.term, &[]);
             current.max_index = current.max_index.max(mark.index);
             self.last = mark;
         }
         // The hard state goes first: of a torn group, a new term without its entries is harmless.
         // A commit index is not: it would commit the tail that the entries take the place of. So
         // what it says of them follows them.
-        let before = group.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
-        let follows = group.hard_state.filter(|hard_state| hard_state.commit > before);
-        if let Some(hard_state) = &group.hard_state {
-            encoder.hard_state(&HardState { commit: hard_state.commit.min(before), ..*hard_state });
+        let before = batch.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
+        let final_hard_state = batch.hard_state.filter(|hard_state| hard_state.commit > before);
+        if let Some(hard_state) = &batch.hard_state {
+            encoder.push_hard_state(&HardState {
+                commit: hard_state.commit.min(before),
+                ..*hard_state
+            });
             self.hard_state = *hard_state;
         }
-        for entry in &group.entries {
+        for entry in &batch.entries {
             let kind = RecordKind::Entry(entry.kind);
-            encoder.record(kind, entry.index, entry.term, &entry.payload);
+            encoder.push_record(kind, entry.index, entry.term, &entry.payload);
             current.max_index = current.max_index.max(entry.index);
         }
-        if let Some(hard_state) = &follows {
-            encoder.hard_state(hard_state);
+        if let Some(hard_state) = &final_hard_state {
+            encoder.push_hard_state(hard_state);
         }
-        self.last = group.entries.last().map_or(self.last, Entry::mark);
+        self.last = batch.entries.last().map_or(self.last, Entry::position);
         current.chain = encoder.chain;
     }
 
@@ -401,8 +413,8 @@ impl<D: Disk> Log<D> {
         self.current.unsynced = false;
         self.counters.syncs += 1;
         self.disk.crash_point("log.sync.after")?;
-        self.syncs_unmarked += 1;
-        if self.syncs_unmarked >= self.settings.mark_every {
+        self.syncs_since_watermark += 1;
+        if self.syncs_since_watermark >= self.settings.syncs_per_watermark {
             self.mark_durable()?;
         }
         Ok(())
@@ -414,7 +426,7 @@ impl<D: Disk> Log<D> {
         current.head.stamp += 1;
         current.head.durable_to = current.offset;
         current.head_slot = 1 - current.head_slot;
-        self.syncs_unmarked = 0;
+        self.syncs_since_watermark = 0;
         let offset = HEAD_OFFSETS[current.head_slot];
         self.disk.write_at(current.file, offset, &current.head.encode())
     }
@@ -424,22 +436,22 @@ impl<D: Disk> Log<D> {
             self.disk.sync(self.current.file)?;
             self.counters.syncs += 1;
         }
-        let next = self.supply.take(&mut self.disk, self.rng.as_mut())?;
+        let next = self.allocator.take_next(&mut self.disk, self.rng.as_mut())?;
         self.previous = (self.current.offset, self.current.chain);
-        let next = Current::fresh(next, self.settings.segment_bytes);
+        let next = ActiveSegment::from_prepared(next, self.settings.segment_bytes);
         let full = std::mem::replace(&mut self.current, next);
         self.disk.close(full.file);
-        let Current { path, sequence, file_len, max_index, .. } = full;
-        self.sealed.push_back(Sealed { path, sequence, file_len, max_index });
+        let ActiveSegment { path, sequence, file_len, max_index, .. } = full;
+        self.sealed.push_back(SealedSegment { path, sequence, file_len, max_index });
         self.counters.rolls += 1;
         Ok(())
     }
 }
 
-impl Current {
-    fn fresh(made: Prepared, capacity: u64) -> Current {
-        let Prepared { file, path, sequence, file_len, head, head_slot } = made;
-        Current {
+impl ActiveSegment {
+    fn from_prepared(segment: PreparedSegment, capacity: u64) -> ActiveSegment {
+        let PreparedSegment { file, path, sequence, file_len, head, head_slot } = segment;
+        ActiveSegment {
             file,
             path,
             sequence,
@@ -459,25 +471,28 @@ impl Current {
         disk: &mut D,
         found: ScannedSegment,
         settings: &LogSettings,
-    ) -> Result<Current, DiskError> {
+    ) -> Result<ActiveSegment, DiskError> {
         let (end, chain, max_index, linked) =
             (found.end, found.chain, found.max_index, found.linked);
         let filled = found.file_len >= settings.first_segment_bytes;
         let capacity = if filled { found.file_len } else { settings.segment_bytes };
-        let mut current = Current::fresh(prepared(disk, found)?, capacity);
+        let mut current = ActiveSegment::from_prepared(open_prepared(disk, found)?, capacity);
         (current.offset, current.chain) = (end, chain);
         (current.max_index, current.linked) = (max_index, linked);
         Ok(current)
     }
 }
 
-fn prepared<D: Disk>(disk: &mut D, found: ScannedSegment) -> Result<Prepared, DiskError> {
+fn open_prepared<D: Disk>(
+    disk: &mut D,
+    found: ScannedSegment,
+) -> Result<PreparedSegment, DiskError> {
     let file = disk.open(&found.path, OpenMode::Write)?;
     let ScannedSegment { path, sequence, file_len, head, head_slot, .. } = found;
-    Ok(Prepared { file, path, sequence, file_len, head, head_slot })
+    Ok(PreparedSegment { file, path, sequence, file_len, head, head_slot })
 }
 
-fn recovered(found: &mut Scan) -> Recovered {
+fn take_recovered(found: &mut LogScan) -> Recovered {
     let replay = std::mem::take(&mut found.replay);
     let last = replay.last().index;
     let mut hard_state = replay.hard_state;
@@ -498,7 +513,7 @@ pub fn read<D: Disk>(disk: &mut D, folder: &str) -> Result<(Recovered, Option<Da
     let mut found = scan::scan(disk, folder)
         .map_err(|source| LogError::Open { folder: folder.to_owned(), source })?;
     let damage = found.damage.take();
-    Ok((recovered(&mut found), damage))
+    Ok((take_recovered(&mut found), damage))
 }
 
 /// Checks the log in `folder` without changing anything.

@@ -7,12 +7,12 @@ use std::fmt::Write as _;
 
 /// The logger for one raft node.
 pub(crate) fn logger() -> slog::Logger {
-    slog::Logger::root(ToTracing, slog::o!())
+    slog::Logger::root(TracingDrain, slog::o!())
 }
 
-struct ToTracing;
+struct TracingDrain;
 
-impl Drain for ToTracing {
+impl Drain for TracingDrain {
     type Ok = ();
     type Err = Never;
 
@@ -21,7 +21,7 @@ impl Drain for ToTracing {
         if !self.is_enabled(record.level()) {
             return Ok(());
         }
-        let mut line = Line(record.msg().to_string());
+        let mut line = LogLine(record.msg().to_string());
         // Formatting into a String does not fail, and a record is not worth an error.
         let _ = slog::KV::serialize(&record.kv(), record, &mut line);
         let _ = slog::KV::serialize(values, record, &mut line);
@@ -48,9 +48,9 @@ impl Drain for ToTracing {
     }
 }
 
-struct Line(String);
+struct LogLine(String);
 
-impl Serializer for Line {
+impl Serializer for LogLine {
     fn emit_arguments(&mut self, key: slog::Key, value: &std::fmt::Arguments<'_>) -> slog::Result {
         write!(self.0, " {key}={value}")?;
         Ok(())
@@ -64,9 +64,9 @@ mod tests {
     use std::fmt;
 
     /// Counts how often it is formatted.
-    struct Counted<'a>(&'a Cell<u32>);
+    struct FormatCounter<'a>(&'a Cell<u32>);
 
-    impl fmt::Display for Counted<'_> {
+    impl fmt::Display for FormatCounter<'_> {
         fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
             self.0.set(self.0.get() + 1);
             out.write_str("counted")
@@ -74,10 +74,10 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_nobody_wants_is_not_formatted() {
+    fn a_filtered_record_is_not_formatted() {
         let formatted = Cell::new(0);
         // Nobody subscribes here.
-        slog::debug!(logger(), "a message"; "message" => %Counted(&formatted));
+        slog::debug!(logger(), "a message"; "message" => %FormatCounter(&formatted));
         assert_eq!(formatted.get(), 0);
     }
 }

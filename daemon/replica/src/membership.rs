@@ -47,7 +47,7 @@ pub enum ChangeError {
     TooManyLearners,
     /// The members would be the same.
     #[error("the change changes nothing")]
-    Nothing,
+    Unchanged,
     /// Zero is not a valid raft id.
     #[error("0 is not a raft id")]
     InvalidId,
@@ -58,7 +58,7 @@ pub enum ChangeError {
 
 impl Membership {
     /// A group of voters.
-    pub fn of_voters(voters: impl IntoIterator<Item = u64>) -> Self {
+    pub fn from_voters(voters: impl IntoIterator<Item = u64>) -> Self {
         Membership { voters: voters.into_iter().collect(), learners: BTreeSet::new() }
     }
 
@@ -73,7 +73,7 @@ impl Membership {
     }
 
     /// The members after `change`.
-    pub fn with(&self, change: Change) -> Result<Membership, ChangeError> {
+    pub fn with_change(&self, change: Change) -> Result<Membership, ChangeError> {
         let mut next = self.clone();
         match change {
             Change::AddVoter(0) | Change::AddLearner(0) | Change::Remove(0) => {
@@ -102,7 +102,7 @@ impl Membership {
             return Err(ChangeError::TooManyLearners);
         }
         if next == *self {
-            return Err(ChangeError::Nothing);
+            return Err(ChangeError::Unchanged);
         }
         Ok(next)
     }
@@ -142,7 +142,7 @@ impl Change {
 /// Reads the payload of an entry of kind [`crate::EntryKind::Conf`]: the change, and what the
 /// proposer gave along with it.
 pub fn decode_change(payload: &Bytes) -> Result<(Change, Bytes), ChangeError> {
-    let raw = raw_change(payload)?;
+    let raw = decode_raw_change(payload)?;
     let [single] = raw.get_changes() else { return Err(ChangeError::Unreadable) };
     let change = match single.get_change_type() {
         ConfChangeType::AddNode => Change::AddVoter(single.node_id),
@@ -152,7 +152,7 @@ pub fn decode_change(payload: &Bytes) -> Result<(Change, Bytes), ChangeError> {
     Ok((change, raw.context))
 }
 
-pub(crate) fn raw_change(payload: &Bytes) -> Result<ConfChangeV2, ChangeError> {
+pub(crate) fn decode_raw_change(payload: &Bytes) -> Result<ConfChangeV2, ChangeError> {
     let mut raw = ConfChangeV2::default();
     raw.merge_from_bytes(payload).map_err(|_| ChangeError::Unreadable)?;
     Ok(raw)
@@ -163,17 +163,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_keep_the_limits_and_survive_their_encoding() {
-        let one = Membership::of_voters([11]);
-        assert_eq!(one.with(Change::Remove(11)), Err(ChangeError::NoVoters));
-        assert_eq!(one.with(Change::AddLearner(11)), Err(ChangeError::NoVoters));
-        assert_eq!(one.with(Change::Remove(9)), Err(ChangeError::Nothing));
-        assert_eq!(one.with(Change::AddVoter(0)), Err(ChangeError::InvalidId));
-        let seven = Membership::of_voters(1..=7);
-        assert_eq!(seven.with(Change::AddVoter(8)), Err(ChangeError::TooManyVoters));
-        let learner = seven.with(Change::AddLearner(7)).unwrap();
+    fn changes_respect_the_limits_and_round_trip() {
+        let one = Membership::from_voters([11]);
+        assert_eq!(one.with_change(Change::Remove(11)), Err(ChangeError::NoVoters));
+        assert_eq!(one.with_change(Change::AddLearner(11)), Err(ChangeError::NoVoters));
+        assert_eq!(one.with_change(Change::Remove(9)), Err(ChangeError::Unchanged));
+        assert_eq!(one.with_change(Change::AddVoter(0)), Err(ChangeError::InvalidId));
+        let seven = Membership::from_voters(1..=7);
+        assert_eq!(seven.with_change(Change::AddVoter(8)), Err(ChangeError::TooManyVoters));
+        let learner = seven.with_change(Change::AddLearner(7)).unwrap();
         assert_eq!((learner.voters.len(), learner.learners.len()), (6, 1));
-        assert_eq!(learner.with(Change::AddVoter(7)).unwrap(), seven);
+        assert_eq!(learner.with_change(Change::AddVoter(7)).unwrap(), seven);
         for change in [Change::AddVoter(3), Change::AddLearner(4), Change::Remove(5)] {
             let raw = change.to_raft(Bytes::from_static(b"record"));
             let payload = Bytes::from(raw.write_to_bytes().unwrap());

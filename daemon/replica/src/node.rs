@@ -35,7 +35,7 @@ mod validate;
 use crate::entry::{Entry, HardState, LogPosition, WriteBatch};
 use crate::logger::logger;
 use crate::membership::Membership;
-use crate::recovery::Start;
+use crate::recovery::NodeStartState;
 use bytes::Bytes;
 pub use messages::{Envelope, Halt, Input, Output, PeerReport, Refusal, Role, RoleReport, Status};
 use protobuf::Message as _;
@@ -48,7 +48,7 @@ use storage::MemStorage;
 
 /// A group that the log writer has, and what waits for it.
 #[derive(Debug)]
-struct Unpersisted {
+struct PendingBatch {
     group: u64,
     /// The tick at which it was handed out.
     since: u64,
@@ -62,22 +62,22 @@ pub struct Node {
     settings: NodeSettings,
     raw: RawNode<MemStorage>,
     membership: Membership,
-    unpersisted: VecDeque<Unpersisted>,
+    unpersisted: VecDeque<PendingBatch>,
     /// The group that makes this node's newest term durable, until it has.
-    new_term: Option<u64>,
+    new_term_batch: Option<u64>,
     /// What the shell applied last. A snapshot may be applied before the log has begun anew behind
     /// it; raft is told when it has.
     applied: u64,
     /// Index of the last snapshot of a leader.
-    installed: u64,
-    groups: u64,
+    installed_index: u64,
+    batch_count: u64,
     ready_number: u64,
     /// A commit index that no group has carried yet. Only a change of the members waits until it is
     /// durable; else it travels with the next group, or alone with the next tick.
     commit_unwritten: Option<HardState>,
     /// Committed entries from a change of the members on, and the group that makes it durable that
     /// they are committed.
-    held: VecDeque<(u64, Vec<Entry>)>,
+    held_entries: VecDeque<(u64, Vec<Entry>)>,
     conf_waiting: BTreeMap<u64, ConfChangeV2>,
     reads: PendingReads,
     ticks: u64,
@@ -87,13 +87,13 @@ pub struct Node {
     electable: bool,
     priority: u32,
     /// Index of the newest entry that was proposed here.
-    round: u64,
+    last_proposed: u64,
     /// What each member was told to be committed.
     sent_commits: BTreeMap<u64, u64>,
     /// Whether the disk under the log does not answer.
-    stalls: bool,
+    is_stalled: bool,
     /// How often leadership was to be handed over for that.
-    handed: usize,
+    stall_transfers: usize,
     halted: Option<Halt>,
     outputs: Vec<Output>,
 }
@@ -107,21 +107,21 @@ impl std::fmt::Debug for Node {
 impl Node {
     /// Makes a node from what recovery found. A node that is the only voter leads as soon as its
     /// first group is persisted, without waiting for an election timeout.
-    pub fn new(settings: NodeSettings, start: Start) -> Result<Node, NodeError> {
-        let Start { snapshot, floor, entries, mut hard_state } = start;
-        let last = entries.last().map_or(floor, |entry| entry.mark());
-        let applied = snapshot.mark.index;
-        if floor.index > applied || last.index < applied {
+    pub fn new(settings: NodeSettings, start: NodeStartState) -> Result<Node, NodeError> {
+        let NodeStartState { snapshot, floor, entries, mut hard_state } = start;
+        let last = entries.last().map_or(floor, |entry| entry.position());
+        let snapshot_index = snapshot.position.index;
+        if floor.index > snapshot_index || last.index < snapshot_index {
             let (floor, last) = (floor.index, last.index);
-            return Err(NodeError::LogDoesNotFit { floor, last, snapshot: applied });
+            return Err(NodeError::LogDoesNotFit { floor, last, snapshot: snapshot_index });
         }
         // The commit index is not synced, so it may be older than the snapshot; raft panics then.
         let proven = apply_gate::proven_commit(&entries);
-        hard_state.commit = hard_state.commit.max(proven).clamp(applied, last.index);
+        hard_state.commit = hard_state.commit.max(proven).clamp(snapshot_index, last.index);
         let membership = snapshot.membership;
         let mut tail = MemStorage::new(floor, &entries, hard_state, membership.clone());
-        tail.set_snapshot(snapshot.mark, &membership, Bytes::new());
-        let raw = RawNode::new(&settings.raft_config(applied), tail, &logger())
+        tail.set_snapshot(snapshot.position, &membership, Bytes::new());
+        let raw = RawNode::new(&settings.raft_config(snapshot_index), tail, &logger())
             .map_err(NodeError::Raft)?;
         let election = settings.election_ticks_max() as u64;
         let mut node = Node {
@@ -135,26 +135,26 @@ impl Node {
             raw,
             membership,
             unpersisted: VecDeque::new(),
-            new_term: None,
+            new_term_batch: None,
             applied: 0,
-            installed: 0,
-            groups: 0,
+            installed_index: 0,
+            batch_count: 0,
             ready_number: 0,
             commit_unwritten: None,
-            held: VecDeque::new(),
+            held_entries: VecDeque::new(),
             conf_waiting: BTreeMap::new(),
             ticks: 0,
             elections: 0,
             electable: true,
             priority: 0,
-            round: 0,
+            last_proposed: 0,
             sent_commits: BTreeMap::new(),
-            stalls: false,
-            handed: 0,
+            is_stalled: false,
+            stall_transfers: 0,
             halted: None,
             outputs: Vec::new(),
         };
-        node.lead_if_alone();
+        node.campaign_if_only_voter();
         Ok(node)
     }
 
@@ -171,7 +171,7 @@ impl Node {
         }
         match input {
             Input::Tick => self.tick(),
-            Input::Message { from, bytes } => self.message(from, &bytes),
+            Input::Message { from, bytes } => self.on_message(from, &bytes),
             Input::Propose { ticket, payload } => self.propose(ticket, payload),
             Input::ProposeConf { ticket, change, context } => {
                 self.propose_conf(ticket, change, context);
@@ -180,18 +180,18 @@ impl Node {
                 self.refuse(ticket, Refusal::TooBusy);
             }
             Input::Read { ticket } => self.reads.add(ticket, self.ticks),
-            Input::Persisted { group } => self.persisted(group),
+            Input::Persisted { group } => self.on_persisted(group),
             Input::PersistFailed => self.halt(Halt::PersistFailed),
-            Input::Applied { index } => self.applied(index),
-            Input::ConfApplied { index, accepted } => self.conf_applied(index, accepted),
-            Input::SnapshotTaken { mark, membership, manifest } => {
+            Input::Applied { index } => self.on_applied(index),
+            Input::ConfApplied { index, accepted } => self.on_conf_applied(index, accepted),
+            Input::SnapshotTaken { position: mark, membership, manifest } => {
                 self.raw.mut_store().set_snapshot(mark, &membership, manifest);
             }
             Input::Compact { index } => {
                 let index = index.min(self.raw.raft.raft_log.applied);
                 self.raw.mut_store().compact(index);
             }
-            Input::Transfer { to } => self.transfer(to),
+            Input::Transfer { to } => self.transfer_leadership(to),
             Input::SendCommit { to } => self.send_commit(to),
             Input::Unreachable { peer } => {
                 self.sent_commits.remove(&peer);
@@ -210,12 +210,12 @@ impl Node {
     /// Everything that is to be done now.
     pub fn ready(&mut self) -> Vec<Output> {
         if self.halted.is_none() {
-            self.ask_reads();
+            self.request_read_index();
             while self.raw.has_ready() {
-                self.take_ready();
-                self.ask_reads();
+                self.process_ready();
+                self.request_read_index();
             }
-            if let Some((peer, index)) = self.raw.store().take_wanted() {
+            if let Some((peer, index)) = self.raw.store().take_snapshot_request() {
                 self.outputs.push(Output::SnapshotWanted { peer, index });
             }
         }
@@ -244,18 +244,18 @@ impl Node {
             applied: raft.raft_log.applied,
             persisted: raft.raft_log.persisted,
             floor: self.raw.store().floor(),
-            last: self.last(),
+            last: self.last_position(),
             peers,
             halted: self.halted,
         }
     }
 
-    fn last(&self) -> LogPosition {
+    fn last_position(&self) -> LogPosition {
         let log = &self.raw.raft.raft_log;
         LogPosition { index: log.last_index(), term: log.last_term() }
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
@@ -266,9 +266,9 @@ impl Node {
     fn tick(&mut self) {
         self.ticks += 1;
         self.check_disk_stall();
-        if self.membership.is_only_voter(self.settings.raft_id) && !self.leads() {
+        if self.membership.is_only_voter(self.settings.raft_id) && !self.is_leader() {
             // Raft's own election would assert that the whole log is persisted.
-            self.lead_if_alone();
+            self.campaign_if_only_voter();
         } else {
             self.tick_raft();
         }
@@ -305,7 +305,7 @@ impl Node {
     /// Proposes on the leader only: raft would forward a follower's proposal, and no answer to it
     /// would ever come back.
     fn propose_entry(&mut self, ticket: u64, entry: eraftpb::Entry) {
-        if !self.leads() {
+        if !self.is_leader() {
             let leader = self.leader();
             return self.refuse(ticket, Refusal::NotLeader { leader });
         }
@@ -318,9 +318,9 @@ impl Node {
         message.set_entries(vec![entry].into());
         match self.raw.step(message) {
             Ok(()) => {
-                let mark = self.last();
-                self.round = mark.index;
-                self.outputs.push(Output::Proposed { ticket, mark });
+                let mark = self.last_position();
+                self.last_proposed = mark.index;
+                self.outputs.push(Output::Proposed { ticket, position: mark });
             }
             Err(raft::Error::ProposalDropped) => self.refuse(ticket, Refusal::TooBusy),
             Err(other) => panic!("raft refused a proposal in a way it does not document: {other}"),
@@ -328,19 +328,19 @@ impl Node {
     }
 
     /// Asks for a read index, unless raft would drop the question silently.
-    fn ask_reads(&mut self) {
+    fn request_read_index(&mut self) {
         let raft = &self.raw.raft;
-        let heard = match raft.state {
+        let can_request = match raft.state {
             StateRole::Leader => raft.commit_to_current_term(),
             StateRole::Follower => raft.leader_id != raft::INVALID_ID,
             StateRole::Candidate | StateRole::PreCandidate => false,
         };
-        if heard && let Some(context) = self.reads.next(self.ticks) {
+        if can_request && let Some(context) = self.reads.start_round(self.ticks) {
             self.raw.read_index(context);
         }
     }
 
-    fn persisted(&mut self, group: u64) {
+    fn on_persisted(&mut self, group: u64) {
         let mut ready = None;
         let mut messages = Vec::new();
         while self.unpersisted.front().is_some_and(|first| first.group <= group) {
@@ -349,27 +349,27 @@ impl Node {
                 messages.extend(done.messages);
             }
         }
-        assert!(group <= self.groups, "group {group} was never handed out");
-        self.new_term = self.new_term.filter(|newest| *newest > group);
+        assert!(group <= self.batch_count, "group {group} was never handed out");
+        self.new_term_batch = self.new_term_batch.filter(|newest| *newest > group);
         if let Some(ready) = ready {
             self.raw.on_persist_ready(ready);
         }
         self.send(messages);
         self.release_held(group);
-        self.tell_applied();
-        self.lead_if_alone();
+        self.report_applied();
+        self.campaign_if_only_voter();
     }
 
-    fn applied(&mut self, index: u64) {
+    fn on_applied(&mut self, index: u64) {
         let first = self.conf_waiting.first_key_value().map(|(index, _)| *index);
         assert!(first.is_none_or(|first| first > index), "ConfApplied comes before Applied");
         self.applied = self.applied.max(index);
-        self.tell_applied();
-        self.lead_if_alone();
+        self.report_applied();
+        self.campaign_if_only_voter();
     }
 
     /// Tells raft what is applied, as far as it is persisted: more would be a panic there.
-    fn tell_applied(&mut self) {
+    fn report_applied(&mut self) {
         let log = &self.raw.raft.raft_log;
         let index = self.applied.min(log.persisted);
         if index > log.applied {
@@ -377,8 +377,8 @@ impl Node {
         }
     }
 
-    fn transfer(&mut self, to: Option<u64>) {
-        if !self.leads() {
+    fn transfer_leadership(&mut self, to: Option<u64>) {
+        if !self.is_leader() {
             return;
         }
         let furthest = || {
@@ -397,9 +397,9 @@ impl Node {
 
     /// Stops for good: hands leadership over by messages that need no disk, then falls silent.
     fn halt(&mut self, halt: Halt) {
-        self.transfer(None);
+        self.transfer_leadership(None);
         let messages = std::mem::take(&mut self.raw.raft.msgs);
-        if self.leads() && self.new_term.is_none() {
+        if self.is_leader() && self.new_term_batch.is_none() {
             // What the leader may say without its own disk is what it says in normal work.
             self.send(messages.into_iter().map(|message| Envelope { message }).collect());
         }
@@ -407,7 +407,7 @@ impl Node {
         self.raw.raft.become_follower(term, raft::INVALID_ID);
         self.raw.raft.msgs.clear();
         self.unpersisted.clear();
-        for ticket in self.reads.give_up() {
+        for ticket in self.reads.abandon_all() {
             self.outputs.push(Output::ReadFailed { ticket });
         }
         self.report_role();
@@ -417,28 +417,28 @@ impl Node {
 
     /// One ready of raft, in the order of its manual. No call into raft may come between `ready`
     /// and `advance_append_async`.
-    fn take_ready(&mut self) {
+    fn process_ready(&mut self) {
         let mut ready = self.raw.ready();
         self.ready_number = ready.number();
         if self.raw.raft.term != self.role.term {
-            self.new_term = Some(self.groups + 1);
+            self.new_term_batch = Some(self.batch_count + 1);
         }
         // 1. A leader's messages go out in parallel with its own write. Who is alone leads before
         // its term is durable: if it forgot that, it would lead in it again with other entries.
         let at_once = ready.take_messages().into_iter();
-        let mut promises: Vec<_> = at_once.map(|message| Envelope { message }).collect();
-        if self.new_term.is_none() {
-            self.send(std::mem::take(&mut promises));
+        let mut deferred: Vec<_> = at_once.map(|message| Envelope { message }).collect();
+        if self.new_term_batch.is_none() {
+            self.send(std::mem::take(&mut deferred));
         }
-        let mut group = WriteBatch { must_sync: ready.must_sync(), ..WriteBatch::default() };
+        let mut batch = WriteBatch { must_sync: ready.must_sync(), ..WriteBatch::default() };
         // 2. A snapshot takes the place of the log.
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot().clone();
-            self.install(snapshot, &mut group);
+            self.install_snapshot(snapshot, &mut batch);
         }
         // 3. Entries must be readable before `advance`.
         let entries = ready.take_entries();
-        group.entries = entries.iter().map(storage::from_raft).collect();
+        batch.entries = entries.iter().map(storage::from_raft).collect();
         self.raw.mut_store().append(entries);
         // 4. The hard state; alone and without a new term or vote it can wait.
         if let Some(state) = ready.hs() {
@@ -448,69 +448,69 @@ impl Node {
         let committed = ready.take_committed_entries();
         if committed.iter().any(storage::is_conf) {
             // Who of two voters removes the other has nobody left to learn it from.
-            group.must_sync = true;
+            batch.must_sync = true;
         }
         let read_states = ready.take_read_states();
         // 5. Everybody else's messages promise what this group makes durable.
         let later = ready.take_persisted_messages().into_iter();
-        promises.extend(later.map(|message| Envelope { message }));
+        deferred.extend(later.map(|message| Envelope { message }));
         self.raw.advance_append_async(ready);
-        if group.must_sync {
-            group.hard_state = self.commit_unwritten.take();
-            self.persist(group, promises);
+        if batch.must_sync {
+            batch.hard_state = self.commit_unwritten.take();
+            self.persist(batch, deferred);
         } else if let Some(newest) = self.unpersisted.back_mut() {
             // Nothing to write, but what was promised before comes first.
             newest.ready = self.ready_number;
-            newest.messages.extend(promises);
+            newest.messages.extend(deferred);
         } else {
             self.raw.on_persist_ready(self.ready_number);
-            self.send(promises);
+            self.send(deferred);
         }
         // 6. Who leads, before anything that depends on it.
         self.report_role();
         self.emit_committed(&committed);
         for state in read_states {
-            for ticket in self.reads.answered(&state.request_ctx) {
+            for ticket in self.reads.complete_round(&state.request_ctx) {
                 self.outputs.push(Output::ReadReady { ticket, index: state.index });
             }
         }
     }
 
-    fn persist(&mut self, mut group: WriteBatch, messages: Vec<Envelope>) {
-        self.groups += 1;
-        group.number = self.groups;
-        self.unpersisted.push_back(Unpersisted {
-            group: group.number,
+    fn persist(&mut self, mut batch: WriteBatch, messages: Vec<Envelope>) {
+        self.batch_count += 1;
+        batch.number = self.batch_count;
+        self.unpersisted.push_back(PendingBatch {
+            group: batch.number,
             since: self.ticks,
             ready: self.ready_number,
             messages,
         });
-        self.outputs.push(Output::Persist(group));
+        self.outputs.push(Output::Persist(batch));
     }
 
-    fn install(&mut self, snapshot: eraftpb::Snapshot, group: &mut WriteBatch) {
+    fn install_snapshot(&mut self, snapshot: eraftpb::Snapshot, batch: &mut WriteBatch) {
         let meta = snapshot.get_metadata();
-        let mark = LogPosition { index: meta.index, term: meta.term };
+        let position = LogPosition { index: meta.index, term: meta.term };
         self.membership = Membership::from_conf_state(meta.get_conf_state());
-        self.raw.mut_store().install(mark);
-        self.installed = mark.index;
-        self.raw.mut_store().set_snapshot(mark, &self.membership, snapshot.data.clone());
+        self.raw.mut_store().reset_to(position);
+        self.installed_index = position.index;
+        self.raw.mut_store().set_snapshot(position, &self.membership, snapshot.data.clone());
         self.conf_waiting.clear();
-        self.held.clear();
-        group.reset = Some(mark);
+        self.held_entries.clear();
+        batch.reset = Some(position);
         let membership = self.membership.clone();
         self.outputs.push(Output::InstallSnapshot {
-            group: self.groups + 1,
-            mark,
+            group: self.batch_count + 1,
+            position,
             membership: membership.clone(),
             manifest: snapshot.data,
         });
-        self.outputs.push(Output::MembersChanged { index: mark.index, membership });
+        self.outputs.push(Output::MembersChanged { index: position.index, membership });
     }
 
     fn send(&mut self, mut messages: Vec<Envelope>) {
         if !self.may_lead() {
-            messages.retain(|one| !validate::asks_for_votes(&one.message));
+            messages.retain(|one| !validate::is_vote_request(&one.message));
         }
         if !messages.is_empty() {
             self.record_sent_commits(messages.iter().map(|one| &one.message));
@@ -528,7 +528,7 @@ impl Node {
         let report = RoleReport { role, term: raft.term, leader: self.leader() };
         if report != self.role {
             if report.leader != self.role.leader {
-                self.reads.leader_changed();
+                self.reads.on_leader_change();
             }
             if report.term != self.role.term {
                 self.sent_commits.clear();
@@ -538,7 +538,7 @@ impl Node {
         }
     }
 
-    fn message(&mut self, from: u64, bytes: &Bytes) {
+    fn on_message(&mut self, from: u64, bytes: &Bytes) {
         let message = match eraftpb::Message::parse_from_carllerche_bytes(bytes) {
             Ok(message) => message,
             Err(error) => {
@@ -547,7 +547,8 @@ impl Node {
             }
         };
         let learner = self.membership.learners.contains(&from);
-        if let Err(why) = validate::screen(&message, from, self.settings.raft_id, learner) {
+        if let Err(why) = validate::validate_message(&message, from, self.settings.raft_id, learner)
+        {
             let kind = message.get_msg_type();
             tracing::warn!(from, ?kind, why, "a peer's message is dropped");
             return;
@@ -557,7 +558,7 @@ impl Node {
             return;
         }
         if kind == MessageType::MsgHeartbeat && message.term >= self.raw.raft.term {
-            let last = self.last().index;
+            let last = self.last_position().index;
             if message.commit > last {
                 let acknowledged = message.commit;
                 return self.halt(Halt::LogLost { acknowledged, last });
@@ -565,7 +566,7 @@ impl Node {
         }
         if kind == MessageType::MsgAppend
             && message.term >= self.raw.raft.term
-            && let Some(index) = validate::contradiction(&message, &self.raw.raft.raft_log)
+            && let Some(index) = validate::committed_conflict(&message, &self.raw.raft.raft_log)
         {
             return self.halt(Halt::LogsDiffer { index });
         }

@@ -6,7 +6,7 @@
 
 use crate::entry::{Entry, HardState, LogPosition, WriteBatch};
 use crate::env::{Disk, Rng};
-use crate::log::{self, Damage, Finding, Log, LogError, LogSettings, Opened, Recovered};
+use crate::log::{self, Damage, Finding, Log, LogError, LogOpenResult, LogSettings, Recovered};
 use crate::membership::Membership;
 use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 
@@ -16,14 +16,14 @@ pub const LOG_FOLDER: &str = "log";
 pub const SNAPSHOT_FOLDER: &str = "snapshots";
 /// Position of the snapshot that a new cluster begins with. Not zero: a member that joins an
 /// empty log would replay changes of membership without knowing any member, and raft panics.
-pub const FIRST_MARK: LogPosition = LogPosition { index: 1, term: 1 };
+pub const FIRST_POSITION: LogPosition = LogPosition { index: 1, term: 1 };
 
 /// Entries of a group when a log is written again.
-const REWRITTEN_AT_ONCE: usize = 256;
+const REWRITE_BATCH_LEN: usize = 256;
 
 /// The recovered input of [`crate::Node::new`].
 #[derive(Debug, Clone)]
-pub struct Start {
+pub struct NodeStartState {
     /// The snapshot that the state was restored from.
     pub snapshot: SnapshotMeta,
     /// Position before the log's first entry.
@@ -40,7 +40,7 @@ pub struct Recovery<D> {
     /// The log, open for writing.
     pub log: Log<D>,
     /// For the node.
-    pub start: Start,
+    pub start: NodeStartState,
     /// The snapshot's body: for the state, which is at index `start.snapshot.mark.index`.
     pub body: Vec<u8>,
     /// Bytes of a torn tail that were cut.
@@ -80,7 +80,7 @@ pub enum RecoveryError {
 }
 
 /// Makes the first files of a node, in an empty folder: a snapshot at `meta`, and a log that begins
-/// behind it. `init` uses [`FIRST_MARK`], `join` the snapshot that the cluster gave it.
+/// behind it. `init` uses [`FIRST_POSITION`], `join` the snapshot that the cluster gave it.
 ///
 /// The log comes first: so a snapshot without a log always means that the log was lost.
 pub fn bootstrap<D: Disk + Clone>(
@@ -92,26 +92,26 @@ pub fn bootstrap<D: Disk + Clone>(
 ) -> Result<(), RecoveryError> {
     let opened = Log::open(disk.clone(), LOG_FOLDER, settings, rng).map_err(RecoveryError::Log)?;
     let mut log = match opened {
-        Opened::Sound(log, _) => log,
-        Opened::Damaged(damage, intact) => {
+        LogOpenResult::Intact(log, _) => log,
+        LogOpenResult::Damaged(damage, intact) => {
             return Err(RecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
-    let LogPosition { index, term } = meta.mark;
-    let group = WriteBatch {
-        reset: Some(meta.mark),
+    let LogPosition { index, term } = meta.position;
+    let batch = WriteBatch {
+        reset: Some(meta.position),
         hard_state: Some(HardState { term, vote: 0, commit: index }),
         must_sync: true,
         ..WriteBatch::default()
     };
-    log.append(&group).map_err(RecoveryError::Log)?;
+    log.append(&batch).map_err(RecoveryError::Log)?;
     snapshot::save(disk, SNAPSHOT_FOLDER, meta, body).map_err(RecoveryError::Snapshot)?;
     Ok(())
 }
 
 /// The snapshot of a cluster of one, as `init` makes it.
 pub fn first_snapshot(raft_id: u64) -> SnapshotMeta {
-    SnapshotMeta { mark: FIRST_MARK, membership: Membership::of_voters([raft_id]) }
+    SnapshotMeta { position: FIRST_POSITION, membership: Membership::from_voters([raft_id]) }
 }
 
 /// Recovers a data folder.
@@ -123,8 +123,8 @@ pub fn recover<D: Disk + Clone>(
     let loaded = snapshot::load(&mut disk, SNAPSHOT_FOLDER).map_err(RecoveryError::Snapshot)?;
     let opened = Log::open(disk.clone(), LOG_FOLDER, settings, rng).map_err(RecoveryError::Log)?;
     let (mut log, found) = match opened {
-        Opened::Sound(log, found) => (log, found),
-        Opened::Damaged(damage, intact) => {
+        LogOpenResult::Intact(log, found) => (log, found),
+        LogOpenResult::Damaged(damage, intact) => {
             return Err(RecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
@@ -136,7 +136,7 @@ pub fn recover<D: Disk + Clone>(
         }
         return Err(RecoveryError::SnapshotLost { floor, findings });
     };
-    let index = snapshot.meta.mark.index;
+    let index = snapshot.meta.position.index;
     if found.hard_state == HardState::default() && found.entries.is_empty() {
         return Err(RecoveryError::LogLost { snapshot: index });
     }
@@ -144,44 +144,44 @@ pub fn recover<D: Disk + Clone>(
         return Err(RecoveryError::SnapshotLost { floor, findings });
     }
     let torn_bytes = found.torn_bytes;
-    let start = fit(&mut disk, &mut log, found, snapshot.meta)?;
+    let start = align_log(&mut disk, &mut log, found, snapshot.meta)?;
     Ok(Recovery { log, start, body: snapshot.body, torn_bytes, findings })
 }
 
 /// Lets the log follow the snapshot. A snapshot from a leader is made durable before the log is
 /// begun anew behind it; if the node stopped in between, that is done now. It may have stopped
 /// before the snapshot's name was durable: then that comes first.
-fn fit<D: Disk>(
+fn align_log<D: Disk>(
     disk: &mut D,
     log: &mut Log<D>,
     found: Recovered,
     snapshot: SnapshotMeta,
-) -> Result<Start, RecoveryError> {
-    let mark = snapshot.mark;
+) -> Result<NodeStartState, RecoveryError> {
+    let position = snapshot.position;
     let Recovered { mut hard_state, floor, entries, .. } = found;
-    let in_log = match mark.index - floor.index {
+    let in_log = match position.index - floor.index {
         0 => Some(floor),
-        nth => entries.get(nth as usize - 1).map(Entry::mark),
+        nth => entries.get(nth as usize - 1).map(Entry::position),
     };
-    if in_log == Some(mark) {
-        return Ok(Start { snapshot, floor, entries, hard_state });
+    if in_log == Some(position) {
+        return Ok(NodeStartState { snapshot, floor, entries, hard_state });
     }
-    if hard_state.term < mark.term {
-        hard_state = HardState { term: mark.term, vote: 0, commit: mark.index };
+    if hard_state.term < position.term {
+        hard_state = HardState { term: position.term, vote: 0, commit: position.index };
     }
-    hard_state.commit = mark.index;
+    hard_state.commit = position.index;
     disk.sync_folder(SNAPSHOT_FOLDER).map_err(|source| {
         let path = SNAPSHOT_FOLDER.to_owned();
         RecoveryError::Snapshot(SnapshotError::Write { path, source })
     })?;
-    let group = WriteBatch {
-        reset: Some(mark),
+    let batch = WriteBatch {
+        reset: Some(position),
         hard_state: Some(hard_state),
         must_sync: true,
         ..WriteBatch::default()
     };
-    log.append(&group).map_err(RecoveryError::Log)?;
-    Ok(Start { snapshot, floor: mark, entries: Vec::new(), hard_state })
+    log.append(&batch).map_err(RecoveryError::Log)?;
+    Ok(NodeStartState { snapshot, floor: position, entries: Vec::new(), hard_state })
 }
 
 /// Writes a log with this content into a folder that has none, and makes it durable: for the
@@ -194,8 +194,8 @@ pub fn write_log<D: Disk>(
     content: &Recovered,
 ) -> Result<(), RecoveryError> {
     let mut log = match Log::open(disk, folder, settings, rng).map_err(RecoveryError::Log)? {
-        Opened::Sound(log, _) => log,
-        Opened::Damaged(damage, intact) => {
+        LogOpenResult::Intact(log, _) => log,
+        LogOpenResult::Damaged(damage, intact) => {
             return Err(RecoveryError::Damaged { damage, intact: Box::new(intact) });
         }
     };
@@ -206,12 +206,12 @@ pub fn write_log<D: Disk>(
         ..WriteBatch::default()
     };
     log.append(&begin).map_err(RecoveryError::Log)?;
-    let groups = content.entries.chunks(REWRITTEN_AT_ONCE);
-    let last = groups.len();
-    for (nth, entries) in groups.enumerate() {
+    let batches = content.entries.chunks(REWRITE_BATCH_LEN);
+    let last = batches.len();
+    for (nth, entries) in batches.enumerate() {
         let must_sync = nth + 1 == last;
-        let group = WriteBatch { entries: entries.to_vec(), must_sync, ..WriteBatch::default() };
-        log.append(&group).map_err(RecoveryError::Log)?;
+        let batch = WriteBatch { entries: entries.to_vec(), must_sync, ..WriteBatch::default() };
+        log.append(&batch).map_err(RecoveryError::Log)?;
     }
     Ok(())
 }
@@ -250,15 +250,19 @@ mod tests {
     }
 
     fn settings() -> LogSettings {
-        LogSettings { segment_bytes: 16 << 10, first_segment_bytes: 16 << 10, mark_every: 1 }
+        LogSettings {
+            segment_bytes: 16 << 10,
+            first_segment_bytes: 16 << 10,
+            syncs_per_watermark: 1,
+        }
     }
 
     fn meta(index: u64, term: u64) -> SnapshotMeta {
-        SnapshotMeta { mark: LogPosition { index, term }, ..first_snapshot(65_537) }
+        SnapshotMeta { position: LogPosition { index, term }, ..first_snapshot(65_537) }
     }
 
     /// A folder with entries 2 to 10 of term 1.
-    fn folder() -> MemDisk {
+    fn disk_with_entries() -> MemDisk {
         let disk = MemDisk::new();
         bootstrap(disk.clone(), settings(), rng(), first_snapshot(65_537), b"first").unwrap();
         let mut log = recover(disk.clone(), settings(), rng()).unwrap().log;
@@ -274,10 +278,10 @@ mod tests {
     fn a_bootstrapped_folder_starts_and_an_empty_one_does_not() {
         let empty = recover(MemDisk::new(), settings(), rng());
         assert!(matches!(empty, Err(RecoveryError::Empty)));
-        let found = recover(folder(), settings(), rng()).unwrap();
-        assert_eq!((found.start.floor, found.start.entries.len()), (FIRST_MARK, 9));
+        let found = recover(disk_with_entries(), settings(), rng()).unwrap();
+        assert_eq!((found.start.floor, found.start.entries.len()), (FIRST_POSITION, 9));
         assert_eq!((found.start.snapshot, found.body), (first_snapshot(65_537), b"first".to_vec()));
-        assert!(verify(&mut folder()).unwrap().is_empty());
+        assert!(verify(&mut disk_with_entries()).unwrap().is_empty());
     }
 
     #[test]
@@ -299,9 +303,9 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_a_start_rests_on_stays_when_the_power_is_cut_after_it() {
+    fn the_snapshot_used_by_recovery_survives_a_later_power_cut() {
         for calls in 0..30 {
-            let disk = folder();
+            let disk = disk_with_entries();
             disk.crash_after(calls);
             let taken = save(disk.clone(), SNAPSHOT_FOLDER, meta(50, 2), b"fifty").is_ok();
             disk.restart(CrashMode::Kill);
@@ -314,20 +318,20 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_written_again_holds_the_same() {
-        let mut disk = folder();
+    fn a_rewritten_log_has_the_given_content() {
+        let mut disk = disk_with_entries();
         let (mut content, damage) = log::read(&mut disk, LOG_FOLDER).unwrap();
         assert_eq!((content.entries.len(), damage), (9, None));
         content.entries[3].payload = Bytes::from_static(b"other");
         write_log(disk.clone(), "log-new", settings(), rng(), &content).unwrap();
         let (again, damage) = log::read(&mut disk, "log-new").unwrap();
-        assert_eq!((again.floor, &again.entries, damage), (FIRST_MARK, &content.entries, None));
+        assert_eq!((again.floor, &again.entries, damage), (FIRST_POSITION, &content.entries, None));
         assert_eq!(again.hard_state, content.hard_state);
     }
 
     #[test]
-    fn a_damaged_newest_snapshot_gives_way_while_the_log_reaches_back() {
-        let disk = folder();
+    fn recovery_falls_back_to_an_older_snapshot_that_the_log_reaches() {
+        let disk = disk_with_entries();
         save(disk.clone(), SNAPSHOT_FOLDER, meta(8, 1), b"eight").unwrap();
         assert_eq!(recover(disk.clone(), settings(), rng()).unwrap().body, b"eight");
         disk.flip_bit(&snapshot_path(SNAPSHOT_FOLDER, 8), 4100, 0);
@@ -341,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_node_that_lost_its_log_does_not_start() {
-        let mut disk = folder();
+        let mut disk = disk_with_entries();
         for path in disk.paths().iter().filter(|path| path.starts_with(LOG_FOLDER)) {
             disk.remove(path).unwrap();
         }
@@ -350,18 +354,19 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_a_leader_takes_the_place_of_a_log_that_ends_before_or_differs() {
-        for (mark, floor, entries) in [
-            (LogPosition { index: 8, term: 1 }, FIRST_MARK, 9),
+    fn a_leader_snapshot_replaces_a_shorter_or_conflicting_log() {
+        for (position, floor, entries) in [
+            (LogPosition { index: 8, term: 1 }, FIRST_POSITION, 9),
             (LogPosition { index: 8, term: 2 }, LogPosition { index: 8, term: 2 }, 0),
             (LogPosition { index: 50, term: 2 }, LogPosition { index: 50, term: 2 }, 0),
         ] {
-            let disk = folder();
-            save(disk.clone(), SNAPSHOT_FOLDER, meta(mark.index, mark.term), b"theirs").unwrap();
+            let disk = disk_with_entries();
+            save(disk.clone(), SNAPSHOT_FOLDER, meta(position.index, position.term), b"theirs")
+                .unwrap();
             for _ in 0..2 {
                 let found = recover(disk.clone(), settings(), rng()).unwrap();
                 assert_eq!((found.start.floor, found.start.entries.len()), (floor, entries));
-                assert!(found.start.hard_state.term >= mark.term);
+                assert!(found.start.hard_state.term >= position.term);
             }
         }
     }

@@ -32,7 +32,7 @@ const HEAD_FIXED: usize = 48;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// Index and term of the last applied entry.
-    pub mark: LogPosition,
+    pub position: LogPosition,
     /// The members at that index.
     pub membership: Membership,
 }
@@ -64,12 +64,12 @@ pub enum SnapshotError {
         source: DiskError,
     },
     /// The file's content is not what was written.
-    #[error("snapshot {path} is damaged: {what}")]
+    #[error("snapshot {path} is damaged: {reason}")]
     Damaged {
         /// Path of the file.
         path: String,
         /// The part that does not pass.
-        what: &'static str,
+        reason: &'static str,
     },
     /// A later version wrote the snapshot. No older one is used instead, because the log may no
     /// longer reach back to it.
@@ -86,14 +86,16 @@ impl SnapshotError {
     /// The finding for a snapshot that is corrupt or unreadable.
     pub fn finding(&self) -> Option<Finding> {
         let (path, what) = match self {
-            Self::Damaged { path, what } => (path, format!("the snapshot is damaged: {what}")),
+            Self::Damaged { path, reason: what } => {
+                (path, format!("the snapshot is damaged: {what}"))
+            }
             Self::Read { path, source: DiskError::Io { source, .. } } => {
                 (path, format!("the disk does not give the snapshot: {source}"))
             }
             _ => return None,
         };
         let kind = FindingKind::SnapshotUnreadable;
-        Some(Finding { kind, path: path.clone(), offset: 0, what })
+        Some(Finding { kind, path: path.clone(), offset: 0, description: what })
     }
 }
 
@@ -114,13 +116,13 @@ pub struct SnapshotWriter<D: Disk> {
     offset: u64,
     chunk: Vec<u8>,
     chunks: u32,
-    has_name: bool,
+    is_renamed: bool,
 }
 
 impl<D: Disk> Drop for SnapshotWriter<D> {
     /// Deletes an unfinished file, because the disk may be full.
     fn drop(&mut self) {
-        if !self.has_name {
+        if !self.is_renamed {
             self.disk.close(self.file);
             // If that fails the next one removes it.
             let _ = self.disk.remove(&self.temporary);
@@ -132,11 +134,11 @@ impl<D: Disk> SnapshotWriter<D> {
     /// Begins a snapshot in `folder`, which is created if need be. Leftovers of interrupted
     /// snapshots are deleted.
     pub fn begin(mut disk: D, folder: &str, meta: SnapshotMeta) -> Result<Self, SnapshotError> {
-        let temporary = format!("{folder}/writing-{:020}", meta.mark.index);
+        let temporary = format!("{folder}/writing-{:020}", meta.position.index);
         let failed = |source| SnapshotError::Write { path: temporary.clone(), source };
         disk.create_folder(folder).map_err(failed)?;
         let names = disk.list(folder).map_err(failed)?;
-        remove(&mut disk, folder, names.iter().filter(|name| is_unfinished(name)))
+        remove_files(&mut disk, folder, names.iter().filter(|name| is_unfinished(name)))
             .map_err(failed)?;
         let file = disk.open(&temporary, OpenMode::Create).map_err(failed)?;
         Ok(SnapshotWriter {
@@ -149,7 +151,7 @@ impl<D: Disk> SnapshotWriter<D> {
             offset: HEAD_BYTES as u64,
             chunk: Vec::with_capacity(CHUNK_BYTES + 4),
             chunks: 0,
-            has_name: false,
+            is_renamed: false,
         })
     }
 
@@ -157,8 +159,8 @@ impl<D: Disk> SnapshotWriter<D> {
     pub fn push(&mut self, mut piece: &[u8]) -> Result<(), SnapshotError> {
         self.body_bytes += piece.len() as u64;
         while !piece.is_empty() {
-            let room = CHUNK_BYTES - self.chunk.len().saturating_sub(4);
-            let (now, later) = piece.split_at(room.min(piece.len()));
+            let remaining = CHUNK_BYTES - self.chunk.len().saturating_sub(4);
+            let (now, later) = piece.split_at(remaining.min(piece.len()));
             if self.chunk.is_empty() {
                 self.chunk.extend_from_slice(&[0; 4]);
             }
@@ -178,7 +180,7 @@ impl<D: Disk> SnapshotWriter<D> {
         if !self.chunk.is_empty() {
             self.write_chunk()?;
         }
-        let path = snapshot_path(&self.folder, self.meta.mark.index);
+        let path = snapshot_path(&self.folder, self.meta.position.index);
         self.publish(&path).map_err(|source| SnapshotError::Write { path, source })?;
         Ok(std::mem::take(&mut self.meta))
     }
@@ -191,7 +193,7 @@ impl<D: Disk> SnapshotWriter<D> {
         self.disk.close(self.file);
         self.disk.crash_point("snapshot.rename.before")?;
         self.disk.rename(&self.temporary, path)?;
-        self.has_name = true;
+        self.is_renamed = true;
         self.disk.sync_folder(&self.folder)?;
         self.disk.crash_point("snapshot.rename.after")?;
         prune(&mut self.disk, &self.folder)
@@ -223,7 +225,7 @@ pub fn save<D: Disk>(
 }
 
 #[derive(Debug, Default)]
-pub struct Loaded {
+pub struct SnapshotLoadResult {
     /// The newest snapshot that is whole.
     pub snapshot: Option<Snapshot>,
     /// Newer ones that are not, to be reported.
@@ -232,10 +234,10 @@ pub struct Loaded {
 
 /// Loads the newest intact snapshot in `folder`. An unreadable one is skipped like a corrupt one.
 /// Without an older one that is an error, because the read may succeed at the next start.
-pub fn load<D: Disk>(disk: &mut D, folder: &str) -> Result<Loaded, SnapshotError> {
-    let mut loaded = Loaded::default();
-    let mut not_given = None;
-    for index in indices(disk, folder)?.into_iter().rev() {
+pub fn load<D: Disk>(disk: &mut D, folder: &str) -> Result<SnapshotLoadResult, SnapshotError> {
+    let mut loaded = SnapshotLoadResult::default();
+    let mut read_error = None;
+    for index in list_indices(disk, folder)?.into_iter().rev() {
         match read(disk, &snapshot_path(folder, index)) {
             Ok(snapshot) => {
                 loaded.snapshot = Some(snapshot);
@@ -245,25 +247,27 @@ pub fn load<D: Disk>(disk: &mut D, folder: &str) -> Result<Loaded, SnapshotError
                 let Some(finding) = error.finding() else { return Err(error) };
                 loaded.findings.push(finding);
                 if let SnapshotError::Read { .. } = error {
-                    not_given = Some(error);
+                    read_error = Some(error);
                 }
             }
         }
     }
-    not_given.map_or(Ok(loaded), Err)
+    read_error.map_or(Ok(loaded), Err)
 }
 
 /// Index up to which the log is not needed to start from any snapshot that is kept.
 pub fn oldest_kept<D: Disk>(disk: &mut D, folder: &str) -> Result<Option<u64>, SnapshotError> {
-    Ok(indices(disk, folder)?.first().copied())
+    Ok(list_indices(disk, folder)?.first().copied())
 }
 
 /// Reads one snapshot file and checks all of it.
 pub fn read<D: Disk>(disk: &mut D, path: &str) -> Result<Snapshot, SnapshotError> {
     let failed = |source| SnapshotError::Read { path: path.to_owned(), source };
     let unusable = |why| match why {
-        Unusable::Damaged(what) => SnapshotError::Damaged { path: path.to_owned(), what },
-        Unusable::Format(found) => SnapshotError::Format { path: path.to_owned(), found },
+        SnapshotDefect::Damaged(what) => {
+            SnapshotError::Damaged { path: path.to_owned(), reason: what }
+        }
+        SnapshotDefect::Format(found) => SnapshotError::Format { path: path.to_owned(), found },
     };
     let file = disk.open(path, OpenMode::Read).map_err(failed)?;
     let content = read_content(disk, file);
@@ -271,28 +275,28 @@ pub fn read<D: Disk>(disk: &mut D, path: &str) -> Result<Snapshot, SnapshotError
     content.map_err(failed)?.map_err(unusable)
 }
 
-enum Unusable {
+enum SnapshotDefect {
     Damaged(&'static str),
     Format(u32),
 }
 
-type Content = Result<Snapshot, Unusable>;
+type DecodedSnapshot = Result<Snapshot, SnapshotDefect>;
 
-fn read_content<D: Disk>(disk: &mut D, file: FileId) -> Result<Content, DiskError> {
+fn read_content<D: Disk>(disk: &mut D, file: FileId) -> Result<DecodedSnapshot, DiskError> {
     let file_len = disk.file_len(file)?;
     let mut head = vec![0; HEAD_BYTES];
     if disk.read_at(file, 0, &mut head)? < HEAD_BYTES {
-        return Ok(Err(Unusable::Damaged("it is shorter than a head")));
+        return Ok(Err(SnapshotDefect::Damaged("it is shorter than a head")));
     }
     let Some((meta, body_bytes)) = decode_head(&head) else {
-        return Ok(Err(match format_of(&head) {
-            Some(found) if found != FORMAT => Unusable::Format(found),
-            _ => Unusable::Damaged("its head does not pass"),
+        return Ok(Err(match format_version(&head) {
+            Some(found) if found != FORMAT => SnapshotDefect::Format(found),
+            _ => SnapshotDefect::Damaged("its head does not pass"),
         }));
     };
     let chunks = body_bytes.div_ceil(CHUNK_BYTES as u64);
     if file_len != HEAD_BYTES as u64 + body_bytes + 4 * chunks {
-        return Ok(Err(Unusable::Damaged("its length is wrong")));
+        return Ok(Err(SnapshotDefect::Damaged("its length is wrong")));
     }
     let mut body = Vec::with_capacity(body_bytes as usize);
     let mut chunk = Vec::new();
@@ -303,7 +307,7 @@ fn read_content<D: Disk>(disk: &mut D, file: FileId) -> Result<Content, DiskErro
         let read = disk.read_at(file, offset, &mut chunk)?;
         let crc = chunk_crc(number as u32, &chunk[4..]);
         if read < chunk.len() || chunk[..4] != crc.to_le_bytes() {
-            return Ok(Err(Unusable::Damaged("a chunk does not pass")));
+            return Ok(Err(SnapshotDefect::Damaged("a chunk does not pass")));
         }
         body.extend_from_slice(&chunk[4..]);
     }
@@ -315,7 +319,7 @@ fn chunk_crc(number: u32, bytes: &[u8]) -> u32 {
 }
 
 /// The indices of the snapshots in `folder`, oldest first; whether they are whole is not looked at.
-pub fn indices<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<u64>, SnapshotError> {
+pub fn list_indices<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<u64>, SnapshotError> {
     let names = disk
         .list(folder)
         .map_err(|source| SnapshotError::Read { path: folder.to_owned(), source })?;
@@ -327,16 +331,16 @@ pub fn indices<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<u64>, Snapshot
 fn prune<D: Disk>(disk: &mut D, folder: &str) -> Result<(), DiskError> {
     let names = disk.list(folder)?;
     let snapshots = names.iter().filter(|name| name.starts_with("snap-")).count();
-    let spare = snapshots.saturating_sub(SNAPSHOTS_KEPT);
-    let old = names.iter().filter(|name| name.starts_with("snap-")).take(spare);
-    remove(disk, folder, old)
+    let excess = snapshots.saturating_sub(SNAPSHOTS_KEPT);
+    let old = names.iter().filter(|name| name.starts_with("snap-")).take(excess);
+    remove_files(disk, folder, old)
 }
 
 fn is_unfinished(name: &str) -> bool {
     name.starts_with("writing-")
 }
 
-fn remove<'a, D: Disk>(
+fn remove_files<'a, D: Disk>(
     disk: &mut D,
     folder: &str,
     names: impl Iterator<Item = &'a String>,
@@ -356,8 +360,8 @@ fn encode_head(meta: &SnapshotMeta, body_bytes: u64) -> Vec<u8> {
     head.extend_from_slice(MAGIC);
     head.extend_from_slice(&FORMAT.to_le_bytes());
     head.extend_from_slice(&(head_bytes as u32).to_le_bytes());
-    head.extend_from_slice(&meta.mark.index.to_le_bytes());
-    head.extend_from_slice(&meta.mark.term.to_le_bytes());
+    head.extend_from_slice(&meta.position.index.to_le_bytes());
+    head.extend_from_slice(&meta.position.term.to_le_bytes());
     head.extend_from_slice(&body_bytes.to_le_bytes());
     head.extend_from_slice(&(meta.membership.voters.len() as u32).to_le_bytes());
     head.extend_from_slice(&(meta.membership.learners.len() as u32).to_le_bytes());
@@ -372,18 +376,18 @@ fn encode_head(meta: &SnapshotMeta, body_bytes: u64) -> Vec<u8> {
 
 /// The format of a whole head. Every format begins like this one: magic, format, bytes of the head,
 /// and the sum over them at their end.
-fn format_of(head: &[u8]) -> Option<u32> {
+fn format_version(head: &[u8]) -> Option<u32> {
     let word = |at: usize| Some(u32::from_le_bytes(head.get(at..at + 4)?.try_into().ok()?));
     let crc_at = (word(12)? as usize).checked_sub(4)?;
-    let whole = head.get(..8)? == MAGIC && word(crc_at)? == crc32c::crc32c(head.get(..crc_at)?);
-    if whole { word(8) } else { None }
+    let is_intact = head.get(..8)? == MAGIC && word(crc_at)? == crc32c::crc32c(head.get(..crc_at)?);
+    if is_intact { word(8) } else { None }
 }
 
 fn decode_head(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
     let word = |at: usize| Some(u32::from_le_bytes(head.get(at..at + 4)?.try_into().ok()?));
     let long = |at: usize| Some(u64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
     let head_bytes = word(12)? as usize;
-    if format_of(head)? != FORMAT {
+    if format_version(head)? != FORMAT {
         return None;
     }
     let (voters, learners) = (word(40)? as usize, word(44)? as usize);
@@ -394,8 +398,8 @@ fn decode_head(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
         (from..from + count).map(|nth| long(HEAD_FIXED + 8 * nth)).collect()
     };
     let membership = Membership { voters: ids(0, voters)?, learners: ids(voters, learners)? };
-    let mark = LogPosition { index: long(16)?, term: long(24)? };
-    Some((SnapshotMeta { mark, membership }, long(32)?))
+    let position = LogPosition { index: long(16)?, term: long(24)? };
+    Some((SnapshotMeta { position, membership }, long(32)?))
 }
 
 #[cfg(test)]
@@ -408,7 +412,7 @@ mod tests {
             voters: BTreeSet::from([65_537, 131_073]),
             learners: BTreeSet::from([196_609]),
         };
-        SnapshotMeta { mark: LogPosition { index, term: 3 }, membership }
+        SnapshotMeta { position: LogPosition { index, term: 3 }, membership }
     }
 
     fn body(bytes: usize) -> Vec<u8> {
@@ -429,21 +433,21 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_newest_gives_way_to_the_older_and_is_reported() {
+    fn a_corrupt_snapshot_is_reported_and_the_older_one_is_loaded() {
         for offset in [0, 20, 4096, 4096 + 77, 4096 + 4 + CHUNK_BYTES as u64 + 1] {
             let disk = MemDisk::new();
             save(disk.clone(), "snapshots", meta(5), &body(100)).unwrap();
             save(disk.clone(), "snapshots", meta(9), &body(CHUNK_BYTES + 100)).unwrap();
             assert!(disk.flip_bit(&snapshot_path("snapshots", 9), offset, 6));
             let loaded = load(&mut disk.clone(), "snapshots").unwrap();
-            assert_eq!(loaded.snapshot.map(|one| one.meta.mark.index), Some(5));
+            assert_eq!(loaded.snapshot.map(|one| one.meta.position.index), Some(5));
             assert_eq!(loaded.findings.len(), 1);
             assert_eq!(loaded.findings[0].kind, FindingKind::SnapshotUnreadable);
         }
     }
 
     #[test]
-    fn a_snapshot_of_a_later_format_is_named_and_no_older_one_serves() {
+    fn a_snapshot_of_a_later_format_is_an_error_without_fallback() {
         let disk = MemDisk::new();
         save(disk.clone(), "snapshots", meta(5), &body(100)).unwrap();
         save(disk.clone(), "snapshots", meta(9), &body(100)).unwrap();
@@ -454,13 +458,13 @@ mod tests {
         head[crc_at..crc_at + 4].copy_from_slice(&crc);
         let path = snapshot_path("snapshots", 9);
         let rest = disk.content(&path).unwrap().split_off(HEAD_BYTES);
-        disk.plant(&path, &[head, rest].concat());
+        disk.put_file(&path, &[head, rest].concat());
         let error = load(&mut disk.clone(), "snapshots").unwrap_err().to_string();
         assert!(error.ends_with("has format 2; this version reads format 1"), "{error}");
     }
 
     #[test]
-    fn what_does_not_fit_or_was_left_by_a_stop_takes_no_room() {
+    fn unfinished_files_are_removed_after_a_full_disk_or_a_crash() {
         let disk = MemDisk::new();
         let left_over = || disk.paths().into_iter().any(|path| path.contains("writing-"));
         disk.limit_bytes(Some(2 * CHUNK_BYTES as u64));
@@ -476,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_at_any_call_leaves_the_old_or_the_new_one_whole() {
+    fn a_crash_at_any_call_leaves_the_old_or_new_snapshot_intact() {
         for calls in 0..12 {
             for stop in [CrashMode::LoseAll, CrashMode::KeepAll, CrashMode::Random(calls)] {
                 let disk = MemDisk::new();
@@ -486,7 +490,7 @@ mod tests {
                 disk.restart(stop);
                 let loaded = load(&mut disk.clone(), "snapshots").unwrap();
                 assert!(loaded.findings.is_empty(), "{:?}", loaded.findings);
-                let index = loaded.snapshot.map(|one| one.meta.mark.index);
+                let index = loaded.snapshot.map(|one| one.meta.position.index);
                 assert!(index == Some(9) || (index == Some(5) && !saved), "{index:?}");
             }
         }

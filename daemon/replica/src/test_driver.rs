@@ -33,7 +33,7 @@ pub trait Apply {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum DriverResponse {
     /// The proposal took effect at `index`.
     Applied {
         /// Index of its entry.
@@ -55,7 +55,7 @@ pub enum Answer {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum DriveError {
+pub enum TestDriverError {
     /// A crash point was reached.
     #[error("the node was stopped")]
     Stopped(#[source] DiskError),
@@ -75,7 +75,7 @@ pub enum DriveError {
 
 /// Sizes of a drive.
 #[derive(Debug, Clone)]
-pub struct DriveSettings {
+pub struct TestDriverSettings {
     /// The node's.
     pub node: NodeSettings,
     /// The log's.
@@ -89,7 +89,7 @@ pub struct DriveSettings {
 /// A node with its log and its state.
 #[derive(Debug)]
 pub struct TestDriver<A> {
-    settings: DriveSettings,
+    settings: TestDriverSettings,
     disk: MemDisk,
     node: Node,
     log: Log<MemDisk>,
@@ -100,31 +100,35 @@ pub struct TestDriver<A> {
     /// Proposals by index: the term they must have, and whose they are.
     waiting: BTreeMap<u64, (u64, u64)>,
     reads: Vec<(u64, u64)>,
-    answers: Vec<(u64, Answer)>,
+    responses: Vec<(u64, DriverResponse)>,
 }
 
 impl<A: Apply> TestDriver<A> {
     /// Makes the first files of a cluster of one, with `state` as its state.
-    pub fn init(disk: &MemDisk, settings: &DriveSettings, state: &A) -> Result<(), DriveError> {
+    pub fn init(
+        disk: &MemDisk,
+        settings: &TestDriverSettings,
+        state: &A,
+    ) -> Result<(), TestDriverError> {
         let rng = Box::new(SeededRng::new(settings.seed));
         let meta = first_snapshot(settings.node.raft_id);
         bootstrap(disk.clone(), settings.log.clone(), rng, meta, &state.snapshot())
-            .map_err(DriveError::Recovery)
+            .map_err(TestDriverError::Recovery)
     }
 
     /// Starts the node from its files. `state` is any state; it is replaced by the recovered one.
     pub fn start(
         disk: &MemDisk,
-        settings: DriveSettings,
+        settings: TestDriverSettings,
         mut state: A,
-    ) -> Result<Self, DriveError> {
+    ) -> Result<Self, TestDriverError> {
         let rng = Box::new(SeededRng::new(settings.seed ^ settings.node.run_nonce));
         let found =
-            recover(disk.clone(), settings.log.clone(), rng).map_err(DriveError::Recovery)?;
+            recover(disk.clone(), settings.log.clone(), rng).map_err(TestDriverError::Recovery)?;
         state.restore(&found.body);
-        let SnapshotMeta { mark, membership } = found.start.snapshot.clone();
-        let node = Node::new(settings.node.clone(), found.start).map_err(DriveError::Node)?;
-        let mut drive = TestDriver {
+        let SnapshotMeta { position: mark, membership } = found.start.snapshot.clone();
+        let node = Node::new(settings.node.clone(), found.start).map_err(TestDriverError::Node)?;
+        let mut driver = TestDriver {
             settings,
             disk: disk.clone(),
             node,
@@ -135,31 +139,31 @@ impl<A: Apply> TestDriver<A> {
             snapshot_index: mark.index,
             waiting: BTreeMap::new(),
             reads: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
         };
-        drive.calls([])?;
-        Ok(drive)
+        driver.process_inputs([])?;
+        Ok(driver)
     }
 
     /// Hands `inputs` to the node together, as a shell does that drains its queue, and carries out
     /// all that follows. Returns the answers that became known, by ticket.
-    pub fn calls(
+    pub fn process_inputs(
         &mut self,
         inputs: impl IntoIterator<Item = Input>,
-    ) -> Result<Vec<(u64, Answer)>, DriveError> {
+    ) -> Result<Vec<(u64, DriverResponse)>, TestDriverError> {
         for input in inputs {
             self.node.receive(input);
         }
         let mut queue = VecDeque::from(self.node.ready());
         while let Some(output) = queue.pop_front() {
-            for input in self.carry_out(output)? {
+            for input in self.handle_output(output)? {
                 self.node.receive(input);
             }
             queue.extend(self.node.ready());
         }
         self.snapshot_if_due()?;
-        self.log.prepare().map_err(log_failed)?;
-        Ok(std::mem::take(&mut self.answers))
+        self.log.preallocate_step().map_err(map_log_error)?;
+        Ok(std::mem::take(&mut self.responses))
     }
 
     /// Proposes a payload.
@@ -167,8 +171,8 @@ impl<A: Apply> TestDriver<A> {
         &mut self,
         ticket: u64,
         payload: Bytes,
-    ) -> Result<Vec<(u64, Answer)>, DriveError> {
-        self.calls([Input::Propose { ticket, payload }])
+    ) -> Result<Vec<(u64, DriverResponse)>, TestDriverError> {
+        self.process_inputs([Input::Propose { ticket, payload }])
     }
 
     /// The state.
@@ -181,23 +185,25 @@ impl<A: Apply> TestDriver<A> {
         self.node.status()
     }
 
-    fn carry_out(&mut self, output: Output) -> Result<Vec<Input>, DriveError> {
+    fn handle_output(&mut self, output: Output) -> Result<Vec<Input>, TestDriverError> {
         match output {
             Output::Persist(group) => self.persist(&group),
             Output::Committed(entries) => self.apply(&entries),
-            Output::Proposed { ticket, mark } => {
+            Output::Proposed { ticket, position: mark } => {
                 self.waiting.insert(mark.index, (mark.term, ticket));
                 Ok(Vec::new())
             }
-            Output::Refused { ticket, reason } => self.reply(ticket, Answer::Refused(reason)),
-            Output::ReadFailed { ticket } => self.reply(ticket, Answer::ReadFailed),
+            Output::Refused { ticket, reason } => {
+                self.reply(ticket, DriverResponse::Refused(reason))
+            }
+            Output::ReadFailed { ticket } => self.reply(ticket, DriverResponse::ReadFailed),
             Output::ReadReady { ticket, index } => {
                 self.reads.push((index, ticket));
                 self.answer_reads()
             }
             Output::Role(_)
             | Output::MembersChanged { .. }
-            | Output::LogStalls(_)
+            | Output::LogStalled(_)
             | Output::Halted(_) => Ok(Vec::new()),
             Output::Send(_) | Output::InstallSnapshot { .. } | Output::SnapshotWanted { .. } => {
                 // Learners that a test adds are never there; the leader need not know.
@@ -207,22 +213,22 @@ impl<A: Apply> TestDriver<A> {
     }
 
     /// The log writer's part.
-    fn persist(&mut self, group: &WriteBatch) -> Result<Vec<Input>, DriveError> {
-        self.reached("persist.before")?;
-        if let Err(error) = self.log.append(group) {
+    fn persist(&mut self, batch: &WriteBatch) -> Result<Vec<Input>, TestDriverError> {
+        self.crash_point("persist.before")?;
+        if let Err(error) = self.log.append(batch) {
             self.node.receive(Input::PersistFailed);
-            return Err(log_failed(error));
+            return Err(map_log_error(error));
         }
-        self.reached("persist.after")?;
-        Ok(vec![Input::Persisted { group: group.number }])
+        self.crash_point("persist.after")?;
+        Ok(vec![Input::Persisted { group: batch.number }])
     }
 
     /// The apply thread's part.
-    fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Input>, DriveError> {
+    fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Input>, TestDriverError> {
         let mut inputs = Vec::new();
         for entry in entries {
             assert_eq!(entry.index, self.applied.index + 1, "entries are applied without a gap");
-            self.reached("apply.before")?;
+            self.crash_point("apply.before")?;
             let reply = match entry.kind {
                 EntryKind::Normal => self.state.apply(entry),
                 EntryKind::Empty => Bytes::new(),
@@ -231,20 +237,22 @@ impl<A: Apply> TestDriver<A> {
                     if accepted {
                         let (change, _) =
                             decode_change(&entry.payload).expect("checked before it was proposed");
-                        self.membership =
-                            self.membership.with(change).expect("checked before it was proposed");
+                        self.membership = self
+                            .membership
+                            .with_change(change)
+                            .expect("checked before it was proposed");
                     }
                     inputs.push(Input::ConfApplied { index: entry.index, accepted });
                     Bytes::new()
                 }
             };
-            self.applied = entry.mark();
-            self.reached("apply.after")?;
+            self.applied = entry.position();
+            self.crash_point("apply.after")?;
             if let Some((term, ticket)) = self.waiting.remove(&entry.index) {
                 let answer = if term == entry.term {
-                    Answer::Applied { index: entry.index, reply }
+                    DriverResponse::Applied { index: entry.index, reply }
                 } else {
-                    Answer::Superseded
+                    DriverResponse::Superseded
                 };
                 self.reply(ticket, answer)?;
             }
@@ -254,58 +262,63 @@ impl<A: Apply> TestDriver<A> {
         Ok(inputs)
     }
 
-    fn answer_reads(&mut self) -> Result<Vec<Input>, DriveError> {
+    fn answer_reads(&mut self) -> Result<Vec<Input>, TestDriverError> {
         let applied = self.applied.index;
         let (ready, waiting): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.reads).into_iter().partition(|(index, _)| *index <= applied);
         self.reads = waiting;
         for (index, ticket) in ready {
-            self.reply(ticket, Answer::Read { index })?;
+            self.reply(ticket, DriverResponse::Read { index })?;
         }
         Ok(Vec::new())
     }
 
-    fn reply(&mut self, ticket: u64, answer: Answer) -> Result<Vec<Input>, DriveError> {
-        self.reached("reply.before")?;
-        self.answers.push((ticket, answer));
-        self.reached("reply.after")?;
+    fn reply(
+        &mut self,
+        ticket: u64,
+        answer: DriverResponse,
+    ) -> Result<Vec<Input>, TestDriverError> {
+        self.crash_point("reply.before")?;
+        self.responses.push((ticket, answer));
+        self.crash_point("reply.after")?;
         Ok(Vec::new())
     }
 
     /// Snapshot first, then the log's prefix: never the other way round.
-    fn snapshot_if_due(&mut self) -> Result<(), DriveError> {
+    fn snapshot_if_due(&mut self) -> Result<(), TestDriverError> {
         if self.applied.index < self.snapshot_index + self.settings.snapshot_every {
             return Ok(());
         }
-        let meta = SnapshotMeta { mark: self.applied, membership: self.membership.clone() };
+        let meta = SnapshotMeta { position: self.applied, membership: self.membership.clone() };
         let body = self.state.snapshot();
-        snapshot::save(self.disk.clone(), SNAPSHOT_FOLDER, meta, &body).map_err(snapshot_failed)?;
+        snapshot::save(self.disk.clone(), SNAPSHOT_FOLDER, meta, &body)
+            .map_err(map_snapshot_error)?;
         self.snapshot_index = self.applied.index;
         self.node.receive(Input::SnapshotTaken {
-            mark: self.applied,
+            position: self.applied,
             membership: self.membership.clone(),
             manifest: Bytes::new(),
         });
         let oldest =
-            snapshot::oldest_kept(&mut self.disk, SNAPSHOT_FOLDER).map_err(snapshot_failed)?;
+            snapshot::oldest_kept(&mut self.disk, SNAPSHOT_FOLDER).map_err(map_snapshot_error)?;
         if let Some(index) = oldest {
             self.node.receive(Input::Compact { index });
-            self.log.compact_to(index).map_err(log_failed)?;
+            self.log.compact_to(index).map_err(map_log_error)?;
         }
         Ok(())
     }
 
-    fn reached(&mut self, point: &'static str) -> Result<(), DriveError> {
-        self.disk.crash_point(point).map_err(DriveError::Stopped)
+    fn crash_point(&mut self, point: &'static str) -> Result<(), TestDriverError> {
+        self.disk.crash_point(point).map_err(TestDriverError::Stopped)
     }
 
     /// Answers that were given before a stop: the outside has them although the node is gone.
-    pub fn take_answers(&mut self) -> Vec<(u64, Answer)> {
-        std::mem::take(&mut self.answers)
+    pub fn take_responses(&mut self) -> Vec<(u64, DriverResponse)> {
+        std::mem::take(&mut self.responses)
     }
 }
 
-fn log_failed(error: LogError) -> DriveError {
+fn map_log_error(error: LogError) -> TestDriverError {
     match error {
         LogError::Append { source, .. }
         | LogError::Persist { source, .. }
@@ -313,20 +326,20 @@ fn log_failed(error: LogError) -> DriveError {
         | LogError::Prepare(source)
             if matches!(source, DiskError::Crashed { .. }) =>
         {
-            DriveError::Stopped(source)
+            TestDriverError::Stopped(source)
         }
-        other => DriveError::Log(other),
+        other => TestDriverError::Log(other),
     }
 }
 
-fn snapshot_failed(error: SnapshotError) -> DriveError {
+fn map_snapshot_error(error: SnapshotError) -> TestDriverError {
     match error {
         SnapshotError::Write { source, .. } | SnapshotError::Read { source, .. }
             if matches!(source, DiskError::Crashed { .. }) =>
         {
-            DriveError::Stopped(source)
+            TestDriverError::Stopped(source)
         }
-        other => DriveError::Snapshot(other),
+        other => TestDriverError::Snapshot(other),
     }
 }
 
@@ -360,13 +373,13 @@ mod tests {
         }
     }
 
-    fn settings(seed: u64) -> DriveSettings {
-        DriveSettings {
+    fn settings(seed: u64) -> TestDriverSettings {
+        TestDriverSettings {
             node: NodeSettings::new(65_537, seed),
             log: LogSettings {
                 segment_bytes: 16 << 10,
                 first_segment_bytes: 16 << 10,
-                mark_every: 1,
+                syncs_per_watermark: 1,
             },
             snapshot_every: 15,
             seed,
@@ -379,7 +392,7 @@ mod tests {
         bytes.into()
     }
 
-    fn running(disk: &MemDisk) -> TestDriver<Journal> {
+    fn start_driver(disk: &MemDisk) -> TestDriver<Journal> {
         TestDriver::init(disk, &settings(1), &Journal::default()).unwrap();
         TestDriver::start(disk, settings(1), Journal::default()).unwrap()
     }
@@ -387,36 +400,36 @@ mod tests {
     #[test]
     fn a_single_node_answers_at_once_and_reads_what_it_acknowledged() {
         let disk = MemDisk::new();
-        let mut drive = running(&disk);
+        let mut drive = start_driver(&disk);
         assert_eq!(drive.status().role.role, Role::Leader, "no election timeout for one voter");
         let answers = drive.propose(9, payload(42)).unwrap();
         let reply = Bytes::from_static(b"1");
-        assert_eq!(answers, [(9, Answer::Applied { index: 3, reply })]);
-        let read = drive.calls([Input::Read { ticket: 10 }]).unwrap();
-        assert_eq!(read, [(10, Answer::Read { index: 3 })]);
+        assert_eq!(answers, [(9, DriverResponse::Applied { index: 3, reply })]);
+        let read = drive.process_inputs([Input::Read { ticket: 10 }]).unwrap();
+        assert_eq!(read, [(10, DriverResponse::Read { index: 3 })]);
     }
 
     #[test]
     fn calls_that_come_together_share_one_sync() {
         let disk = MemDisk::new();
-        let mut drive = running(&disk);
-        while drive.log.prepare().unwrap() {}
-        let before = disk.calls().syncs;
+        let mut drive = start_driver(&disk);
+        while drive.log.preallocate_step().unwrap() {}
+        let before = disk.call_counts().syncs;
         let call = |ticket| Input::Propose { ticket, payload: payload(ticket) };
-        let answers = drive.calls((0..32).map(call)).unwrap();
+        let answers = drive.process_inputs((0..32).map(call)).unwrap();
         assert_eq!(answers.len(), 32);
         // Entries 3 to 34 pass the snapshot's mark once: one sync for them, one for the snapshot.
-        assert_eq!(disk.calls().syncs - before, 2);
+        assert_eq!(disk.call_counts().syncs - before, 2);
     }
 
     #[test]
     fn a_disk_that_fails_stops_the_node_and_loses_nothing_acknowledged() {
         let disk = MemDisk::new();
-        let mut drive = running(&disk);
+        let mut drive = start_driver(&disk);
         drive.propose(1, payload(1)).unwrap();
         disk.fail_sync_after(0);
         let failed = drive.propose(2, payload(2));
-        assert!(matches!(failed, Err(DriveError::Log(_))), "{failed:?}");
+        assert!(matches!(failed, Err(TestDriverError::Log(_))), "{failed:?}");
         assert_eq!(drive.status().halted, Some(Halt::PersistFailed));
         let answers = drive.node.step(Input::Propose { ticket: 3, payload: payload(3) });
         assert!(answers.iter().any(|one| matches!(one, Output::Refused { ticket: 3, .. })));
@@ -428,11 +441,15 @@ mod tests {
     /// Runs a node through stops at `point` (any disk call, if there is none) and checks after
     /// every start: what was acknowledged is there, once, in order, and nothing else came up that
     /// was not proposed. Returns how often it was stopped there.
-    fn life(seed: u64, point: Option<&str>, lies: bool) -> Result<u32, String> {
+    fn run_with_crashes(
+        seed: u64,
+        point: Option<&str>,
+        ignores_syncs: bool,
+    ) -> Result<u32, String> {
         let mut rng = SeededRng::new(seed);
         let disk = MemDisk::new();
         TestDriver::init(&disk, &settings(seed), &Journal::default()).unwrap();
-        if lies {
+        if ignores_syncs {
             disk.lie_about_syncs();
         }
         let mut acknowledged: Vec<u64> = Vec::new();
@@ -443,8 +460,8 @@ mod tests {
             let mut drive = TestDriver::start(&disk, node, Journal::default())
                 .map_err(|error| format!("run {run}: {error}: {:?}", disk.paths()))?;
             let journal = drive.state().0.clone();
-            let kept = journal.iter().filter(|number| acknowledged.contains(number));
-            if !kept.eq(acknowledged.iter()) {
+            let survivors = journal.iter().filter(|number| acknowledged.contains(number));
+            if !survivors.eq(acknowledged.iter()) {
                 return Err(format!("run {run}: {acknowledged:?} became {journal:?}"));
             }
             let ascending = journal.windows(2).all(|pair| pair[0] < pair[1]);
@@ -452,20 +469,20 @@ mod tests {
                 return Err(format!("run {run}: twice or never proposed: {journal:?}"));
             }
             match point {
-                Some(point) => disk.arm(point, rng.below(4)),
+                Some(point) => disk.crash_at(point, rng.below(4)),
                 None => disk.crash_after(rng.below(120)),
             }
             for _ in 0..60 {
                 let group = next..next + 1 + rng.below(3);
                 next = group.end;
                 let calls = group.map(|nr| Input::Propose { ticket: nr, payload: payload(nr) });
-                let outcome = drive.calls(calls.chain([Input::Tick]));
+                let outcome = drive.process_inputs(calls.chain([Input::Tick]));
                 let answers = match &outcome {
                     Ok(answers) => answers.clone(),
-                    Err(_) => drive.take_answers(),
+                    Err(_) => drive.take_responses(),
                 };
                 for (ticket, answer) in answers {
-                    if matches!(answer, Answer::Applied { .. }) {
+                    if matches!(answer, DriverResponse::Applied { .. }) {
                         acknowledged.push(ticket);
                     }
                 }
@@ -490,7 +507,7 @@ mod tests {
         for point in CRASH_POINTS {
             let mut stopped = 0;
             for seed in 0..4 {
-                stopped += life(seed, Some(point), false)
+                stopped += run_with_crashes(seed, Some(point), false)
                     .unwrap_or_else(|found| panic!("{point}, seed {seed}: {found}"));
             }
             assert!(stopped > 0, "no node ever came to {point}");
@@ -500,13 +517,14 @@ mod tests {
     #[test]
     fn a_stop_at_any_disk_call_loses_and_invents_nothing() {
         for seed in 100..160 {
-            life(seed, None, false).unwrap_or_else(|found| panic!("seed {seed}: {found}"));
+            run_with_crashes(seed, None, false)
+                .unwrap_or_else(|found| panic!("seed {seed}: {found}"));
         }
     }
 
     #[test]
-    fn the_same_lives_on_a_disk_that_lies_are_caught() {
-        let caught = (100..160).filter(|seed| life(*seed, None, true).is_err()).count();
+    fn the_crash_test_detects_a_disk_that_ignores_syncs() {
+        let caught = (100..160).filter(|seed| run_with_crashes(*seed, None, true).is_err()).count();
         assert!(caught > 20, "only {caught} of 60");
     }
 
@@ -514,7 +532,7 @@ mod tests {
     fn the_same_seed_gives_the_same_bytes() {
         let contents = |seed| {
             let disk = MemDisk::new();
-            let mut drive = running(&disk);
+            let mut drive = start_driver(&disk);
             for number in 0..50 {
                 drive.propose(number, payload(number + seed)).unwrap();
             }

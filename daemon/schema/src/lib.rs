@@ -8,17 +8,17 @@
 use serde_json::{Value, json};
 
 /// Under which name a whole schema is known while a part of it is used.
-const WHOLE: &str = "urn:tiebeam:schema";
+const ROOT_SCHEMA_URI: &str = "urn:tiebeam:schema";
 
 /// A text that is no JSON Schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Invalid;
+pub struct InvalidJsonSchema;
 
 /// The first violation of a schema.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct JsonSchemaViolation {
     /// A JSON pointer into the value.
-    pub place: String,
+    pub value_path: String,
     /// A JSON pointer to the rule in the schema.
     pub rule: String,
 }
@@ -27,17 +27,20 @@ pub struct Finding {
 ///
 /// # Errors
 /// It is none.
-pub fn check(schema: &Value) -> Result<(), Invalid> {
-    jsonschema::validator_for(schema).map(drop).map_err(|_| Invalid)
+pub fn check_schema(schema: &Value) -> Result<(), InvalidJsonSchema> {
+    jsonschema::validator_for(schema).map(drop).map_err(|_| InvalidJsonSchema)
 }
 
 /// The first violation of `schema` by `value`.
 ///
 /// # Errors
 /// The schema is none.
-pub fn first_finding(schema: &Value, value: &Value) -> Result<Option<Finding>, Invalid> {
-    let checker = jsonschema::validator_for(schema).map_err(|_| Invalid)?;
-    Ok(finding(&checker, value))
+pub fn first_violation(
+    schema: &Value,
+    value: &Value,
+) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
+    let checker = jsonschema::validator_for(schema).map_err(|_| InvalidJsonSchema)?;
+    Ok(find_violation(&checker, value))
 }
 
 /// The first violation of the subschema at `pointer`. Its references resolve against the whole
@@ -45,30 +48,31 @@ pub fn first_finding(schema: &Value, value: &Value) -> Result<Option<Finding>, I
 ///
 /// # Errors
 /// The schema is none.
-pub fn first_finding_in(
+pub fn first_violation_in(
     schema: &Value,
     pointer: &str,
     value: &Value,
-) -> Result<Option<Finding>, Invalid> {
-    let registry = jsonschema::Registry::new().add(WHOLE, schema);
-    let registry = registry.and_then(|registry| registry.prepare()).map_err(|_| Invalid)?;
-    let part = json!({ "$ref": format!("{WHOLE}#{}", fragment(pointer)) });
-    let checker = jsonschema::options().with_registry(&registry).build(&part);
-    let found = finding(&checker.map_err(|_| Invalid)?, value);
-    Ok(found.map(|Finding { place, rule }| {
+) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
+    let registry = jsonschema::Registry::new().add(ROOT_SCHEMA_URI, schema);
+    let registry =
+        registry.and_then(|registry| registry.prepare()).map_err(|_| InvalidJsonSchema)?;
+    let subschema = json!({ "$ref": format!("{ROOT_SCHEMA_URI}#{}", encode_fragment(pointer)) });
+    let checker = jsonschema::options().with_registry(&registry).build(&subschema);
+    let found = find_violation(&checker.map_err(|_| InvalidJsonSchema)?, value);
+    Ok(found.map(|JsonSchemaViolation { value_path: place, rule }| {
         let rule = rule.strip_prefix("/$ref").map_or(rule.clone(), str::to_owned);
-        Finding { place, rule }
+        JsonSchemaViolation { value_path: place, rule }
     }))
 }
 
-fn finding(checker: &jsonschema::Validator, value: &Value) -> Option<Finding> {
+fn find_violation(checker: &jsonschema::Validator, value: &Value) -> Option<JsonSchemaViolation> {
     let error = checker.iter_errors(value).next()?;
     let (place, rule) = (error.instance_path().to_string(), error.schema_path().to_string());
-    Some(Finding { place, rule })
+    Some(JsonSchemaViolation { value_path: place, rule })
 }
 
 /// A JSON pointer as a URI's fragment: what is not a letter, a digit or one of `/-._~` as `%XX`.
-fn fragment(pointer: &str) -> String {
+fn encode_fragment(pointer: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
     pointer.bytes().fold(String::new(), |out, byte| match plain(byte) {
         true => out + char::from(byte).encode_utf8(&mut [0; 4]),

@@ -43,7 +43,7 @@ pub enum AuditKind {
 
 impl AuditKind {
     /// The word in the record.
-    pub const fn name(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             AuditKind::Login => "login",
             AuditKind::LoginFailed => "login_failed",
@@ -54,7 +54,7 @@ impl AuditKind {
 }
 
 /// The fact, its source, its user, and what was denied.
-type Key = (AuditKind, String, Option<String>, Option<String>);
+type AuditKey = (AuditKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AuditContext {
@@ -77,13 +77,13 @@ struct OpenRecord {
 /// Facts that wait to become records.
 #[derive(Default)]
 pub struct AuditBuffer {
-    open: BTreeMap<Key, OpenRecord>,
+    open: BTreeMap<AuditKey, OpenRecord>,
     /// Sources with records of their own in this minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
     /// The facts that got no record of their own: their count, and the time and applied index of
     /// the first.
-    rest: Option<(u64, Time, Option<u64>)>,
+    suppressed: Option<(u64, Time, Option<u64>)>,
 }
 
 impl AuditBuffer {
@@ -95,7 +95,7 @@ impl AuditBuffer {
     /// without port (a port would make each connection a source of its own), or `unix:…`.
     pub fn add(
         &mut self,
-        fact: AuditKind,
+        kind: AuditKind,
         user: &str,
         source: &str,
         object: Option<&str>,
@@ -103,17 +103,17 @@ impl AuditBuffer {
         AuditContext { after, is_user }: AuditContext,
     ) -> Option<AuditRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
-        let mut key = (fact, without_port(source), user, None);
-        let mut object = object.map(shortened);
-        if fact == AuditKind::Denied {
+        let mut key = (kind, without_port(source), user, None);
+        let mut object = object.map(sanitize);
+        if kind == AuditKind::Denied {
             if self.has_too_many_objects(&key, object.as_ref()) {
                 object = Some(OTHER_OBJECTS.to_owned());
             }
             key.3.clone_from(&object);
         }
-        if !self.open.contains_key(&key) && !self.admits(&key.1, now_ms) {
+        if !self.open.contains_key(&key) && !self.admit_source(&key.1, now_ms) {
             if !is_user {
-                let (count, ..) = self.rest.get_or_insert((0, time, after));
+                let (count, ..) = self.suppressed.get_or_insert((0, time, after));
                 *count = count.saturating_add(1);
                 return None;
             }
@@ -129,41 +129,42 @@ impl AuditBuffer {
         }
         let open =
             OpenRecord { after, since_ms: now_ms, time, object, count: 1, is_followed: false };
-        let first = after.map(|_| record(&key, &open));
+        let first = after.map(|_| build_record(&key, &open));
         self.open.insert(key, OpenRecord { count: u64::from(first.is_none()), ..open });
         first
     }
 
-    fn has_too_many_objects(&self, first: &Key, object: Option<&String>) -> bool {
-        let is_alike = |key: &&Key| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
-        let open = self.open.range(first..).map(|(key, _)| key).take_while(is_alike);
+    fn has_too_many_objects(&self, first: &AuditKey, object: Option<&String>) -> bool {
+        let has_same_prefix =
+            |key: &&AuditKey| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
+        let open = self.open.range(first..).map(|(key, _)| key).take_while(has_same_prefix);
         let objects: Vec<_> = open.map(|key| key.3.as_ref()).collect();
         objects.len() >= OBJECTS_MAX && !objects.contains(&object)
     }
 
     /// Takes the counted login failures that precede a successful login. That happens at most once
     /// in 10 s, so that alternating the two cannot flood the history.
-    pub fn end_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
+    pub fn take_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
         if self.open.is_empty() {
             return None;
         }
         let key = (AuditKind::LoginFailed, without_port(source), Some(user.to_owned()), None);
         let open = self.open.get_mut(&key).filter(|open| !open.is_followed)?;
         open.is_followed = true;
-        let counted = (open.count > 0).then(|| record(&key, open));
+        let counted = (open.count > 0).then(|| build_record(&key, open));
         open.count = 0;
         Some(counted.into_iter().collect())
     }
 
     /// Ends a count before its time, so that the next such fact is a first one.
-    pub fn close(&mut self, fact: AuditKind, user: &str, source: &str) -> Vec<AuditRecord> {
-        let key = (fact, without_port(source), Some(user.to_owned()), None);
+    pub fn close_window(&mut self, kind: AuditKind, user: &str, source: &str) -> Vec<AuditRecord> {
+        let key = (kind, without_port(source), Some(user.to_owned()), None);
         let counted = self.open.remove(&key).filter(|open| open.count > 0);
-        counted.map(|open| record(&key, &open)).into_iter().collect()
+        counted.map(|open| build_record(&key, &open)).into_iter().collect()
     }
 
     /// Whether a source gets one more record of its own.
-    fn admits(&mut self, source: &str, now_ms: u64) -> bool {
+    fn admit_source(&mut self, source: &str, now_ms: u64) -> bool {
         if now_ms.saturating_sub(self.minute_since_ms) >= MINUTE_MS {
             self.minute_since_ms = now_ms;
             self.sources.clear();
@@ -178,24 +179,24 @@ impl AuditBuffer {
     pub fn drain(&mut self, now_ms: u64) -> Vec<AuditRecord> {
         let is_over = |since_ms: u64, span_ms: u64| now_ms.saturating_sub(since_ms) >= span_ms;
         let sum_is_due = is_over(self.minute_since_ms, MINUTE_MS);
-        self.take(|open| is_over(open.since_ms, WINDOW_MS), sum_is_due)
+        self.take_records(|open| is_over(open.since_ms, WINDOW_MS), sum_is_due)
     }
 
     /// All records, complete or not: the daemon stops.
     pub fn drain_all(&mut self) -> Vec<AuditRecord> {
-        self.take(|_| true, true)
+        self.take_records(|_| true, true)
     }
 
-    fn take(
+    fn take_records(
         &mut self,
         is_complete: impl Fn(&OpenRecord) -> bool,
-        with_rest: bool,
+        with_suppressed: bool,
     ) -> Vec<AuditRecord> {
         let complete = self.open.extract_if(.., |_, open| is_complete(open));
         let repeated = complete.filter(|(_, open)| open.count > 0);
         let mut records: Vec<AuditRecord> =
-            repeated.map(|(key, open)| record(&key, &open)).collect();
-        if let Some((count, time, after)) = self.rest.take_if(|_| with_rest) {
+            repeated.map(|(key, open)| build_record(&key, &open)).collect();
+        if let Some((count, time, after)) = self.suppressed.take_if(|_| with_suppressed) {
             let audit = "suppressed".to_owned();
             let sum =
                 AuditRecord { format: FORMAT, after, audit, count, time, ..AuditRecord::default() };
@@ -206,10 +207,10 @@ impl AuditBuffer {
     }
 }
 
-fn record((fact, source, user, _): &Key, open: &OpenRecord) -> AuditRecord {
+fn build_record((kind, source, user, _): &AuditKey, open: &OpenRecord) -> AuditRecord {
     AuditRecord {
         format: FORMAT,
-        audit: fact.name().to_owned(),
+        audit: kind.as_str().to_owned(),
         user: user.clone(),
         source: Some(source.clone()),
         object: open.object.clone(),
@@ -223,11 +224,11 @@ fn record((fact, source, user, _): &Key, open: &OpenRecord) -> AuditRecord {
 fn without_port(source: &str) -> String {
     match source.parse::<std::net::SocketAddr>() {
         Ok(address) => address.ip().to_canonical().to_string(),
-        Err(_) => shortened(source),
+        Err(_) => sanitize(source),
     }
 }
 
-fn shortened(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
 }
 
@@ -249,7 +250,7 @@ mod tests {
         );
     }
 
-    fn shown(records: &[AuditRecord]) -> Vec<(&str, Option<&str>, u64)> {
+    fn summarize(records: &[AuditRecord]) -> Vec<(&str, Option<&str>, u64)> {
         records.iter().map(|r| (r.audit.as_str(), r.user.as_deref(), r.count)).collect()
     }
 
@@ -271,18 +272,18 @@ mod tests {
         );
         assert!(collection.drain(9_999).is_empty());
         let records = collection.drain(10_000);
-        assert_eq!(shown(&records), [("login_failed", Some("admin"), 500)]);
+        assert_eq!(summarize(&records), [("login_failed", Some("admin"), 500)]);
         assert_eq!((records[0].source.as_deref(), records[0].time), (Some("10.0.0.7"), Time(0)));
         let records = collection.drain(10_700);
         let expected = [("login_failed", Some("alice"), 1), ("denied", Some("admin"), 1)];
-        assert_eq!(shown(&records), expected);
+        assert_eq!(summarize(&records), expected);
         assert_eq!(records[1].object.as_deref(), Some("user_create"));
         fail(&mut collection, "admin", "10.0.0.7:1", 10_800);
-        assert_eq!(shown(&collection.drain_all()), [("login_failed", Some("admin"), 1)]);
+        assert_eq!(summarize(&collection.drain_all()), [("login_failed", Some("admin"), 1)]);
     }
 
     #[test]
-    fn the_first_can_be_told_at_once_and_the_others_are_counted() {
+    fn the_first_event_is_recorded_at_once_and_repeats_are_counted() {
         let mut collection = AuditBuffer::default();
         let mut failed = |now_ms| {
             let at = (now_ms, Time(now_ms as i64));
@@ -310,7 +311,7 @@ mod tests {
         records.extend(collection.drain(60_000));
         assert_eq!(records.len(), 101);
         assert_eq!(records.iter().map(|record| record.count).sum::<u64>(), 3000);
-        assert_eq!(shown(&records[100..]), [("suppressed", None, 2900)]);
+        assert_eq!(summarize(&records[100..]), [("suppressed", None, 2900)]);
         fail(&mut collection, "admin", "10.2.0.1:7", 60_001);
         assert_eq!(collection.drain_all()[0].audit, "login_failed", "a new minute, a new hundred");
     }
@@ -337,15 +338,15 @@ mod tests {
         assert_eq!(denied("config_set").as_deref(), Some("config_set"));
         assert_eq!(denied("user_delete").as_deref(), Some("user_delete"));
         assert_eq!(denied("config_set"), None, "it is counted");
-        let told: Vec<String> = (0..5000).filter_map(|n| denied(&format!("job{n}"))).collect();
-        assert_eq!(told.len(), OBJECTS_MAX - 2 + 1);
-        assert_eq!(told.last().map(String::as_str), Some(OTHER_OBJECTS));
+        let recorded: Vec<String> = (0..5000).filter_map(|n| denied(&format!("job{n}"))).collect();
+        assert_eq!(recorded.len(), OBJECTS_MAX - 2 + 1);
+        assert_eq!(recorded.last().map(String::as_str), Some(OTHER_OBJECTS));
     }
 
     #[test]
     fn one_login_in_ten_seconds_ends_the_failures_before_it() {
         let mut collection = AuditBuffer::default();
-        assert!(collection.end_failures("root", "10.0.0.7:2").is_none());
+        assert!(collection.take_failures("root", "10.0.0.7:2").is_none());
         for _ in 0..3 {
             collection.add(
                 AuditKind::LoginFailed,
@@ -356,17 +357,17 @@ mod tests {
                 AT_ONCE,
             );
         }
-        let counted = collection.end_failures("root", "10.0.0.7:2").expect("there were failures");
-        assert_eq!(shown(&counted), [("login_failed", Some("root"), 2)]);
-        assert!(collection.end_failures("root", "10.0.0.7:2").is_none());
+        let counted = collection.take_failures("root", "10.0.0.7:2").expect("there were failures");
+        assert_eq!(summarize(&counted), [("login_failed", Some("root"), 2)]);
+        assert!(collection.take_failures("root", "10.0.0.7:2").is_none());
         assert!(collection.drain_all().is_empty());
     }
 
     #[test]
-    fn what_cannot_be_a_name_is_not_kept() {
+    fn an_invalid_user_name_is_not_stored() {
         let mut collection = AuditBuffer::default();
         fail(&mut collection, "Hunter2!", "10.0.0.7:1", 0);
         fail(&mut collection, "", "10.0.0.7:1", 0);
-        assert_eq!(shown(&collection.drain_all()), [("login_failed", None, 2)]);
+        assert_eq!(summarize(&collection.drain_all()), [("login_failed", None, 2)]);
     }
 }

@@ -6,7 +6,7 @@
 //! rights makes every older entry useless, and no password is kept. It reads no clock.
 
 use crate::local::keys::KeyError;
-use crate::local::keys::cluster::random;
+use crate::local::keys::cluster_key::random_bytes;
 use ring::hmac;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -18,7 +18,7 @@ use tokio::sync::OnceCell;
 /// Successes that are remembered: more than the users of any cluster at 100 bytes each.
 pub const ENTRIES_MAX: usize = 4096;
 /// A successful login is cached for 10 minutes, in milliseconds.
-pub const AGE_MS: u64 = 600_000;
+pub const TTL_MS: u64 = 600_000;
 
 /// A digest of the credentials.
 pub type CacheKey = [u8; 32];
@@ -27,7 +27,7 @@ pub type CacheKey = [u8; 32];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SingleFlightResult {
     /// The credentials were found right some minutes ago.
-    Remembered,
+    Cached,
     /// The credentials were just verified, by this call or by a concurrent one.
     Verified(VerifyResult),
 }
@@ -43,30 +43,30 @@ pub enum VerifyResult {
 }
 
 /// The memory of successes.
-pub struct Cache {
+pub struct LoginCache {
     secret: hmac::Key,
     entries_max: usize,
-    inner: Mutex<Inner>,
+    inner: Mutex<LoginCacheState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct LoginCacheState {
     /// When each success is forgotten.
     expires: HashMap<CacheKey, u64>,
     /// The keys, oldest first. The second number orders those of one millisecond.
     order: BTreeMap<(u64, u64), CacheKey>,
-    number: u64,
-    flights: HashMap<CacheKey, Arc<OnceCell<VerifyResult>>>,
+    sequence: u64,
+    in_flight: HashMap<CacheKey, Arc<OnceCell<VerifyResult>>>,
 }
 
-impl Cache {
+impl LoginCache {
     /// An empty memory with a new random key.
     ///
     /// # Errors
     /// The system gives no random bytes.
-    pub fn new(entries_max: usize) -> Result<Cache, KeyError> {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()?);
-        Ok(Cache { secret, entries_max, inner: Mutex::default() })
+    pub fn new(entries_max: usize) -> Result<LoginCache, KeyError> {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()?);
+        Ok(LoginCache { secret, entries_max, inner: Mutex::default() })
     }
 
     /// The key of credentials.
@@ -85,19 +85,19 @@ impl Cache {
     }
 
     /// Whether these credentials are remembered as right.
-    pub fn remembers(&self, key: &CacheKey, now_ms: u64) -> bool {
+    pub fn contains(&self, key: &CacheKey, now_ms: u64) -> bool {
         self.lock().expires.get(key).is_some_and(|expires| now_ms < *expires)
     }
 
-    /// Remembers that something was right, for [`AGE_MS`]; the oldest make room.
-    pub fn remember(&self, key: CacheKey, now_ms: u64) {
-        self.lock().remember(key, now_ms, self.entries_max);
+    /// Remembers that something was right, for [`TTL_MS`]; the oldest make room.
+    pub fn insert(&self, key: CacheKey, now_ms: u64) {
+        self.lock().insert(key, now_ms, self.entries_max);
     }
 
     /// Answers from memory, or verifies; calls with one key at the same time verify once.
     ///
     /// If the call that verifies is dropped, the next one that waits takes over.
-    pub async fn once<F>(
+    pub async fn get_or_verify<F>(
         &self,
         key: CacheKey,
         now_ms: u64,
@@ -106,33 +106,33 @@ impl Cache {
     where
         F: Future<Output = VerifyResult>,
     {
-        if self.remembers(&key, now_ms) {
-            return SingleFlightResult::Remembered;
+        if self.contains(&key, now_ms) {
+            return SingleFlightResult::Cached;
         }
-        let cell = Arc::clone(self.lock().flights.entry(key).or_default());
-        let landing = Landing { cache: self, key, cell };
-        let answer = *landing.cell.get_or_init(verify).await;
-        if answer == VerifyResult::Right {
-            self.remember(key, now_ms);
+        let cell = Arc::clone(self.lock().in_flight.entry(key).or_default());
+        let guard = InFlightGuard { cache: self, key, cell };
+        let result = *guard.cell.get_or_init(verify).await;
+        if result == VerifyResult::Right {
+            self.insert(key, now_ms);
         }
-        SingleFlightResult::Verified(answer)
+        SingleFlightResult::Verified(result)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+    fn lock(&self) -> MutexGuard<'_, LoginCacheState> {
         // Nothing panics under this lock; if something did, the worst is a hash too many.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Inner {
-    fn remember(&mut self, key: CacheKey, now_ms: u64, entries_max: usize) {
+impl LoginCacheState {
+    fn insert(&mut self, key: CacheKey, now_ms: u64, entries_max: usize) {
         if self.expires.get(&key).is_some_and(|expires| now_ms < *expires) {
             return;
         }
-        let expires = now_ms.saturating_add(AGE_MS);
-        self.number = self.number.wrapping_add(1);
+        let expires = now_ms.saturating_add(TTL_MS);
+        self.sequence = self.sequence.wrapping_add(1);
         self.expires.insert(key, expires);
-        self.order.insert((expires, self.number), key);
+        self.order.insert((expires, self.sequence), key);
         while self.expires.len() > entries_max
             || self.order.first_key_value().is_some_and(|((expires, _), _)| *expires <= now_ms)
         {
@@ -146,20 +146,20 @@ impl Inner {
 }
 
 /// Ends a call's part in a flight, also if the call is dropped.
-struct Landing<'a> {
-    cache: &'a Cache,
+struct InFlightGuard<'a> {
+    cache: &'a LoginCache,
     key: CacheKey,
     cell: Arc<OnceCell<VerifyResult>>,
 }
 
-impl Drop for Landing<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         let mut inner = self.cache.lock();
-        let ours = inner.flights.get(&self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
+        let ours = inner.in_flight.get(&self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
         // The table and this call each hold the cell. The last caller clears the entry, so that no
         // later call joins a finished verification.
         if ours && (self.cell.initialized() || Arc::strong_count(&self.cell) == 2) {
-            inner.flights.remove(&self.key);
+            inner.in_flight.remove(&self.key);
         }
     }
 }
@@ -169,8 +169,8 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    fn cache(entries: usize) -> Cache {
-        Cache::new(entries).unwrap_or_else(|e| panic!("{e}"))
+    fn cache(entries: usize) -> LoginCache {
+        LoginCache::new(entries).unwrap_or_else(|e| panic!("{e}"))
     }
 
     #[tokio::test]
@@ -188,7 +188,7 @@ mod tests {
                         gate.acquire().await.expect("gate").forget();
                         VerifyResult::Right
                     };
-                    cache.once(key, 0, verify).await
+                    cache.get_or_verify(key, 0, verify).await
                 })
             })
             .collect();
@@ -198,18 +198,19 @@ mod tests {
             call.await.expect("a call");
         }
         assert_eq!(verified.load(Ordering::Relaxed), 1);
-        assert!(cache.remembers(&key, AGE_MS - 1) && !cache.remembers(&key, AGE_MS));
-        assert!(cache.lock().flights.is_empty());
+        assert!(cache.contains(&key, TTL_MS - 1) && !cache.contains(&key, TTL_MS));
+        assert!(cache.lock().in_flight.is_empty());
     }
 
     #[tokio::test]
-    async fn a_failure_is_not_remembered_and_a_dropped_call_is_taken_over() {
+    async fn a_failure_is_not_cached_and_a_dropped_call_is_taken_over() {
         let cache = cache(10);
         let key = cache.key("a", "b", 1);
-        let wrong = cache.once(key, 0, || async { VerifyResult::Wrong }).await;
+        let wrong = cache.get_or_verify(key, 0, || async { VerifyResult::Wrong }).await;
         assert_eq!(wrong, SingleFlightResult::Verified(VerifyResult::Wrong));
-        let mut leader = Box::pin(cache.once(key, 0, std::future::pending::<VerifyResult>));
-        let mut follower = Box::pin(cache.once(key, 0, || async { VerifyResult::Right }));
+        let mut leader =
+            Box::pin(cache.get_or_verify(key, 0, std::future::pending::<VerifyResult>));
+        let mut follower = Box::pin(cache.get_or_verify(key, 0, || async { VerifyResult::Right }));
         tokio::select! {
             biased;
             _ = &mut leader => unreachable!("it never ends"),
@@ -218,9 +219,9 @@ mod tests {
         }
         drop(leader);
         assert_eq!(follower.await, SingleFlightResult::Verified(VerifyResult::Right));
-        assert!(cache.lock().flights.is_empty());
-        let again = cache.once(key, 1, || async { VerifyResult::Wrong }).await;
-        assert_eq!(again, SingleFlightResult::Remembered);
+        assert!(cache.lock().in_flight.is_empty());
+        let again = cache.get_or_verify(key, 1, || async { VerifyResult::Wrong }).await;
+        assert_eq!(again, SingleFlightResult::Cached);
     }
 
     #[test]
@@ -240,15 +241,15 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_make_room_and_the_expired_go() {
+    fn the_oldest_and_the_expired_entries_are_evicted() {
         let cache = cache(3);
         let keys: Vec<_> = (0..5).map(|n| cache.key("u", "p", n)).collect();
         for (now, key) in (0..).zip(&keys) {
-            cache.remember(*key, now);
+            cache.insert(*key, now);
         }
-        let remembered: Vec<_> = keys.iter().map(|key| cache.remembers(key, 5)).collect();
+        let remembered: Vec<_> = keys.iter().map(|key| cache.contains(key, 5)).collect();
         assert_eq!(remembered, [false, false, true, true, true]);
-        cache.remember(keys[0], AGE_MS + 10);
+        cache.insert(keys[0], TTL_MS + 10);
         let inner = cache.lock();
         assert_eq!((inner.expires.len(), inner.order.len()), (1, 1));
     }

@@ -13,20 +13,20 @@ pub mod throttle;
 pub mod token;
 
 pub use audit::AuditKind;
-pub use password::{PasswordError, check_ready_hash};
+pub use password::{PasswordError, check_imported_hash};
 
 use crate::local::certificate::is_user_name;
 use crate::local::keys::{ClusterKeys, KeyError};
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::secret::Secret;
 use audit::AuditBuffer;
-use cache::{Cache, SingleFlightResult, VerifyResult};
-use password::{Passwords, Verdict};
+use cache::{LoginCache, SingleFlightResult, VerifyResult};
+use password::{PasswordService, PasswordVerdict};
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant, SystemTime},
 };
-use throttle::{LoginThrottle, Network};
+use throttle::{LoginThrottle, SourceNetwork};
 use tiebeam_core::expiry::Now;
 use tiebeam_core::observation;
 use tiebeam_proto::record::AuditRecord;
@@ -37,16 +37,16 @@ use tokio::sync::Semaphore;
 
 /// Retries of a caller whose source has too many logins in progress. They take 0.6 s together, so
 /// that with the hash queue the response comes within 2 s.
-const ROOM_TRIES: u32 = 30;
-const ROOM_PAUSE: Duration = Duration::from_millis(20);
+const SLOT_RETRIES: u32 = 30;
+const SLOT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Limits on concurrent lookups of OS users, and their timeout. A hung directory server must not
 /// take all threads.
-const NAMES_MAX: usize = 2;
-const NAME_WAIT: Duration = Duration::from_secs(1);
+const NAME_LOOKUPS_MAX: usize = 2;
+const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for a login's audit record to reach the disk.
-const NOTED_WAIT: Duration = Duration::from_millis(200);
+const AUDIT_SYNC_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The audit trail's name for a login by token.
 const BEARER: &str = "bearer";
@@ -76,7 +76,7 @@ pub trait Users: Send + Sync {
     /// The user with that user id.
     fn by_userid(&self, userid: u32) -> Option<Account>;
     /// The user whom a verified client certificate names. A node's certificate names none.
-    fn named_by(&self, certificate: &ClientCertificate) -> Option<String>;
+    fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String>;
     /// Whether `user_logout` ended the token with that id.
     fn token_revoked(&self, id: &str) -> bool;
     /// The moment by which tokens expire.
@@ -118,12 +118,12 @@ pub enum Denied {
 pub struct Authenticator {
     users: Arc<dyn Users>,
     keys: Arc<ClusterKeys>,
-    passwords: Passwords,
+    passwords: PasswordService,
     /// Passwords that were right.
-    cache: Cache,
+    cache: LoginCache,
     /// Logins by certificate or socket that are in the audit trail already. Not the same memory
     /// as `cache`: nothing put in here may ever pass for a password.
-    seen: Cache,
+    audited: LoginCache,
     throttle: Mutex<LoginThrottle>,
     /// Failed logins and denials.
     failures: Mutex<AuditBuffer>,
@@ -133,7 +133,7 @@ pub struct Authenticator {
     observations: Arc<ObservationSpool>,
     started: Instant,
     os_name: fn(u32) -> Option<String>,
-    names: Arc<Semaphore>,
+    name_lookups: Arc<Semaphore>,
 }
 
 impl Authenticator {
@@ -149,21 +149,21 @@ impl Authenticator {
         Ok(Authenticator {
             users,
             keys,
-            passwords: Passwords::new().map_err(|_| KeyError::Crypto("hash a password"))?,
-            cache: Cache::new(cache::ENTRIES_MAX)?,
-            seen: Cache::new(cache::ENTRIES_MAX)?,
+            passwords: PasswordService::new().map_err(|_| KeyError::Crypto("hash a password"))?,
+            cache: LoginCache::new(cache::ENTRIES_MAX)?,
+            audited: LoginCache::new(cache::ENTRIES_MAX)?,
             throttle: Mutex::default(),
             failures: Mutex::default(),
             logins: Mutex::default(),
             observations,
             started: Instant::now(),
             os_name,
-            names: Arc::new(Semaphore::new(NAMES_MAX)),
+            name_lookups: Arc::new(Semaphore::new(NAME_LOOKUPS_MAX)),
         })
     }
 
     /// The hasher, for jobs that set a password.
-    pub fn passwords(&self) -> &Passwords {
+    pub fn passwords(&self) -> &PasswordService {
         &self.passwords
     }
 
@@ -172,42 +172,47 @@ impl Authenticator {
     /// # Errors
     /// He is not let in; a wrong password is answered late, but within 2 s.
     pub async fn login(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
-        let before = self.observations.added();
-        let login = self.known(credentials, source).await;
-        if self.observations.added() != before {
-            self.until_noted().await;
+        let before = self.observations.next_row_number();
+        let login = self.authenticate(credentials, source).await;
+        if self.observations.next_row_number() != before {
+            self.wait_for_audit_sync().await;
         }
         login
     }
 
     /// Waits until the login's audit record is on disk, so that a crash cannot lose it. The wait
     /// has a timeout, because a hung disk must not lock out the person who repairs it.
-    async fn until_noted(&self) {
-        let _ = tokio::time::timeout(NOTED_WAIT, self.observations.settled()).await;
+    async fn wait_for_audit_sync(&self) {
+        let _ = tokio::time::timeout(AUDIT_SYNC_TIMEOUT, self.observations.flush()).await;
     }
 
-    async fn known(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
+    async fn authenticate(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
         match credentials {
             Credentials::Basic { user, password } => {
-                self.basic(&user, Secret::new(password.as_str().to_owned()), source).await
+                self.login_by_password(&user, Secret::new(password.as_str().to_owned()), source)
+                    .await
             }
-            Credentials::Bearer(token) => self.bearer(&token, None, source).await,
-            Credentials::Session { token, key } => self.bearer(&token, Some(&key), source).await,
-            Credentials::Certificate(certificate) => self.certificate(&certificate, source),
-            Credentials::Unix { uid, pid } => self.unix(uid, pid, source).await,
+            Credentials::Bearer(token) => self.login_by_token(&token, None, source).await,
+            Credentials::Session { token, key } => {
+                self.login_by_token(&token, Some(&key), source).await
+            }
+            Credentials::Certificate(certificate) => {
+                self.login_by_certificate(&certificate, source)
+            }
+            Credentials::Unix { uid, pid } => self.login_by_socket(uid, pid, source).await,
         }
     }
 
-    async fn basic(
+    async fn login_by_password(
         &self,
-        typed: &str,
+        user_input: &str,
         password: Secret<String>,
         source: &str,
     ) -> Result<Login, Denied> {
         let began = Instant::now();
-        let network = Network::of(source);
+        let network = SourceNetwork::from_source(source);
         // An invalid user name is not stored, because it may be a password.
-        let user = if is_user_name(typed) { typed } else { "" };
+        let user = if is_user_name(user_input) { user_input } else { "" };
         let account = self.users.account(user);
         let revision = account.as_ref().map_or(0, |account| account.credential_revision);
         let hash = account.as_ref().and_then(|account| account.hash.clone());
@@ -217,58 +222,69 @@ impl Authenticator {
         let verify = || async {
             // Above the limit the caller gets "busy", because an unverified password must not count
             // as wrong.
-            let Some(_attempt) = Attempt::begin(&self.throttle, user, &network).await else {
+            let Some(_attempt) = LoginAttempt::begin(&self.throttle, user, &network).await else {
                 return VerifyResult::Busy;
             };
             match self.passwords.verify(Arc::clone(&password), hash).await {
-                Ok(Verdict::Right { rehash_wanted: wanted }) => {
+                Ok(PasswordVerdict::Right { rehash_wanted: wanted }) => {
                     rehash_wanted = wanted;
                     VerifyResult::Right
                 }
-                Ok(Verdict::Wrong) => VerifyResult::Wrong,
+                Ok(PasswordVerdict::Wrong) => VerifyResult::Wrong,
                 Err(_) => VerifyResult::Busy,
             }
         };
-        let flown = self.cache.once(key, self.now_ms(), verify).await;
+        let verification = self.cache.get_or_verify(key, self.now_ms(), verify).await;
         // Whether he may log in is looked at only now: a disabled user costs what others cost.
-        let account = match flown {
+        let account = match verification {
             SingleFlightResult::Verified(VerifyResult::Busy) => return Err(Denied::Busy),
             SingleFlightResult::Verified(VerifyResult::Wrong) => None,
-            SingleFlightResult::Verified(VerifyResult::Right) | SingleFlightResult::Remembered => {
+            SingleFlightResult::Verified(VerifyResult::Right) | SingleFlightResult::Cached => {
                 account.filter(|a| a.enabled)
             }
         };
         let Some(account) = account else {
-            return Err(self.refused(user, &network, source, began).await);
+            return Err(self.reject(user, &network, source, began).await);
         };
-        let follows_failures = self.end_failures(user, source);
-        if flown != SingleFlightResult::Remembered || follows_failures {
-            lock(&self.throttle).succeeded(user, &network);
-            self.note(AuditKind::Login, user, source, Some(AuthMethod::Basic.name()));
+        let follows_failures = self.flush_failures(user, source);
+        if verification != SingleFlightResult::Cached || follows_failures {
+            lock(&self.throttle).clear_failures(user, &network);
+            self.audit(AuditKind::Login, user, source, Some(AuthMethod::Basic.name()));
         }
         let rehash = if rehash_wanted { self.passwords.hash(password).await.ok() } else { None };
-        Ok(Login { rehash: rehash.map(Secret::new), ..known(account, AuthMethod::Basic) })
+        Ok(Login { rehash: rehash.map(Secret::new), ..new_login(account, AuthMethod::Basic) })
     }
 
     /// Whether this is the first login after failed ones. Then the failures are recorded at once,
     /// and the login gets a record of its own: it may be a guess that was right.
-    fn end_failures(&self, user: &str, source: &str) -> bool {
-        let Some(failures) = lock(&self.failures).end_failures(user, source) else { return false };
-        self.keep(failures);
-        let earlier_logins = lock(&self.logins).close(AuditKind::Login, user, source);
-        self.keep(earlier_logins);
+    fn flush_failures(&self, user: &str, source: &str) -> bool {
+        let Some(failures) = lock(&self.failures).take_failures(user, source) else { return false };
+        self.spool_records(failures);
+        let earlier_logins = lock(&self.logins).close_window(AuditKind::Login, user, source);
+        self.spool_records(earlier_logins);
         true
     }
 
     /// Notes a failed login and waits until it is to be answered.
-    async fn refused(&self, user: &str, network: &Network, source: &str, began: Instant) -> Denied {
-        self.note(AuditKind::LoginFailed, user, source, None);
-        let delay = lock(&self.throttle).failed(user, network, self.now_ms());
+    async fn reject(
+        &self,
+        user: &str,
+        network: &SourceNetwork,
+        source: &str,
+        began: Instant,
+    ) -> Denied {
+        self.audit(AuditKind::LoginFailed, user, source, None);
+        let delay = lock(&self.throttle).record_failure(user, network, self.now_ms());
         tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
         Denied::Credentials
     }
 
-    async fn bearer(&self, token: &str, key: Option<&str>, source: &str) -> Result<Login, Denied> {
+    async fn login_by_token(
+        &self,
+        token: &str,
+        key: Option<&str>,
+        source: &str,
+    ) -> Result<Login, Denied> {
         let began = Instant::now();
         let now = self.users.now();
         let mut account = None;
@@ -283,37 +299,43 @@ impl Authenticator {
             |id| self.users.token_revoked(id),
         );
         match (verified, account) {
-            (Ok(claims), Some(account)) if claims.counts_with(key, now) => {
-                let ends_us = claims.ends_us(now);
-                let mut login = known(account, AuthMethod::Bearer { token_id: claims.id });
+            (Ok(claims), Some(account)) if claims.is_valid_with(key, now) => {
+                let ends_us = claims.expiry_us(now);
+                let mut login = new_login(account, AuthMethod::Bearer { token_id: claims.id });
                 login.caller.expires_us = Some(ends_us);
                 Ok(login)
             }
             // Only what no cluster key has signed is a guess. A token that died is not.
             (Err(TokenError::Foreign), _) => {
-                Err(self.refused("", &Network::of(source), source, began).await)
+                Err(self.reject("", &SourceNetwork::from_source(source), source, began).await)
             }
             (_, account) => {
                 let user = account.map(|account| account.name).unwrap_or_default();
-                self.note(AuditKind::LoginFailed, &user, source, Some(BEARER));
+                self.audit(AuditKind::LoginFailed, &user, source, Some(BEARER));
                 Err(Denied::Credentials)
             }
         }
     }
 
-    fn certificate(&self, shown: &ClientCertificate, source: &str) -> Result<Login, Denied> {
-        let Some(user) = self.users.named_by(shown) else { return Err(Denied::Credentials) };
-        let via = AuthMethod::Certificate { subject: shown.subject.clone() };
-        let account = self.users.account(&user).filter(|account| account.enabled);
-        let Some(account) = account else {
-            self.note(AuditKind::LoginFailed, &user, source, Some(via.name()));
+    fn login_by_certificate(
+        &self,
+        certificate: &ClientCertificate,
+        source: &str,
+    ) -> Result<Login, Denied> {
+        let Some(user) = self.users.certificate_user(certificate) else {
             return Err(Denied::Credentials);
         };
-        self.note_once(&account, &via, source);
-        Ok(known(account, via))
+        let via = AuthMethod::Certificate { subject: certificate.subject.clone() };
+        let account = self.users.account(&user).filter(|account| account.enabled);
+        let Some(account) = account else {
+            self.audit(AuditKind::LoginFailed, &user, source, Some(via.name()));
+            return Err(Denied::Credentials);
+        };
+        self.audit_once(&account, &via, source);
+        Ok(new_login(account, via))
     }
 
-    async fn unix(&self, uid: u32, pid: i32, source: &str) -> Result<Login, Denied> {
+    async fn login_by_socket(&self, uid: u32, pid: i32, source: &str) -> Result<Login, Denied> {
         let via = AuthMethod::Unix { uid, pid };
         let account = if uid == 0 {
             // Root of the machine is root of the cluster, whatever `login_enabled` says.
@@ -321,34 +343,34 @@ impl Authenticator {
         } else {
             match self.users.by_userid(uid).filter(|account| account.enabled) {
                 Some(account) => {
-                    let name = self.name_of(uid).await?;
+                    let name = self.lookup_os_name(uid).await?;
                     Some(account).filter(|account| name.as_ref() == Some(&account.name))
                 }
                 None => None,
             }
         };
         let Some(account) = account else {
-            self.note(AuditKind::Denied, "", source, Some(via.name()));
+            self.audit(AuditKind::Denied, "", source, Some(via.name()));
             return Err(Denied::NoUser);
         };
-        self.note_once(&account, &via, source);
-        Ok(known(account, via))
+        self.audit_once(&account, &via, source);
+        Ok(new_login(account, via))
     }
 
     /// The machine's name of a user id.
-    async fn name_of(&self, uid: u32) -> Result<Option<String>, Denied> {
-        let (os_name, names) = (self.os_name, Arc::clone(&self.names));
-        let look = async move {
-            let turn = names.acquire_owned().await.ok()?;
+    async fn lookup_os_name(&self, uid: u32) -> Result<Option<String>, Denied> {
+        let (os_name, names) = (self.os_name, Arc::clone(&self.name_lookups));
+        let lookup = async move {
+            let permit = names.acquire_owned().await.ok()?;
             // The permit moves into the task, which continues even if the caller stops waiting.
             let work = move || {
                 let name = os_name(uid);
-                drop(turn);
+                drop(permit);
                 name
             };
             tokio::task::spawn_blocking(work).await.ok()?
         };
-        tokio::time::timeout(NAME_WAIT, look).await.map_err(|_late| Denied::Busy)
+        tokio::time::timeout(NAME_LOOKUP_TIMEOUT, lookup).await.map_err(|_late| Denied::Busy)
     }
 
     /// Issues a token for a caller who has just shown his password.
@@ -370,50 +392,54 @@ impl Authenticator {
     /// # Errors
     /// It is not a token of this cluster.
     pub fn read_token(&self, token: &Secret<String>) -> Result<Claims, TokenError> {
-        token::read(&self.keys, token.expose())
+        token::decode_token(&self.keys, token.expose())
     }
 
     /// Notes that a caller was denied something; `object` is the method, job or path.
-    pub fn note_denied(&self, user: &str, source: &str, object: &str) {
-        self.note(AuditKind::Denied, user, source, Some(object));
+    pub fn audit_denial(&self, user: &str, source: &str, object: &str) {
+        self.audit(AuditKind::Denied, user, source, Some(object));
     }
 
     /// Notes a login that failed outside [`Authenticator::login`]: a wrong one-time secret.
-    pub fn note_failed(&self, user: &str, source: &str) {
-        self.note(AuditKind::LoginFailed, user, source, None);
+    pub fn audit_failed_login(&self, user: &str, source: &str) {
+        self.audit(AuditKind::LoginFailed, user, source, None);
     }
 
     /// Notes the user whom a code of the console has logged in, or that a code was wrong.
-    pub async fn note_code(&self, user: Option<&str>, source: &str) {
-        let fact = if user.is_some() { AuditKind::Login } else { AuditKind::LoginFailed };
-        self.note(fact, user.unwrap_or_default(), source, Some("code"));
-        self.until_noted().await;
+    pub async fn audit_code_login(&self, user: Option<&str>, source: &str) {
+        let kind = if user.is_some() { AuditKind::Login } else { AuditKind::LoginFailed };
+        self.audit(kind, user.unwrap_or_default(), source, Some("code"));
+        self.wait_for_audit_sync().await;
     }
 
     /// Notes that a node showed a wrong token to join, and waits as after a wrong password.
-    pub async fn join_refused(&self, source: &str) {
-        self.note(AuditKind::LoginFailed, "", source, Some("join"));
-        let delay = lock(&self.throttle).failed("", &Network::of(source), self.now_ms());
+    pub async fn reject_join(&self, source: &str) {
+        self.audit(AuditKind::LoginFailed, "", source, Some("join"));
+        let delay = lock(&self.throttle).record_failure(
+            "",
+            &SourceNetwork::from_source(source),
+            self.now_ms(),
+        );
         tokio::time::sleep(delay).await;
     }
 
     /// Notes that an auditor read the record of a job that is not his.
-    pub fn note_auditor_read(&self, user: &str, source: &str, job: &str) {
-        self.note(AuditKind::AuditorRead, user, source, Some(job));
+    pub fn audit_record_read(&self, user: &str, source: &str, job: &str) {
+        self.audit(AuditKind::AuditorRead, user, source, Some(job));
     }
 
     /// Hands on the audit records that are complete; `all` of them if the daemon stops.
-    pub fn collect_audit(&self, all: bool) {
+    pub fn flush_audit(&self, all: bool) {
         let now_ms = self.now_ms();
         for collection in [&self.logins, &self.failures] {
             let mut collection = lock(collection);
             let records = if all { collection.drain_all() } else { collection.drain(now_ms) };
             drop(collection);
-            self.keep(records);
+            self.spool_records(records);
         }
     }
 
-    fn keep(&self, records: Vec<AuditRecord>) {
+    fn spool_records(&self, records: Vec<AuditRecord>) {
         for mut record in records {
             // The row has the entry; a record for a cluster below feature level 3 must not.
             let after = record.after.take().unwrap_or_default();
@@ -421,25 +447,29 @@ impl Authenticator {
         }
     }
 
-    fn note(&self, fact: AuditKind, user: &str, source: &str, object: Option<&str>) {
-        let collection = if fact == AuditKind::Login { &self.logins } else { &self.failures };
+    fn audit(&self, kind: AuditKind, user: &str, source: &str, object: Option<&str>) {
+        let collection = if kind == AuditKind::Login { &self.logins } else { &self.failures };
         let (after, is_user) = (self.users.applied(), self.users.account(user).is_some());
-        let (at, known) = ((self.now_ms(), wall_time()), audit::AuditContext { after, is_user });
-        let first = lock(collection).add(fact, user, source, object, at, known);
-        self.keep(first.into_iter().collect());
+        let (at, context) = ((self.now_ms(), wall_time()), audit::AuditContext { after, is_user });
+        let first = lock(collection).add(kind, user, source, object, at, context);
+        self.spool_records(first.into_iter().collect());
     }
 
     /// Notes a login that comes with every request, once in some minutes.
-    fn note_once(&self, account: &Account, via: &AuthMethod, source: &str) {
+    fn audit_once(&self, account: &Account, via: &AuthMethod, source: &str) {
         // A local caller's source has his pid: each of his processes would be another one.
         let is_local = matches!(via, AuthMethod::Unix { .. });
-        let place = if is_local { Network::of("unix") } else { Network::of(source) };
-        let shown = format!("{}\0{place:?}", via.name());
-        let key = self.seen.key(&account.name, &shown, account.credential_revision);
+        let network = if is_local {
+            SourceNetwork::from_source("unix")
+        } else {
+            SourceNetwork::from_source(source)
+        };
+        let origin = format!("{}\0{network:?}", via.name());
+        let key = self.audited.key(&account.name, &origin, account.credential_revision);
         let now_ms = self.now_ms();
-        if !self.seen.remembers(&key, now_ms) {
-            self.seen.remember(key, now_ms);
-            self.note(AuditKind::Login, &account.name, source, Some(via.name()));
+        if !self.audited.contains(&key, now_ms) {
+            self.audited.insert(key, now_ms);
+            self.audit(AuditKind::Login, &account.name, source, Some(via.name()));
         }
     }
 
@@ -448,39 +478,39 @@ impl Authenticator {
     }
 }
 
-fn known(account: Account, via: AuthMethod) -> Login {
+fn new_login(account: Account, via: AuthMethod) -> Login {
     let credential_revision = account.credential_revision;
     let caller = Caller { user: account.name, via, expires_us: None, credential_revision };
     Login { caller, rehash: None }
 }
 
 /// An attempt under way; it ends with the value, also if the caller hangs up.
-struct Attempt<'a> {
+struct LoginAttempt<'a> {
     throttle: &'a Mutex<LoginThrottle>,
     user: &'a str,
-    network: &'a Network,
+    network: &'a SourceNetwork,
 }
 
-impl<'a> Attempt<'a> {
+impl<'a> LoginAttempt<'a> {
     /// Waits for room among the attempts of this user and source; `None` if none comes in time.
     async fn begin(
         throttle: &'a Mutex<LoginThrottle>,
         user: &'a str,
-        network: &'a Network,
-    ) -> Option<Attempt<'a>> {
-        for _ in 0..ROOM_TRIES {
-            if lock(throttle).begin(user, network) {
-                return Some(Attempt { throttle, user, network });
+        network: &'a SourceNetwork,
+    ) -> Option<LoginAttempt<'a>> {
+        for _ in 0..SLOT_RETRIES {
+            if lock(throttle).begin_attempt(user, network) {
+                return Some(LoginAttempt { throttle, user, network });
             }
-            tokio::time::sleep(ROOM_PAUSE).await;
+            tokio::time::sleep(SLOT_RETRY_DELAY).await;
         }
         None
     }
 }
 
-impl Drop for Attempt<'_> {
+impl Drop for LoginAttempt<'_> {
     fn drop(&mut self) {
-        lock(self.throttle).end(self.user, self.network);
+        lock(self.throttle).end_attempt(self.user, self.network);
     }
 }
 

@@ -17,21 +17,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Longest password in bytes; the crypt hashes cost time with its length.
 pub const PASSWORD_BYTES_MAX: usize = 512;
-struct Cost {
+struct Argon2Cost {
     memory_kib: u32,
     passes: u32,
     lanes: u32,
 }
 
 /// The cost of new hashes, and the minimum for imported ones.
-const COST: Cost = Cost { memory_kib: 19 * 1024, passes: 2, lanes: 1 };
+const COST: Argon2Cost = Argon2Cost { memory_kib: 19 * 1024, passes: 2, lanes: 1 };
 /// Most that a ready hash may ask for: about 0.3 s of one core.
-const COST_MAX: Cost = Cost { memory_kib: 128 * 1024, passes: 4, lanes: 4 };
+const COST_MAX: Argon2Cost = Argon2Cost { memory_kib: 128 * 1024, passes: 4, lanes: 4 };
 /// Rounds that a ready crypt hash may have: glibc's minimum, and about 0.8 s of one core. Ansible's
 /// `password_hash` makes 656,000; at the first login a hash of ours takes its place.
 const ROUNDS: std::ops::RangeInclusive<u32> = sha_crypt::Params::ROUNDS_MIN..=800_000;
 /// Time that a verification waits for its turn; a login is answered within 2 s.
-const QUEUE: Duration = Duration::from_millis(1200);
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(1200);
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PasswordError {
@@ -61,7 +61,7 @@ pub enum PasswordError {
 }
 
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
-pub enum Verdict {
+pub enum PasswordVerdict {
     /// The password is right.
     Right {
         /// The hash is of a kind that is to be replaced by one of ours.
@@ -73,7 +73,7 @@ pub enum Verdict {
 
 /// The hashes that are taken.
 #[derive(Debug)]
-enum Ready<'a> {
+enum ParsedHash<'a> {
     Argon2(Box<PasswordHash>),
     Crypt { sha512: bool, rounds: u32, salt: &'a str, digest: &'a str },
     Yescrypt(&'a str),
@@ -83,29 +83,29 @@ enum Ready<'a> {
 ///
 /// # Errors
 /// It is of another kind, or its cost is out of bounds: named, with the bounds.
-pub fn check_ready_hash(text: &str) -> Result<(), PasswordError> {
-    read_hash(text).map(|_| ())
+pub fn check_imported_hash(text: &str) -> Result<(), PasswordError> {
+    parse_hash(text).map(|_| ())
 }
 
 /// Hashes and verifies passwords, a few at a time.
-pub struct Passwords {
-    turns: Arc<Semaphore>,
+pub struct PasswordService {
+    slots: Arc<Semaphore>,
     /// Timeout in the queue for hashing.
-    queue: Duration,
+    queue_timeout: Duration,
     /// A hash that matches nothing. It is verified for unknown users, so that they take as long.
     dummy: Arc<str>,
 }
 
-impl Passwords {
+impl PasswordService {
     /// With half of the machine's cores, at least one.
     ///
     /// # Errors
     /// The system gives no random bytes.
-    pub fn new() -> Result<Passwords, PasswordError> {
+    pub fn new() -> Result<PasswordService, PasswordError> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let dummy = hash_of_nothing()?;
+        let dummy = dummy_hash()?;
         let turns = Arc::new(Semaphore::new((cores / 2).max(1)));
-        Ok(Passwords { turns, queue: QUEUE, dummy: dummy.into() })
+        Ok(PasswordService { slots: turns, queue_timeout: QUEUE_TIMEOUT, dummy: dummy.into() })
     }
 
     /// Hashes a new password: an argon2id PHC string.
@@ -116,8 +116,8 @@ impl Passwords {
         if !(1..=PASSWORD_BYTES_MAX).contains(&password.expose().len()) {
             return Err(PasswordError::Length);
         }
-        let turn = self.turn().await?;
-        blocking(turn, move || hash_now(password.expose().as_bytes())).await?
+        let permit = self.acquire_slot().await?;
+        run_blocking(permit, move || hash_blocking(password.expose().as_bytes())).await?
     }
 
     /// Verifies a password against a user's hash; without one, against a hash that nothing fits,
@@ -129,14 +129,17 @@ impl Passwords {
         &self,
         password: Arc<Secret<String>>,
         hash: Option<String>,
-    ) -> Result<Verdict, PasswordError> {
-        let turn = self.turn().await?;
+    ) -> Result<PasswordVerdict, PasswordError> {
+        let permit = self.acquire_slot().await?;
         let dummy = Arc::clone(&self.dummy);
-        blocking(turn, move || verify_now(password.expose(), hash.as_deref(), &dummy)).await
+        run_blocking(permit, move || verify_blocking(password.expose(), hash.as_deref(), &dummy))
+            .await
     }
 
-    async fn turn(&self) -> Result<OwnedSemaphorePermit, PasswordError> {
-        match tokio::time::timeout(self.queue, Arc::clone(&self.turns).acquire_owned()).await {
+    async fn acquire_slot(&self) -> Result<OwnedSemaphorePermit, PasswordError> {
+        match tokio::time::timeout(self.queue_timeout, Arc::clone(&self.slots).acquire_owned())
+            .await
+        {
             Ok(Ok(turn)) => Ok(turn),
             _ => Err(PasswordError::Busy),
         }
@@ -145,86 +148,88 @@ impl Passwords {
 
 /// Runs the work on a blocking thread. The permit moves with it, because the work continues if the
 /// caller hangs up.
-async fn blocking<T: Send + 'static>(
-    turn: OwnedSemaphorePermit,
+async fn run_blocking<T: Send + 'static>(
+    permit: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, PasswordError> {
     let work = move || {
         let result = work();
-        drop(turn);
+        drop(permit);
         result
     };
     tokio::task::spawn_blocking(work).await.map_err(|_| PasswordError::Compute)
 }
 
 fn argon2() -> Result<Argon2<'static>, PasswordError> {
-    let Cost { memory_kib: memory, passes, lanes } = COST;
+    let Argon2Cost { memory_kib: memory, passes, lanes } = COST;
     let params = argon2::Params::new(memory, passes, lanes, None);
     let params = params.map_err(|_| PasswordError::Compute)?;
     Ok(Argon2::new(argon2::Algorithm::Argon2id, argon2::Version::V0x13, params))
 }
 
-fn hash_now(password: &[u8]) -> Result<String, PasswordError> {
+fn hash_blocking(password: &[u8]) -> Result<String, PasswordError> {
     let hash = argon2()?.hash_password(password).map_err(|_| PasswordError::Compute)?;
     Ok(hash.to_string())
 }
 
 /// A hash that nothing fits and that costs what ours cost: its digest is no digest, but random. To
 /// compute one would keep each start for what a login takes.
-fn hash_of_nothing() -> Result<String, PasswordError> {
+fn dummy_hash() -> Result<String, PasswordError> {
     let random: [u8; 48] =
-        crate::local::keys::cluster::random().map_err(|_| PasswordError::Compute)?;
+        crate::local::keys::cluster_key::random_bytes().map_err(|_| PasswordError::Compute)?;
     let (salt, digest) = random.split_at(16);
-    let Cost { memory_kib: memory, passes, lanes } = COST;
+    let Argon2Cost { memory_kib: memory, passes, lanes } = COST;
     let [salt, digest] = [salt, digest].map(|bytes| STANDARD_NO_PAD.encode(bytes));
     Ok(format!("$argon2id$v=19$m={memory},t={passes},p={lanes}${salt}${digest}"))
 }
 
 /// One path for everybody: a missing or unreadable hash is replaced by the dummy, never skipped.
-fn verify_now(password: &str, hash: Option<&str>, dummy: &str) -> Verdict {
+fn verify_blocking(password: &str, hash: Option<&str>, dummy: &str) -> PasswordVerdict {
     // A password that is too long is cut for the work and wrong in the end.
-    let fits = (1..=PASSWORD_BYTES_MAX).contains(&password.len());
+    let has_valid_length = (1..=PASSWORD_BYTES_MAX).contains(&password.len());
     let bytes = password.as_bytes().get(..PASSWORD_BYTES_MAX).unwrap_or(password.as_bytes());
-    let known = hash.and_then(|text| read_hash(text).ok());
-    let is_known = known.is_some();
-    let right = match known.or_else(|| read_hash(dummy).ok()) {
-        Some(Ready::Argon2(hash)) => {
+    let parsed = hash.and_then(|text| parse_hash(text).ok());
+    let is_known = parsed.is_some();
+    let right = match parsed.or_else(|| parse_hash(dummy).ok()) {
+        Some(ParsedHash::Argon2(hash)) => {
             argon2().is_ok_and(|argon2| argon2.verify_password(bytes, &*hash).is_ok())
         }
-        Some(Ready::Crypt { sha512, rounds, salt, digest }) => {
-            let computed = crypt(sha512, rounds, salt, bytes);
+        Some(ParsedHash::Crypt { sha512, rounds, salt, digest }) => {
+            let computed = crypt_digest(sha512, rounds, salt, bytes);
             computed.is_some_and(|text| text.as_bytes().ct_eq(digest.as_bytes()).into())
         }
-        Some(Ready::Yescrypt(hash)) => {
+        Some(ParsedHash::Yescrypt(hash)) => {
             yescrypt::Yescrypt::default().verify_password(bytes, hash).is_ok()
         }
         None => false,
     };
-    if right && is_known && fits {
-        Verdict::Right { rehash_wanted: hash.is_some_and(|text| !text.starts_with("$argon2id$")) }
+    if right && is_known && has_valid_length {
+        PasswordVerdict::Right {
+            rehash_wanted: hash.is_some_and(|text| !text.starts_with("$argon2id$")),
+        }
     } else {
-        Verdict::Wrong
+        PasswordVerdict::Wrong
     }
 }
 
-fn read_hash(text: &str) -> Result<Ready<'_>, PasswordError> {
+fn parse_hash(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
     if text.len() > 512 {
         return Err(PasswordError::Form("it is too long"));
     }
     if let Some(rest) = text.strip_prefix("$5$") {
-        read_crypt(rest, false)
+        parse_crypt(rest, false)
     } else if let Some(rest) = text.strip_prefix("$6$") {
-        read_crypt(rest, true)
+        parse_crypt(rest, true)
     } else if let Some(rest) = text.strip_prefix("$y$") {
-        read_yescrypt(rest).map(|()| Ready::Yescrypt(text))
+        check_yescrypt(rest).map(|()| ParsedHash::Yescrypt(text))
     } else if text.starts_with("$argon2id$") {
-        read_argon2(text)
+        parse_argon2(text)
     } else {
         Err(PasswordError::Form("it begins with none of $argon2id$, $5$, $6$, $y$"))
     }
 }
 
-fn read_argon2(text: &str) -> Result<Ready<'_>, PasswordError> {
+fn parse_argon2(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
     let hash = PasswordHash::new(text).map_err(|_| PasswordError::Form("not a PHC string"))?;
     if hash.version != Some(19) {
         return Err(PasswordError::Form("its version is not 19"));
@@ -240,18 +245,18 @@ fn read_argon2(text: &str) -> Result<Ready<'_>, PasswordError> {
     for (name, min, max) in bounds {
         let found =
             hash.params.get_decimal(name).ok_or(PasswordError::Form("it lacks m, t or p"))?;
-        in_bounds(name, found.into(), min.into(), max.into())?;
+        check_bounds(name, found.into(), min.into(), max.into())?;
     }
     let length = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
     let salt = hash.salt.as_ref().ok_or(PasswordError::Form("it has no salt"))?;
     let output = hash.hash.as_ref().ok_or(PasswordError::Form("it has no hash"))?;
-    in_bounds("salt", length(Salt::as_ref(salt).len()), 8, 64)?;
-    in_bounds("hash", length(Output::as_bytes(output).len()), 16, 64)?;
-    Ok(Ready::Argon2(Box::new(hash)))
+    check_bounds("salt", length(Salt::as_ref(salt).len()), 8, 64)?;
+    check_bounds("hash", length(Output::as_bytes(output).len()), 16, 64)?;
+    Ok(ParsedHash::Argon2(Box::new(hash)))
 }
 
 /// Checks a hash of crypt(5)'s yescrypt, which Debian, Ubuntu and Fedora have in /etc/shadow.
-fn read_yescrypt(rest: &str) -> Result<(), PasswordError> {
+fn check_yescrypt(rest: &str) -> Result<(), PasswordError> {
     let [params, salt, digest] = *rest.split('$').collect::<Vec<_>>() else {
         return Err(PasswordError::Form("it has not three parts"));
     };
@@ -259,8 +264,8 @@ fn read_yescrypt(rest: &str) -> Result<(), PasswordError> {
         params.parse().map_err(|_| PasswordError::Form("its parameters cannot be read"))?;
     // Memory as for argon2id, in KiB: 128 bytes for each of N blocks of r.
     let memory = params.n().saturating_mul(params.r().into()) / 8;
-    in_bounds("memory in KiB", memory, 1024, COST_MAX.memory_kib.into())?;
-    in_bounds("p", params.p().into(), 1, COST_MAX.lanes.into())?;
+    check_bounds("memory in KiB", memory, 1024, COST_MAX.memory_kib.into())?;
+    check_bounds("p", params.p().into(), 1, COST_MAX.lanes.into())?;
     let is_text = |text: &str| text.bytes().all(|b| CRYPT_ALPHABET.contains(&b));
     if salt.is_empty()
         || salt.len() > 86
@@ -273,7 +278,7 @@ fn read_yescrypt(rest: &str) -> Result<(), PasswordError> {
     Ok(())
 }
 
-fn read_crypt(rest: &str, sha512: bool) -> Result<Ready<'_>, PasswordError> {
+fn parse_crypt(rest: &str, sha512: bool) -> Result<ParsedHash<'_>, PasswordError> {
     let (rounds, rest) = match rest.strip_prefix("rounds=") {
         Some(rest) => {
             let (rounds, rest) =
@@ -284,7 +289,7 @@ fn read_crypt(rest: &str, sha512: bool) -> Result<Ready<'_>, PasswordError> {
         }
         None => (sha_crypt::Params::RECOMMENDED_ROUNDS.into(), rest),
     };
-    in_bounds("rounds", rounds, (*ROUNDS.start()).into(), (*ROUNDS.end()).into())?;
+    check_bounds("rounds", rounds, (*ROUNDS.start()).into(), (*ROUNDS.end()).into())?;
     let rounds = u32::try_from(rounds).map_err(|_| PasswordError::Form("too many rounds"))?;
     let (salt, digest) = rest.split_once('$').ok_or(PasswordError::Form("it has no hash"))?;
     let salt_fits = |b: u8| b.is_ascii_graphic() && b != b':';
@@ -295,10 +300,10 @@ fn read_crypt(rest: &str, sha512: bool) -> Result<Ready<'_>, PasswordError> {
     if digest.len() != wanted || !digest.bytes().all(|b| CRYPT_ALPHABET.contains(&b)) {
         return Err(PasswordError::Form("its hash has a wrong length or character"));
     }
-    Ok(Ready::Crypt { sha512, rounds, salt, digest })
+    Ok(ParsedHash::Crypt { sha512, rounds, salt, digest })
 }
 
-fn in_bounds(name: &'static str, found: u64, min: u64, max: u64) -> Result<(), PasswordError> {
+fn check_bounds(name: &'static str, found: u64, min: u64, max: u64) -> Result<(), PasswordError> {
     if (min..=max).contains(&found) {
         Ok(())
     } else {
@@ -311,23 +316,23 @@ const CRYPT_ALPHABET: &[u8; 64] =
     b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// The last part of a crypt hash, by Drepper's "Unix crypt using SHA-256 and SHA-512".
-fn crypt(sha512: bool, rounds: u32, salt: &str, password: &[u8]) -> Option<String> {
+fn crypt_digest(sha512: bool, rounds: u32, salt: &str, password: &[u8]) -> Option<String> {
     let params = sha_crypt::Params::new(rounds).ok()?;
     let salt = salt.as_bytes();
     if sha512 {
         // Triples of digest bytes, each one further and turned: (0,21,42), (22,43,1), (44,2,23) …
         let digest = sha_crypt::sha512_crypt(password, salt, params);
-        crypt_text(&digest, (0, 21, 42), |(a, b, c)| (b + 1, c + 1, a + 1), 86)
+        encode_crypt_digest(&digest, (0, 21, 42), |(a, b, c)| (b + 1, c + 1, a + 1), 86)
     } else {
         // SHA-256 uses another byte order: (0,10,20), (21,1,11), (12,22,2) …
         let digest = sha_crypt::sha256_crypt(password, salt, params);
-        crypt_text(&digest, (0, 10, 20), |(a, b, c)| (c + 1, a + 1, b + 1), 43)
+        encode_crypt_digest(&digest, (0, 10, 20), |(a, b, c)| (c + 1, a + 1, b + 1), 43)
     }
 }
 
 type Triple = (usize, usize, usize);
 
-fn crypt_text(
+fn encode_crypt_digest(
     digest: &[u8],
     first: Triple,
     next: fn(Triple) -> Triple,
@@ -404,35 +409,39 @@ mod tests {
         Arc::new(Secret::new(text.to_owned()))
     }
 
-    fn verify(password: &str, hash: &str) -> Verdict {
-        verify_now(password, Some(hash), "")
+    fn verify(password: &str, hash: &str) -> PasswordVerdict {
+        verify_blocking(password, Some(hash), "")
     }
 
     #[test]
     fn known_crypt_hashes_are_verified_and_to_be_replaced() {
         for (password, hash) in CRYPT {
-            assert_eq!(check_ready_hash(hash), Ok(()), "{hash}");
-            assert_eq!(verify(password, hash), Verdict::Right { rehash_wanted: true }, "{hash}");
-            assert_eq!(verify(&format!("{password}x"), hash), Verdict::Wrong, "{hash}");
+            assert_eq!(check_imported_hash(hash), Ok(()), "{hash}");
+            assert_eq!(
+                verify(password, hash),
+                PasswordVerdict::Right { rehash_wanted: true },
+                "{hash}"
+            );
+            assert_eq!(verify(&format!("{password}x"), hash), PasswordVerdict::Wrong, "{hash}");
         }
     }
 
     #[test]
     fn a_known_argon2_hash_is_verified_and_kept() {
-        assert_eq!(check_ready_hash(ARGON2), Ok(()));
-        assert_eq!(verify("password", ARGON2), Verdict::Right { rehash_wanted: false });
-        assert_eq!(verify("passwort", ARGON2), Verdict::Wrong);
+        assert_eq!(check_imported_hash(ARGON2), Ok(()));
+        assert_eq!(verify("password", ARGON2), PasswordVerdict::Right { rehash_wanted: false });
+        assert_eq!(verify("passwort", ARGON2), PasswordVerdict::Wrong);
     }
 
     #[tokio::test]
     async fn a_password_that_was_hashed_here_is_verified_here() {
-        let passwords = Passwords::new().expect("passwords");
+        let passwords = PasswordService::new().expect("passwords");
         let hash = passwords.hash(secret("pass wörd")).await.expect("hashed");
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
-        assert_eq!(check_ready_hash(&hash), Ok(()));
+        assert_eq!(check_imported_hash(&hash), Ok(()));
         let verdict = passwords.verify(secret("pass wörd"), Some(hash.clone())).await;
-        assert_eq!(verdict, Ok(Verdict::Right { rehash_wanted: false }));
-        assert_eq!(passwords.verify(secret("pass"), Some(hash)).await, Ok(Verdict::Wrong));
+        assert_eq!(verdict, Ok(PasswordVerdict::Right { rehash_wanted: false }));
+        assert_eq!(passwords.verify(secret("pass"), Some(hash)).await, Ok(PasswordVerdict::Wrong));
         for length in [0, PASSWORD_BYTES_MAX + 1] {
             let hashed = passwords.hash(secret(&"x".repeat(length))).await;
             assert_eq!(hashed, Err(PasswordError::Length));
@@ -441,21 +450,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_user_without_a_hash_is_wrong_after_the_same_work() {
-        let passwords = Passwords::new().expect("passwords");
+        let passwords = PasswordService::new().expect("passwords");
         for hash in [None, Some(String::new()), Some("$1$x$y".to_owned())] {
-            assert_eq!(passwords.verify(secret("x"), hash).await, Ok(Verdict::Wrong));
+            assert_eq!(passwords.verify(secret("x"), hash).await, Ok(PasswordVerdict::Wrong));
         }
         // The dummy is a hash of the same cost as everybody's, which no path can skip.
         assert!(passwords.dummy.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"));
-        assert!(read_hash(&passwords.dummy).is_ok());
+        assert!(parse_hash(&passwords.dummy).is_ok());
     }
 
     #[tokio::test]
-    async fn who_waits_too_long_for_a_turn_is_told_so() {
-        let passwords = Passwords::new().expect("passwords");
-        let passwords = Passwords { queue: Duration::from_millis(1), ..passwords };
-        let all = u32::try_from(passwords.turns.available_permits()).expect("few");
-        let _taken = passwords.turns.acquire_many(all).await.expect("all turns");
+    async fn a_timeout_in_the_hash_queue_returns_busy() {
+        let passwords = PasswordService::new().expect("passwords");
+        let passwords = PasswordService { queue_timeout: Duration::from_millis(1), ..passwords };
+        let all = u32::try_from(passwords.slots.available_permits()).expect("few");
+        let _taken = passwords.slots.acquire_many(all).await.expect("all turns");
         assert_eq!(passwords.verify(secret("x"), None).await, Err(PasswordError::Busy));
     }
 
@@ -473,13 +482,13 @@ mod tests {
             (format!("$6$rounds=10$salt${digest}"), "rounds"),
             (format!("$y$jFT$salt${}", &digest[..43]), "memory in KiB"),
         ] {
-            let error = check_ready_hash(&hash).expect_err(&hash);
+            let error = check_imported_hash(&hash).expect_err(&hash);
             assert!(matches!(error, PasswordError::Bounds { name: n, .. } if n == name), "{error}");
         }
     }
 
     #[test]
-    fn what_is_no_hash_is_refused() {
+    fn a_malformed_hash_is_refused() {
         for hash in [
             "",
             "plain",
@@ -498,7 +507,7 @@ mod tests {
             &format!("$5${}${}", "s".repeat(17), "a".repeat(43)),
             &"$argon2id$".repeat(100),
         ] {
-            let error = check_ready_hash(hash).expect_err(hash);
+            let error = check_imported_hash(hash).expect_err(hash);
             assert!(matches!(error, PasswordError::Form(_)), "{hash}: {error}");
         }
     }

@@ -15,7 +15,7 @@ use std::{
 /// (user, source) pairs with failures that are remembered; the oldest make room.
 pub const PAIRS_MAX: usize = 10_000;
 /// Failures older than this count no more, in milliseconds.
-pub const AGE_MS: u64 = 600_000;
+pub const FAILURE_TTL_MS: u64 = 600_000;
 /// Delays after the first, second, … failure in a row; the last one holds for all that follow.
 /// The first already hides what kind of hash was verified, and whether there was one.
 const DELAYS: [Duration; 4] = [
@@ -31,16 +31,16 @@ const ATTEMPTS_PER_SOURCE: u32 = 16;
 
 /// A network: what counts as one source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Network(String);
+pub struct SourceNetwork(String);
 
-impl Network {
+impl SourceNetwork {
     /// The network of a source: an address with or without port, or another text as it is.
-    pub fn of(source: &str) -> Network {
+    pub fn from_source(source: &str) -> SourceNetwork {
         let address = source.parse::<SocketAddr>().map(|address| address.ip());
         let Ok(address) = address.or_else(|_| source.parse::<IpAddr>()) else {
-            return Network(source.chars().take(64).collect());
+            return SourceNetwork(source.chars().take(64).collect());
         };
-        Network(match address.to_canonical() {
+        SourceNetwork(match address.to_canonical() {
             IpAddr::V4(address) => {
                 let [a, b, c, _] = address.octets();
                 format!("{a}.{b}.{c}.0/24")
@@ -53,32 +53,32 @@ impl Network {
     }
 }
 
-type Pair = (String, Network);
+type ThrottleKey = (String, SourceNetwork);
 
 #[derive(Clone, Copy)]
-struct Failures {
+struct FailureStreak {
     count: u32,
     last_ms: u64,
-    number: u64,
+    sequence: u64,
 }
 
 /// Recent failures, and the verifications in progress.
 #[derive(Default)]
 pub struct LoginThrottle {
-    failures: HashMap<Pair, Failures>,
+    failures: HashMap<ThrottleKey, FailureStreak>,
     /// The keys, oldest first. The second number orders those of one millisecond.
-    order: BTreeMap<(u64, u64), Pair>,
-    number: u64,
-    attempts: HashMap<Pair, u32>,
-    attempts_of_source: HashMap<Network, u32>,
+    order: BTreeMap<(u64, u64), ThrottleKey>,
+    sequence: u64,
+    attempts: HashMap<ThrottleKey, u32>,
+    attempts_of_source: HashMap<SourceNetwork, u32>,
 }
 
 impl LoginThrottle {
     /// Begins an attempt; `false` if too many are under way and there is no room now.
     ///
-    /// Each `true` is ended by [`LoginThrottle::end`].
+    /// Each `true` is ended by [`LoginThrottle::end_attempt`].
     #[must_use]
-    pub fn begin(&mut self, user: &str, network: &Network) -> bool {
+    pub fn begin_attempt(&mut self, user: &str, network: &SourceNetwork) -> bool {
         let pair = (user.to_owned(), network.clone());
         let of_pair = self.attempts.get(&pair).copied().unwrap_or(0);
         let of_source = self.attempts_of_source.get(network).copied().unwrap_or(0);
@@ -91,23 +91,24 @@ impl LoginThrottle {
     }
 
     /// Ends an attempt.
-    pub fn end(&mut self, user: &str, network: &Network) {
+    pub fn end_attempt(&mut self, user: &str, network: &SourceNetwork) {
         release(&mut self.attempts, (user.to_owned(), network.clone()));
         release(&mut self.attempts_of_source, network.clone());
     }
 
     /// Counts a failure; the answer waits until this long after the request came.
-    pub fn failed(&mut self, user: &str, network: &Network, now_ms: u64) -> Duration {
+    pub fn record_failure(&mut self, user: &str, network: &SourceNetwork, now_ms: u64) -> Duration {
         let pair = (user.to_owned(), network.clone());
         let before = self.failures.remove(&pair);
         if let Some(before) = before {
-            self.order.remove(&(before.last_ms, before.number));
+            self.order.remove(&(before.last_ms, before.sequence));
         }
-        let fresh = before.filter(|before| now_ms.saturating_sub(before.last_ms) < AGE_MS);
+        let fresh = before.filter(|before| now_ms.saturating_sub(before.last_ms) < FAILURE_TTL_MS);
         let count = fresh.map_or(0, |before| before.count).saturating_add(1);
-        self.number = self.number.wrapping_add(1);
-        self.order.insert((now_ms, self.number), pair.clone());
-        self.failures.insert(pair, Failures { count, last_ms: now_ms, number: self.number });
+        self.sequence = self.sequence.wrapping_add(1);
+        self.order.insert((now_ms, self.sequence), pair.clone());
+        self.failures
+            .insert(pair, FailureStreak { count, last_ms: now_ms, sequence: self.sequence });
         while self.failures.len() > PAIRS_MAX {
             let Some((_, oldest)) = self.order.pop_first() else { break };
             self.failures.remove(&oldest);
@@ -117,10 +118,10 @@ impl LoginThrottle {
     }
 
     /// Forgets the failures of a user and source: he knows the password after all.
-    pub fn succeeded(&mut self, user: &str, network: &Network) {
+    pub fn clear_failures(&mut self, user: &str, network: &SourceNetwork) {
         let pair = (user.to_owned(), network.clone());
         if let Some(before) = self.failures.remove(&pair) {
-            self.order.remove(&(before.last_ms, before.number));
+            self.order.remove(&(before.last_ms, before.sequence));
         }
     }
 }
@@ -141,15 +142,15 @@ mod tests {
     #[test]
     fn delays_grow_with_failures_in_a_row_and_never_reach_two_seconds() {
         let mut throttle = LoginThrottle::default();
-        let here = Network::of("10.0.0.7:51544");
+        let here = SourceNetwork::from_source("10.0.0.7:51544");
         let delays: Vec<_> =
-            (0..50).map(|now| throttle.failed("admin", &here, now).as_millis()).collect();
+            (0..50).map(|now| throttle.record_failure("admin", &here, now).as_millis()).collect();
         assert_eq!(delays[..5], [250, 500, 1000, 1750, 1750]);
         assert!(delays.iter().all(|delay| *delay < 2000));
-        throttle.succeeded("admin", &here);
-        assert_eq!(throttle.failed("admin", &here, 60), DELAYS[0]);
+        throttle.clear_failures("admin", &here);
+        assert_eq!(throttle.record_failure("admin", &here, 60), DELAYS[0]);
         assert_eq!(
-            throttle.failed("admin", &here, 60 + AGE_MS),
+            throttle.record_failure("admin", &here, 60 + FAILURE_TTL_MS),
             DELAYS[0],
             "old ones count no more"
         );
@@ -158,41 +159,41 @@ mod tests {
     #[test]
     fn another_source_or_user_is_not_slowed() {
         let mut throttle = LoginThrottle::default();
-        let attacker = Network::of("10.0.0.7:51544");
+        let attacker = SourceNetwork::from_source("10.0.0.7:51544");
         for now in 0..100 {
-            throttle.failed("admin", &attacker, now);
-            let _ = throttle.begin("admin", &attacker);
+            throttle.record_failure("admin", &attacker, now);
+            let _ = throttle.begin_attempt("admin", &attacker);
         }
-        let shared_address = Network::of("10.0.1.7:51544");
-        assert!(throttle.begin("admin", &shared_address));
-        assert_eq!(throttle.failed("admin", &shared_address, 100), DELAYS[0]);
-        assert_eq!(throttle.failed("alice", &attacker, 100), DELAYS[0]);
+        let shared_address = SourceNetwork::from_source("10.0.1.7:51544");
+        assert!(throttle.begin_attempt("admin", &shared_address));
+        assert_eq!(throttle.record_failure("admin", &shared_address, 100), DELAYS[0]);
+        assert_eq!(throttle.record_failure("alice", &attacker, 100), DELAYS[0]);
     }
 
     #[test]
-    fn attempts_under_way_are_few_per_pair_and_per_source() {
+    fn concurrent_attempts_are_limited_per_pair_and_per_source() {
         let mut throttle = LoginThrottle::default();
-        let here = Network::of("10.0.0.7");
-        let begun = (0..10).filter(|_| throttle.begin("admin", &here)).count();
+        let here = SourceNetwork::from_source("10.0.0.7");
+        let begun = (0..10).filter(|_| throttle.begin_attempt("admin", &here)).count();
         assert_eq!(begun, 4);
-        let begun = (0..100).filter(|n| throttle.begin(&format!("u{n}"), &here)).count();
+        let begun = (0..100).filter(|n| throttle.begin_attempt(&format!("u{n}"), &here)).count();
         assert_eq!(begun, 12);
-        assert!(throttle.begin("admin", &Network::of("10.9.0.7")));
+        assert!(throttle.begin_attempt("admin", &SourceNetwork::from_source("10.9.0.7")));
         for _ in 0..4 {
-            throttle.end("admin", &here);
+            throttle.end_attempt("admin", &here);
         }
-        assert!(throttle.begin("admin", &here));
-        throttle.end("nobody", &here);
+        assert!(throttle.begin_attempt("admin", &here));
+        throttle.end_attempt("nobody", &here);
     }
 
     #[test]
     fn the_memory_is_bounded() {
         let mut throttle = LoginThrottle::default();
         for n in 0..PAIRS_MAX as u64 + 500 {
-            let network = Network::of(&format!("10.{}.{}.1", n / 250, n % 250));
-            throttle.failed("admin", &network, n);
-            if throttle.begin("admin", &network) {
-                throttle.end("admin", &network);
+            let network = SourceNetwork::from_source(&format!("10.{}.{}.1", n / 250, n % 250));
+            throttle.record_failure("admin", &network, n);
+            if throttle.begin_attempt("admin", &network) {
+                throttle.end_attempt("admin", &network);
             }
         }
         assert_eq!((throttle.failures.len(), throttle.order.len()), (PAIRS_MAX, PAIRS_MAX));
@@ -209,7 +210,7 @@ mod tests {
             ("2001:db8:1:2::", "2001:db8:1:2::/64"),
             ("unix:11:1000:77", "unix:11:1000:77"),
         ] {
-            assert_eq!(Network::of(source).0, network, "{source}");
+            assert_eq!(SourceNetwork::from_source(source).0, network, "{source}");
         }
     }
 }

@@ -8,7 +8,7 @@
 //! A token of an older cluster key is refused: a removed node has that key and could make tokens
 //! for anybody.
 
-use crate::local::keys::cluster::{ClusterKeys, parse_number, random};
+use crate::local::keys::cluster_key::{ClusterKeys, parse_number, random_bytes};
 use crate::local::keys::{KeyError, one_time_hash};
 use crate::local::secret::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -25,7 +25,7 @@ const TOKEN_BYTES_MAX: usize = 1024;
 /// The prefix of every token.
 const PREFIX: &str = "tb1.";
 /// Stands between the id of a login and that of a session which was made from the login.
-const TIE: char = '/';
+const ID_SEPARATOR: char = '/';
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -41,7 +41,7 @@ pub struct Claims {
     pub id: String,
     /// Only in a session of the console. Older versions refuse such a token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bound: Option<Bound>,
+    pub bound: Option<BrowserBinding>,
     /// The wall clock minus cluster time at the issue. Versions before feature level 9 refuse it.
     #[serde(default, rename = "wall", skip_serializing_if = "Option::is_none")]
     pub wall_offset_us: Option<i64>,
@@ -49,16 +49,16 @@ pub struct Claims {
 
 /// Binds a token to one browser.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bound {
+pub struct BrowserBinding {
     key_hash: String,
     /// Cluster time at which the session ends unless it is renewed.
     idle_us: u64,
 }
 
-impl Bound {
+impl BrowserBinding {
     /// For the page that has this key.
-    pub fn new(key: &str, idle_us: u64) -> Bound {
-        Bound { key_hash: one_time_hash(key), idle_us }
+    pub fn new(key: &str, idle_us: u64) -> BrowserBinding {
+        BrowserBinding { key_hash: one_time_hash(key), idle_us }
     }
 }
 
@@ -76,42 +76,42 @@ impl Claims {
     ) -> Result<Claims, KeyError> {
         let wall_offset_us = (feature_level >= level::ACCOUNTS)
             .then(|| now.wall.0.saturating_sub_unsigned(now.clock_us));
-        let id = format!("{expires_us:020}.{}", BASE64.encode(random::<16>()?));
+        let id = format!("{expires_us:020}.{}", BASE64.encode(random_bytes::<16>()?));
         let user = user.to_owned();
         Ok(Claims { user, credential_revision, expires_us, id, bound: None, wall_offset_us })
     }
 
     /// Cluster time as it counts for this token: with the time in which the cluster was off.
-    fn clock_us(&self, now: Now) -> u64 {
+    fn effective_clock_us(&self, now: Now) -> u64 {
         let by_wall = self.wall_offset_us.map(|offset| now.wall.0.saturating_sub(offset));
         now.clock_us.max(by_wall.and_then(|us| u64::try_from(us).ok()).unwrap_or(0))
     }
 
     /// The cluster time at which the token ends, if the cluster stays on.
-    pub fn ends_us(&self, now: Now) -> u64 {
-        now.clock_us + self.expires_us.saturating_sub(self.clock_us(now))
+    pub fn expiry_us(&self, now: Now) -> u64 {
+        now.clock_us + self.expires_us.saturating_sub(self.effective_clock_us(now))
     }
 
     /// Makes the token end with the token `parent`, too.
-    pub fn tie_to(&mut self, parent: &str) {
-        self.id = format!("{}{TIE}{}", root(parent), self.id);
+    pub fn link_to_parent(&mut self, parent: &str) {
+        self.id = format!("{}{ID_SEPARATOR}{}", root_id(parent), self.id);
     }
 
     /// Whether the token counts with this key: a session only with its own, any other with none.
-    pub fn counts_with(&self, key: Option<&str>, now: Now) -> bool {
+    pub fn is_valid_with(&self, key: Option<&str>, now: Now) -> bool {
         self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(one_time_hash).as_ref()
-            && self.bound.as_ref().is_none_or(|bound| self.clock_us(now) < bound.idle_us)
+            && self.bound.as_ref().is_none_or(|bound| self.effective_clock_us(now) < bound.idle_us)
     }
 }
 
 /// The id of the login that a token was made from, or else its own.
-fn root(id: &str) -> &str {
-    id.split_once(TIE).map_or(id, |(root, _)| root)
+fn root_id(id: &str) -> &str {
+    id.split_once(ID_SEPARATOR).map_or(id, |(root, _)| root)
 }
 
 /// Whether a token was ended, or the login that it was made from.
-pub fn is_ended(state: &State, id: &str) -> bool {
-    state.revoked.contains_key(id) || state.revoked.contains_key(root(id))
+pub fn is_revoked(state: &State, id: &str) -> bool {
+    state.revoked.contains_key(id) || state.revoked.contains_key(root_id(id))
 }
 
 /// An invalid token. A client sees all of these as 401.
@@ -125,13 +125,13 @@ pub enum TokenError {
     Expired,
     /// The user was deleted, or his password, rights or login changed.
     #[error("the user has changed since it was issued")]
-    Changed,
+    UserChanged,
     /// It was ended by `user_logout`.
     #[error("it was ended")]
-    Ended,
+    Revoked,
     /// A node was removed since: it could make tokens of this key.
     #[error("the cluster's key was changed since it was issued")]
-    Rotated,
+    KeyRotated,
     /// It cannot be issued.
     #[error("a token cannot be issued")]
     Issue(#[source] KeyError),
@@ -159,17 +159,17 @@ pub fn issue(
     let expires_us = now.clock_us.saturating_add(ttl_s * 1_000_000);
     let claims = Claims::new(user, credential_revision, expires_us, now, feature_level)
         .map_err(TokenError::Issue)?;
-    Ok((write(keys, &claims).map_err(TokenError::Issue)?, claims))
+    Ok((encode_token(keys, &claims).map_err(TokenError::Issue)?, claims))
 }
 
 /// The token with these claims.
 ///
 /// # Errors
 /// The key cannot sign.
-pub fn write(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String>, KeyError> {
+pub fn encode_token(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String>, KeyError> {
     let payload = serde_json::to_vec(claims).map_err(|_| KeyError::Crypto("write a token"))?;
-    let signed = format!("{PREFIX}{}.{}", keys.newest(), BASE64.encode(payload));
-    let mac = keys.token_mac(keys.newest(), &signed)?;
+    let signed = format!("{PREFIX}{}.{}", keys.newest_number(), BASE64.encode(payload));
+    let mac = keys.token_mac(keys.newest_number(), &signed)?;
     Ok(Secret::new(format!("{signed}.{}", BASE64.encode(mac))))
 }
 
@@ -177,11 +177,11 @@ pub fn write(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String>, KeyE
 ///
 /// # Errors
 /// [`TokenError::Foreign`].
-pub fn read(keys: &ClusterKeys, token: &str) -> Result<Claims, TokenError> {
-    read_if_ours(keys, token).ok_or(TokenError::Foreign)
+pub fn decode_token(keys: &ClusterKeys, token: &str) -> Result<Claims, TokenError> {
+    try_decode(keys, token).ok_or(TokenError::Foreign)
 }
 
-fn read_if_ours(keys: &ClusterKeys, token: &str) -> Option<Claims> {
+fn try_decode(keys: &ClusterKeys, token: &str) -> Option<Claims> {
     if token.len() > TOKEN_BYTES_MAX {
         return None;
     }
@@ -189,7 +189,7 @@ fn read_if_ours(keys: &ClusterKeys, token: &str) -> Option<Claims> {
     let (number, payload) = signed.strip_prefix(PREFIX)?.split_once('.')?;
     let mac = BASE64.decode(mac).ok()?;
     // Nothing of the payload is looked at before the mac has been found right.
-    if !keys.token_mac_fits(parse_number(number)?, signed, &mac) {
+    if !keys.verify_token_mac(parse_number(number)?, signed, &mac) {
         return None;
     }
     serde_json::from_slice(&BASE64.decode(payload).ok()?).ok()
@@ -207,19 +207,20 @@ pub fn verify(
     token: &str,
     now: Now,
     credential_revision: impl FnOnce(&str) -> Option<u64>,
-    is_ended: impl FnOnce(&str) -> bool,
+    is_revoked: impl FnOnce(&str) -> bool,
 ) -> Result<Claims, TokenError> {
-    let claims = read(keys, token)?;
+    let claims = decode_token(keys, token)?;
     let number = token.strip_prefix(PREFIX).and_then(|rest| rest.split_once('.'));
-    if number.and_then(|(number, _)| parse_number(number)).is_none_or(|n| n < keys.newest()) {
-        return Err(TokenError::Rotated);
+    if number.and_then(|(number, _)| parse_number(number)).is_none_or(|n| n < keys.newest_number())
+    {
+        return Err(TokenError::KeyRotated);
     }
-    if claims.clock_us(now) >= claims.expires_us {
+    if claims.effective_clock_us(now) >= claims.expires_us {
         Err(TokenError::Expired)
     } else if credential_revision(&claims.user) != Some(claims.credential_revision) {
-        Err(TokenError::Changed)
-    } else if is_ended(&claims.id) {
-        Err(TokenError::Ended)
+        Err(TokenError::UserChanged)
+    } else if is_revoked(&claims.id) {
+        Err(TokenError::Revoked)
     } else {
         Ok(claims)
     }
@@ -261,10 +262,10 @@ mod tests {
         let after = |off_us| verify(&keys, token.expose(), at(NOW, off_us), |_| Some(3), |_| false);
         assert!(after(9_999_999).is_ok());
         assert!(matches!(after(10_000_000), Err(TokenError::Expired)));
-        assert_eq!(claims.ends_us(at(NOW, 4_000_000)), NOW + 6_000_000);
-        claims.bound = Some(Bound::new("key", NOW + 1_000_000));
-        assert!(claims.counts_with(Some("key"), at(NOW, 999_999)));
-        assert!(!claims.counts_with(Some("key"), at(NOW, 1_000_000)));
+        assert_eq!(claims.expiry_us(at(NOW, 4_000_000)), NOW + 6_000_000);
+        claims.bound = Some(BrowserBinding::new("key", NOW + 1_000_000));
+        assert!(claims.is_valid_with(Some("key"), at(NOW, 999_999)));
+        assert!(!claims.is_valid_with(Some("key"), at(NOW, 1_000_000)));
     }
 
     #[test]
@@ -274,13 +275,13 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_an_older_key_or_another_cluster_is_none() {
+    fn a_token_of_an_older_key_or_another_cluster_is_rejected() {
         let old = keys();
         let (token, claims) = issue(&old, "alice", 3, NOW, None).expect("issued");
         let new = old.rotated().unwrap_or_else(|e| panic!("{e}"));
         assert!(check(&old, token.expose(), NOW).is_ok());
-        assert!(matches!(check(&new, token.expose(), NOW), Err(TokenError::Rotated)));
-        assert_eq!(read(&new, token.expose()).ok(), Some(claims), "it can be ended");
+        assert!(matches!(check(&new, token.expose(), NOW), Err(TokenError::KeyRotated)));
+        assert_eq!(decode_token(&new, token.expose()).ok(), Some(claims), "it can be ended");
         assert!(matches!(check(&keys(), token.expose(), NOW), Err(TokenError::Foreign)));
         let (newer, _) = issue(&new, "alice", 3, NOW, None).expect("issued");
         assert!(check(&new, newer.expose(), NOW).is_ok());
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_its_time_and_no_longer() {
+    fn a_token_expires_after_its_lifetime() {
         let keys = keys();
         let (token, claims) = issue(&keys, "alice", 3, NOW, Some(10)).expect("issued");
         let token = token.expose();
@@ -307,16 +308,16 @@ mod tests {
     }
 
     #[test]
-    fn a_token_dies_with_a_change_of_the_user_or_its_own_end() {
+    fn a_user_change_or_a_revocation_invalidates_a_token() {
         let keys = keys();
         let (token, claims) = issue(&keys, "alice", 3, NOW, None).expect("issued");
-        let with = |revision: Option<u64>, ended: bool| {
+        let verify_with = |revision: Option<u64>, ended: bool| {
             verify(&keys, token.expose(), at(NOW, 0), |_| revision, |id| ended && id == claims.id)
         };
-        assert!(with(Some(3), false).is_ok());
-        assert!(matches!(with(Some(4), false), Err(TokenError::Changed)));
-        assert!(matches!(with(None, false), Err(TokenError::Changed)));
-        assert!(matches!(with(Some(3), true), Err(TokenError::Ended)));
+        assert!(verify_with(Some(3), false).is_ok());
+        assert!(matches!(verify_with(Some(4), false), Err(TokenError::UserChanged)));
+        assert!(matches!(verify_with(None, false), Err(TokenError::UserChanged)));
+        assert!(matches!(verify_with(Some(3), true), Err(TokenError::Revoked)));
     }
 
     #[test]
@@ -346,15 +347,15 @@ mod tests {
         let keys = keys();
         let signed = "tb1.1.e30";
         let secret = keys.derive("x", "y", "1.z").unwrap_or_else(|e| panic!("{e}"));
-        assert!(read(&keys, &format!("{signed}.{}", secret.expose())).is_err());
+        assert!(decode_token(&keys, &format!("{signed}.{}", secret.expose())).is_err());
     }
 
     proptest! {
         #[test]
         fn no_text_makes_read_panic(text in "(tb1\\.)?[0-9.A-Za-z_-]{0,120}", any in ".{0,50}") {
             let keys = keys();
-            prop_assert!(read(&keys, &text).is_err());
-            prop_assert!(read(&keys, &any).is_err());
+            prop_assert!(decode_token(&keys, &text).is_err());
+            prop_assert!(decode_token(&keys, &any).is_err());
         }
     }
 }

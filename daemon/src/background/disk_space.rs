@@ -7,22 +7,22 @@ use std::time::Duration;
 
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// Pause before a snapshot that could not be written is tried again.
-const SNAPSHOT_AGAIN: Duration = Duration::from_secs(10);
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
 pub async fn watch(engine: Arc<Engine>) {
     loop {
         let disk = engine.settings.load().disk.clone();
-        let given_back = engine.space.measure(&disk);
-        engine.metrics.short_of_room.store(!engine.space.is_enough(), Ordering::Relaxed);
-        let missing = engine.metrics.snapshot_missing.tried();
-        if given_back || missing.is_some_and(|ago| ago >= SNAPSHOT_AGAIN) {
+        let reserve_released = engine.space.measure(&disk);
+        engine.metrics.low_disk_space.store(!engine.space.has_enough_space(), Ordering::Relaxed);
+        let missing = engine.metrics.snapshot_missing.since_failure();
+        if reserve_released || missing.is_some_and(|ago| ago >= SNAPSHOT_RETRY_DELAY) {
             // The log before a snapshot can go.
             engine.proposer.take_snapshot();
         }
-        if given_back {
+        if reserve_released {
             // A node with free disk space should be the master.
-            engine.proposer.transfer(None);
+            engine.proposer.transfer_leadership(None);
         }
         tokio::select! {
             () = tokio::time::sleep(MEASURE_EVERY) => {}

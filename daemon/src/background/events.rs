@@ -1,7 +1,7 @@
 //! Records events for clock steps, lasting problems and changes of leadership.
 
 use super::health::{Problem, problems};
-use super::leadership_events::{LeadershipTracker, clock_step};
+use super::leadership_events::{LeadershipTracker, clock_step_event};
 use super::observations;
 use crate::engine::Engine;
 use crate::local::clock::wall_now;
@@ -24,14 +24,14 @@ const SOLVED_AFTER: Duration = Duration::from_secs(60);
 
 /// Looks until the node stops.
 pub async fn watch(engine: Arc<Engine>) {
-    let (mut leadership, mut troubles) = (LeadershipTracker::default(), Troubles::default());
-    let (mut role, mut clock) = (engine.role.clone(), Clock::new());
+    let (mut leadership, mut tracker) = (LeadershipTracker::default(), ProblemTracker::default());
+    let (mut role, mut clock) = (engine.role.clone(), ClockStepDetector::new());
     let (mut touched, mut touching) =
         (Instant::now(), tokio::task::spawn_blocking(last_run::touch));
     loop {
         role.mark_unchanged();
-        if let Some(step_us) = clock.step().filter(|_| engine.is_master()) {
-            observations::event(&engine, clock_step(&engine, step_us));
+        if let Some(step_us) = clock.detect_step().filter(|_| engine.is_master()) {
+            observations::spool_event(&engine, clock_step_event(&engine, step_us));
         }
         leadership.step(&engine).await;
         // A disk that hangs must keep neither this task nor more than one thread.
@@ -39,17 +39,18 @@ pub async fn watch(engine: Arc<Engine>) {
             (touched, touching) = (Instant::now(), tokio::task::spawn_blocking(last_run::touch));
         }
         // Silent members have events of their own.
-        let is_own = |one: &Problem| one.key != "silent" && (engine.is_master() || !one.of_all);
-        let now = problems(&engine).into_iter().filter(is_own);
-        for seen in troubles.look(Instant::now(), now.collect()) {
-            observations::event(
+        let is_own =
+            |one: &Problem| one.key != "silent" && (engine.is_master() || !one.is_cluster_wide);
+        let current = problems(&engine).into_iter().filter(is_own);
+        for event in tracker.update(Instant::now(), current.collect()) {
+            observations::spool_event(
                 &engine,
-                ObservedEvent { node: Some(engine.identity.node_id), ..seen },
+                ObservedEvent { node: Some(engine.identity.node_id), ..event },
             );
         }
-        let is_new = leadership.is_about_to_lead();
+        let is_about_to_lead = leadership.is_about_to_lead();
         tokio::select! {
-            () = tokio::time::sleep(if is_new { POLL_SOON } else { POLL_INTERVAL }) => {}
+            () = tokio::time::sleep(if is_about_to_lead { POLL_SOON } else { POLL_INTERVAL }) => {}
             // A leadership may end before the next poll.
             _ = role.changed() => {}
             () = engine.stop.cancelled() => return,
@@ -58,19 +59,19 @@ pub async fn watch(engine: Arc<Engine>) {
 }
 
 /// The wall clock beside the monotonic one.
-struct Clock {
+struct ClockStepDetector {
     wall: Time,
     at: Instant,
 }
 
-impl Clock {
-    fn new() -> Clock {
-        Clock { wall: wall_now(), at: Instant::now() }
+impl ClockStepDetector {
+    fn new() -> ClockStepDetector {
+        ClockStepDetector { wall: wall_now(), at: Instant::now() }
     }
 
     /// By how much the wall clock was set since the last look.
-    fn step(&mut self) -> Option<i64> {
-        let before = std::mem::replace(self, Clock::new());
+    fn detect_step(&mut self) -> Option<i64> {
+        let before = std::mem::replace(self, ClockStepDetector::new());
         let passed_us = i64::try_from((self.at - before.at).as_micros()).unwrap_or(i64::MAX);
         let step_us = self.wall.0.saturating_sub(before.wall.0).saturating_sub(passed_us);
         (step_us.abs() > CLOCK_SLACK_US).then_some(step_us)
@@ -78,46 +79,51 @@ impl Clock {
 }
 
 /// A problem that is or was there.
-struct Trouble {
+struct TrackedProblem {
     since: Instant,
     /// When it was last there.
-    last: Instant,
+    last_present: Instant,
     text: String,
     is_reported: bool,
 }
 
 /// The problems of this node by their keys: their wording may change while they last.
 #[derive(Default)]
-struct Troubles(BTreeMap<&'static str, Trouble>);
+struct ProblemTracker(BTreeMap<&'static str, TrackedProblem>);
 
-impl Troubles {
+impl ProblemTracker {
     /// Compares the present problems with the earlier ones, and returns the events to record.
-    fn look(&mut self, now: Instant, problems: Vec<Problem>) -> Vec<ObservedEvent> {
-        let mut seen = Vec::new();
-        let mut told = |event: &str, key: &str, text: &str| {
+    fn update(&mut self, now: Instant, problems: Vec<Problem>) -> Vec<ObservedEvent> {
+        let mut events = Vec::new();
+        let mut emit = |event: &str, key: &str, text: &str| {
             let (event, reason, text) = (event.to_owned(), Some(key.to_owned()), text.to_owned());
             let (text, time) = (Some(text), wall_now());
-            seen.push(ObservedEvent { event, reason, text, time, ..ObservedEvent::default() });
+            events.push(ObservedEvent { event, reason, text, time, ..ObservedEvent::default() });
         };
         for Problem { key, text, .. } in problems {
-            let new = Trouble { since: now, last: now, text: text.clone(), is_reported: false };
+            let new = TrackedProblem {
+                since: now,
+                last_present: now,
+                text: text.clone(),
+                is_reported: false,
+            };
             let trouble = self.0.entry(key).or_insert(new);
-            (trouble.last, trouble.text) = (now, text);
+            (trouble.last_present, trouble.text) = (now, text);
             if !trouble.is_reported && now - trouble.since >= PROBLEM_AFTER {
                 trouble.is_reported = true;
-                told("problem", key, &trouble.text);
+                emit("problem", key, &trouble.text);
             }
         }
         self.0.retain(|key, trouble| {
             // A problem that was never recorded is dropped at once.
-            let is_over =
-                now > trouble.last && (!trouble.is_reported || now - trouble.last >= SOLVED_AFTER);
+            let is_over = now > trouble.last_present
+                && (!trouble.is_reported || now - trouble.last_present >= SOLVED_AFTER);
             if is_over && trouble.is_reported {
-                told("solved", key, &trouble.text);
+                emit("solved", key, &trouble.text);
             }
             !is_over
         });
-        seen
+        events
     }
 }
 
@@ -126,26 +132,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_is_told_when_it_lasts_and_solved_when_it_stays_away() {
-        let (mut troubles, begin) = (Troubles::default(), Instant::now());
-        let mut look = |seconds: u64, text: &[&str]| -> Vec<String> {
-            let problem =
-                |text: &&str| Problem { key: "disk", text: (*text).to_owned(), of_all: false };
+    fn a_lasting_problem_is_reported_and_later_solved() {
+        let (mut troubles, begin) = (ProblemTracker::default(), Instant::now());
+        let mut poll = |seconds: u64, text: &[&str]| -> Vec<String> {
+            let problem = |text: &&str| Problem {
+                key: "disk",
+                text: (*text).to_owned(),
+                is_cluster_wide: false,
+            };
             let now = begin + Duration::from_secs(seconds);
-            let seen = troubles.look(now, text.iter().map(problem).collect());
-            seen.into_iter().map(|one| format!("{} {}", one.event, one.text.unwrap())).collect()
+            let events = troubles.update(now, text.iter().map(problem).collect());
+            events.into_iter().map(|one| format!("{} {}", one.event, one.text.unwrap())).collect()
         };
         let none: Vec<String> = Vec::new();
-        assert_eq!(look(0, &["1 s"]), none);
-        assert_eq!(look(5, &[]), none, "it was short, and begins anew");
-        assert_eq!(look(6, &["1 s"]), none);
-        assert_eq!(look(15, &["9 s"]), none);
-        assert_eq!(look(16, &["10 s"]), ["problem 10 s"]);
-        assert_eq!(look(30, &["24 s"]), none, "once");
-        assert_eq!(look(60, &[]), none, "it may come back");
-        assert_eq!(look(70, &["1 s"]), none);
-        assert_eq!(look(129, &[]), none);
-        assert_eq!(look(130, &[]), ["solved 1 s"]);
-        assert_eq!(look(131, &[]), none);
+        assert_eq!(poll(0, &["1 s"]), none);
+        assert_eq!(poll(5, &[]), none, "it was short, and begins anew");
+        assert_eq!(poll(6, &["1 s"]), none);
+        assert_eq!(poll(15, &["9 s"]), none);
+        assert_eq!(poll(16, &["10 s"]), ["problem 10 s"]);
+        assert_eq!(poll(30, &["24 s"]), none, "once");
+        assert_eq!(poll(60, &[]), none, "it may come back");
+        assert_eq!(poll(70, &["1 s"]), none);
+        assert_eq!(poll(129, &[]), none);
+        assert_eq!(poll(130, &[]), ["solved 1 s"]);
+        assert_eq!(poll(131, &[]), none);
     }
 }

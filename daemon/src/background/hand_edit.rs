@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path as FilePath;
 use tiebeam_core::Path;
-use tiebeam_core::notice::{NAME_BYTES_MAX, PATHS_MAX};
+use tiebeam_core::node_notice::{NAME_BYTES_MAX, PATHS_MAX};
 use tiebeam_proto::yaml;
 
 /// An edited file is read up to this size. A full configuration has about half of it as YAML.
@@ -24,11 +24,21 @@ pub fn changed_paths(folder: &FilePath, edited: &FilePath) -> Option<Vec<String>
     let published = read(&folder.join(format!("cluster-{revision}.yaml")))?;
     let value = |text: &str| yaml::read(text).ok()??.to_value().ok();
     let mut paths = Vec::new();
-    collect(&Path::root(), value(&published).as_ref(), Some(&value(&text)?), &mut paths);
+    collect_changed_paths(
+        &Path::root(),
+        value(&published).as_ref(),
+        Some(&value(&text)?),
+        &mut paths,
+    );
     Some(paths)
 }
 
-fn collect(at: &Path, old: Option<&Value>, new: Option<&Value>, paths: &mut Vec<String>) {
+fn collect_changed_paths(
+    at: &Path,
+    old: Option<&Value>,
+    new: Option<&Value>,
+    paths: &mut Vec<String>,
+) {
     if old == new || paths.len() == PATHS_MAX {
         return;
     }
@@ -40,18 +50,18 @@ fn collect(at: &Path, old: Option<&Value>, new: Option<&Value>, paths: &mut Vec<
         return;
     };
     for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-        collect(&at.child(name), old.get(name), new.get(name), paths);
+        collect_changed_paths(&at.child(name), old.get(name), new.get(name), paths);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     #[test]
     fn changed_added_and_removed_paths_are_named() {
-        let folder = Folder::new();
+        let folder = ScratchFolder::new();
         let edited = folder.path().join("edited-1.yaml");
         let published = "# revision: 4\napp:\n  a: 1\n  b: 2\n  same: 3\n";
         std::fs::write(folder.path().join("cluster-4.yaml"), published).unwrap();

@@ -1,9 +1,9 @@
 //! Replicates firmware files. It fetches those that the configuration names, and deletes the
 //! others.
 
-use crate::cluster::rpc::{self, ANSWER_WAIT};
+use crate::cluster::rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::Engine;
-use crate::local::keys::cluster::random;
+use crate::local::keys::cluster_key::random_bytes;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub const PIECE_BYTES: u64 = 4 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Two hundred child jobs may request the same file at once.
-static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+static FETCH_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Works on the depot, off the async threads.
 pub async fn with_image_store<T: Send + 'static>(
@@ -30,15 +30,15 @@ pub async fn with_image_store<T: Send + 'static>(
 }
 
 /// A new inbox.
-pub async fn inbox(engine: &Engine) -> io::Result<StagingDir> {
-    let name = hex(&random::<8>().map_err(io::Error::other)?);
+pub async fn new_staging_dir(engine: &Engine) -> io::Result<StagingDir> {
+    let name = hex(&random_bytes::<8>().map_err(io::Error::other)?);
     with_image_store(engine, move |image_store| image_store.staging_dir(&name)).await
 }
 
 /// Makes sure that this member has a file whole.
 pub async fn ensure_local(engine: &Engine, file: &ImageFile) -> io::Result<()> {
-    let (_turn, digest) = (TURN.lock().await, file.sha256.clone());
-    if with_image_store(engine, move |image_store| Ok(image_store.has(&digest))).await? {
+    let (_guard, digest) = (FETCH_LOCK.lock().await, file.sha256.clone());
+    if with_image_store(engine, move |image_store| Ok(image_store.has_intact(&digest))).await? {
         return Ok(());
     }
     let (settings, state) = (engine.settings.load_full(), engine.applied.state());
@@ -47,36 +47,36 @@ pub async fn ensure_local(engine: &Engine, file: &ImageFile) -> io::Result<()> {
     {
         return Err(io::Error::other("this member keeps no images"));
     }
-    if !engine.space.is_enough()
-        || engine.space.bytes().0 < file.bytes + settings.disk.free_bytes_min.0
+    if !engine.space.has_enough_space()
+        || engine.space.free_and_total().0 < file.bytes + settings.disk.free_bytes_min.0
     {
         return Err(io::Error::other("the disk is nearly full"));
     }
     let mut fetched = Err(io::Error::other("no member has the file"));
-    for member in engine.cluster.others() {
+    for member in engine.cluster.other_members() {
         if fetched.is_err() {
-            fetched = fetch(engine, member, file).await;
+            fetched = fetch_image(engine, member, file).await;
         }
     }
     fetched
 }
 
-async fn fetch(engine: &Engine, member: u64, file: &ImageFile) -> io::Result<()> {
-    let (inbox, digest) = (inbox(engine).await?, file.sha256.clone());
+async fn fetch_image(engine: &Engine, member: u64, file: &ImageFile) -> io::Result<()> {
+    let (staging, digest) = (new_staging_dir(engine).await?, file.sha256.clone());
     if !tiebeamd_store::blobs::is_digest(&digest) {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    let mut copy = tokio::fs::File::create(inbox.0.join(&digest)).await?;
+    let mut copy = tokio::fs::File::create(staging.0.join(&digest)).await?;
     for at in (0..file.bytes).step_by(PIECE_BYTES as usize) {
         let piece = engine.cluster.request_peer(
             member,
             rpc::get(format!("/image/{digest}/{at}")),
-            ANSWER_WAIT,
+            RESPONSE_TIMEOUT,
         );
         copy.write_all(&piece.await.map_err(io::Error::other)?).await?;
     }
     copy.flush().await?;
-    with_image_store(engine, move |image_store| image_store.take(&inbox, &digest)).await
+    with_image_store(engine, move |image_store| image_store.commit_staged(&staging, &digest)).await
 }
 
 /// Looks after the copies until the node stops.
@@ -85,15 +85,15 @@ pub async fn run(engine: Arc<Engine>) {
         if !engine.cluster.is_caught_up() {
             continue;
         }
-        let mut named = BTreeSet::new();
+        let mut referenced = BTreeSet::new();
         for (image, about) in images(&engine.applied.state().config) {
             if let Err(error) = ensure_local(&engine, &about.file).await {
                 tracing::debug!(image, %error, "no copy of an image is here");
             }
-            named.insert(about.file.sha256);
+            referenced.insert(about.file.sha256);
         }
         if let Err(error) = with_image_store(&engine, move |image_store| {
-            image_store.sweep(&named, SystemTime::now())
+            image_store.sweep(&referenced, SystemTime::now())
         })
         .await
         {

@@ -1,7 +1,7 @@
 //! Records elections and member failures as events. Every node tracks them, so that the next master
 //! can continue.
 
-use super::members::reconcile::facts_of;
+use super::members::reconcile::request_facts;
 use super::observations;
 use crate::engine::Engine;
 use crate::local::clock::wall_now;
@@ -17,9 +17,9 @@ const SILENT_AFTER: Duration = Duration::from_secs(5);
 const CLOCK_WAIT: Duration = Duration::from_millis(500);
 
 /// A member that is not there.
-struct Absence {
+struct MemberOutage {
     /// When this node began to miss the member.
-    missed: Instant,
+    noticed_at: Instant,
     /// When the member was last heard.
     since: Time,
     /// Whether the event `silent` is behind us.
@@ -34,17 +34,17 @@ pub struct LeadershipTracker {
     /// The time at which this node won an election that it has not recorded yet.
     elected: Option<Time>,
     /// The last entry that was applied at the look before: news since then came after that entry.
-    after: u64,
+    last_applied: u64,
     /// The raft id of the last leader.
-    before: Option<u64>,
+    last_leader: Option<u64>,
     /// By raft id.
-    absent: BTreeMap<u64, Absence>,
+    outages: BTreeMap<u64, MemberOutage>,
 }
 
-fn event(word: &str, member: u64, reason: impl ToString, text: String) -> ObservedEvent {
+fn member_event(kind: &str, member: u64, reason: impl ToString, text: String) -> ObservedEvent {
     let (node, reason) = (Some(RaftId(member).node()), Some(reason.to_string()));
     ObservedEvent {
-        event: word.to_owned(),
+        event: kind.to_owned(),
         node,
         reason,
         text: Some(text),
@@ -54,14 +54,15 @@ fn event(word: &str, member: u64, reason: impl ToString, text: String) -> Observ
 }
 
 /// The event that the master's clock shows another time from now on.
-pub fn clock_step(engine: &Engine, step_us: i64) -> ObservedEvent {
-    let (way, seconds) = (if step_us > 0 { "ahead" } else { "back" }, rounded_s(step_us).abs());
-    let text = format!("the master's clock was set {way} by {seconds} s");
-    event("clock_step", engine.cluster.raft_id, step_us, text)
+pub fn clock_step_event(engine: &Engine, step_us: i64) -> ObservedEvent {
+    let (direction, seconds) =
+        (if step_us > 0 { "ahead" } else { "back" }, rounded_s(step_us).abs());
+    let text = format!("the master's clock was set {direction} by {seconds} s");
+    member_event("clock_step", engine.cluster.raft_id, step_us, text)
 }
 
 /// The time since this process last heard from a member.
-fn silence(engine: &Engine, member: u64) -> Duration {
+fn time_since_contact(engine: &Engine, member: u64) -> Duration {
     engine.cluster.since_last_contact(member).unwrap_or(engine.started.elapsed())
 }
 
@@ -83,60 +84,65 @@ impl LeadershipTracker {
         }
         if let Some(elected) = self.elected.take() {
             self.term = role.term;
-            self.report_election(engine, role.was_handed, elected).await;
+            self.report_election(engine, role.was_transferred, elected).await;
         }
         if is_master {
-            for (member, words) in engine.cluster.words.take_failed() {
-                let stopped = event("stopped", member, "failed", words.why);
-                observations::event_after(
+            for (member, stop_reason) in engine.cluster.stop_notices.take_failed() {
+                let stopped = member_event("stopped", member, "failed", stop_reason.why);
+                observations::spool_event_after(
                     engine,
-                    self.after,
-                    ObservedEvent { time: words.time, ..stopped },
+                    self.last_applied,
+                    ObservedEvent { time: stop_reason.time, ..stopped },
                 );
             }
         }
-        for seen in self.absences(engine).into_iter().filter(|_| is_master) {
-            observations::event(engine, seen);
+        for event in self.outage_events(engine).into_iter().filter(|_| is_master) {
+            observations::spool_event(engine, event);
         }
-        engine.cluster.words.forget_outlived(|member| silence(engine, member));
-        (self.before, self.after) = (role.leader, applied);
+        engine.cluster.stop_notices.remove_stale(|member| time_since_contact(engine, member));
+        (self.last_leader, self.last_applied) = (role.leader, applied);
     }
 
     async fn report_election(&mut self, engine: &Engine, was_handed: bool, time: Time) {
         let (cluster, applied) = (&engine.cluster, engine.applied.state().applied);
-        let (reason, text) = self.why_it_leads(engine, was_handed);
-        let before = self.before.filter(|before| *before != cluster.raft_id);
+        let (reason, text) = self.election_reason(engine, was_handed);
+        let before = self.last_leader.filter(|before| *before != cluster.raft_id);
         let other = before.map(|before| RaftId(before).node());
         let master =
-            ObservedEvent { other, time, ..event("master", cluster.raft_id, reason, text) };
-        observations::event_after(engine, self.after, master);
+            ObservedEvent { other, time, ..member_event("master", cluster.raft_id, reason, text) };
+        observations::spool_event_after(engine, self.last_applied, master);
         let Some((before, node)) = before.zip(other) else { return };
         if reason == "silent" {
-            self.failure(engine, before);
+            self.track_outage(engine, before);
         }
         // The last note of that clock may be seconds old, and the clock set since.
-        if let Ok(Ok(facts)) = tokio::time::timeout(CLOCK_WAIT, facts_of(cluster, before)).await {
-            facts["wall_us"].as_i64().into_iter().for_each(|us| cluster.clocks.note(node, us));
+        if let Ok(Ok(facts)) =
+            tokio::time::timeout(CLOCK_WAIT, request_facts(cluster, before)).await
+        {
+            facts["wall_us"]
+                .as_i64()
+                .into_iter()
+                .for_each(|us| cluster.clocks.record_reading(node, us));
         }
         if let Some(step_us) = cluster.clocks.ahead_of(node).filter(|us| us.abs() > CLOCK_SLACK_US)
         {
-            observations::event_after(
+            observations::spool_event_after(
                 engine,
                 applied,
-                ObservedEvent { time, ..clock_step(engine, step_us) },
+                ObservedEvent { time, ..clock_step_event(engine, step_us) },
             );
         }
     }
 
-    fn why_it_leads(&self, engine: &Engine, was_handed: bool) -> (&'static str, String) {
+    fn election_reason(&self, engine: &Engine, was_handed: bool) -> (&'static str, String) {
         let cluster = &engine.cluster;
-        let before = match self.before {
+        let before = match self.last_leader {
             None => return ("started", "elected after its start".to_owned()),
             Some(own) if own == cluster.raft_id => return ("again", "elected again".to_owned()),
             Some(before) => before,
         };
         let name = format!("node {}", RaftId(before).node());
-        match cluster.words.of(before) {
+        match cluster.stop_notices.get(before) {
             Some(words) if words.why.is_empty() => ("stopped", format!("{name} was stopped")),
             Some(words) => ("failed", format!("{name} stopped: {}", words.why)),
             None if cluster.has_left(before) => ("stopped", format!("{name} was stopped")),
@@ -145,32 +151,37 @@ impl LeadershipTracker {
         }
     }
 
-    fn failure(&mut self, engine: &Engine, member: u64) -> &mut Absence {
-        let silent_us = i64::try_from(silence(engine, member).as_micros()).unwrap_or(0);
+    fn track_outage(&mut self, engine: &Engine, member: u64) -> &mut MemberOutage {
+        let silent_us = i64::try_from(time_since_contact(engine, member).as_micros()).unwrap_or(0);
         let since = Time(wall_now().0 - silent_us);
-        self.absent.entry(member).or_insert(Absence {
-            missed: Instant::now(),
+        self.outages.entry(member).or_insert(MemberOutage {
+            noticed_at: Instant::now(),
             since,
             is_reported: false,
         })
     }
 
     /// The events `silent` and `back` since the last look.
-    fn absences(&mut self, engine: &Engine) -> Vec<ObservedEvent> {
+    fn outage_events(&mut self, engine: &Engine) -> Vec<ObservedEvent> {
         let (state, cluster, mut events) = (engine.applied.state(), &engine.cluster, Vec::new());
-        self.absent.retain(|member, _| state.member_of(*member).is_some());
+        self.outages.retain(|member, _| state.member_by_raft_id(*member).is_some());
         let members = state.members.values().filter(|member| !member.joining);
         for member in members.map(|member| member.raft_id).filter(|id| *id != cluster.raft_id) {
-            let silence = silence(engine, member);
+            let silence = time_since_contact(engine, member);
             let is_back =
-                self.absent.get(&member).is_some_and(|one| silence < one.missed.elapsed());
-            if is_back && let Some(Absence { since, .. }) = self.absent.remove(&member) {
+                self.outages.get(&member).is_some_and(|one| silence < one.noticed_at.elapsed());
+            if is_back && let Some(MemberOutage { since, .. }) = self.outages.remove(&member) {
                 let seconds = rounded_s(wall_now().0 - since.0).max(0);
-                events.push(event("back", member, seconds, format!("silent for {seconds} s")));
+                events.push(member_event(
+                    "back",
+                    member,
+                    seconds,
+                    format!("silent for {seconds} s"),
+                ));
             } else if silence >= SILENT_AFTER && !cluster.has_left(member) {
-                let Absence { since, is_reported, .. } = self.failure(engine, member);
+                let MemberOutage { since, is_reported, .. } = self.track_outage(engine, member);
                 if !std::mem::replace(is_reported, true) {
-                    events.push(event(
+                    events.push(member_event(
                         "silent",
                         member,
                         *since,

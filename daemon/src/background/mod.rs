@@ -10,7 +10,7 @@ pub mod health;
 pub mod images;
 mod leadership_events;
 pub mod members;
-pub mod notices;
+pub mod node_notices;
 pub mod observations;
 pub mod outputs;
 pub mod publish;

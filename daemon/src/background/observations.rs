@@ -12,28 +12,28 @@ use tiebeam_core::observation::{Observation, ObservedEvent};
 use tiebeam_core::proposal::Body;
 
 /// Interval for collecting the counts of repeated logins and denials.
-const EVERY: Duration = Duration::from_secs(5);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 /// A fact about access waits this long for others, so that a flood makes few entries.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The retry interval while there is no master.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Longest wait for an entry that is in the log to be applied here.
 const APPLY_WAIT: Duration = Duration::from_secs(5);
 
 /// Spools an event that this node observes now, and wakes the sender.
-pub fn event(engine: &Engine, seen: ObservedEvent) {
-    event_after(engine, engine.applied.state().applied, seen);
+pub fn spool_event(engine: &Engine, event: ObservedEvent) {
+    spool_event_after(engine, engine.applied.state().applied, event);
 }
 
 /// Spools an event that happened after this node had applied the entry `after`. Below feature level
 /// 3 events wait in the file.
-pub fn event_after(engine: &Engine, after: u64, seen: ObservedEvent) {
-    drop(engine.observations.add(after, vec![Observation::Event(seen)]));
+pub fn spool_event_after(engine: &Engine, after: u64, event: ObservedEvent) {
+    drop(engine.observations.add(after, vec![Observation::Event(event)]));
 }
 
 /// Proposes what waits, until the node stops.
 pub async fn run(engine: Arc<Engine>) {
-    let mut pause = EVERY;
+    let mut pause = FLUSH_INTERVAL;
     loop {
         let access_batch = async {
             engine.observations.access_added().await;
@@ -42,12 +42,12 @@ pub async fn run(engine: Arc<Engine>) {
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = access_batch => {}
-            () = engine.observations.pressing() => {}
+            () = engine.observations.event_added() => {}
             () = engine.stop.cancelled() => return,
         }
-        engine.auth.collect_audit(false);
+        engine.auth.flush_audit(false);
         tokio::select! {
-            is_sent = propose_pending(&engine) => pause = if is_sent { EVERY } else { AGAIN },
+            is_sent = propose_pending(&engine) => pause = if is_sent { FLUSH_INTERVAL } else { RETRY_DELAY },
             () = engine.stop.cancelled() => return,
         }
     }
@@ -55,7 +55,7 @@ pub async fn run(engine: Arc<Engine>) {
 
 /// Proposes all that is left: the node stops. What no master takes stays in the file.
 pub async fn flush(engine: &Engine) {
-    engine.auth.collect_audit(true);
+    engine.auth.flush_audit(true);
     if !propose_pending(engine).await {
         let count = engine.observations.count();
         tracing::info!(count, "there is no master to tell: this is told after the next start");
@@ -68,10 +68,10 @@ async fn propose_pending(engine: &Engine) -> bool {
     loop {
         let state = engine.applied.state();
         if state.feature_level < level::RECORDED {
-            return propose_access(engine).await;
+            return propose_audit_records(engine).await;
         }
-        engine.observations.forget(state.told.get(&own));
-        let Some(batch) = engine.observations.first(own, state.applied) else {
+        engine.observations.acknowledge(state.told.get(&own));
+        let Some(batch) = engine.observations.next_batch(own, state.applied) else {
             return true;
         };
         let (file, last) = (batch.file.clone(), batch.rows.last().map_or(0, |row| row.number));
@@ -79,20 +79,20 @@ async fn propose_pending(engine: &Engine) -> bool {
             return false;
         }
         let mut applied = engine.applied.follow_applied();
-        let has_it = |_: &u64| {
+        let is_applied = |_: &u64| {
             let state = engine.applied.state();
             state.told.get(&own).is_some_and(|mark| mark.file == file && mark.number >= last)
         };
-        if tokio::time::timeout(APPLY_WAIT, applied.wait_for(has_it)).await.is_err() {
+        if tokio::time::timeout(APPLY_WAIT, applied.wait_for(is_applied)).await.is_err() {
             return false;
         }
     }
 }
 
 /// Proposes facts about access to a cluster that takes nothing else yet.
-async fn propose_access(engine: &Engine) -> bool {
+async fn propose_audit_records(engine: &Engine) -> bool {
     loop {
-        let facts_to_send = engine.observations.first_access();
+        let facts_to_send = engine.observations.next_access_batch();
         if facts_to_send.is_empty() {
             return true;
         }
@@ -100,6 +100,6 @@ async fn propose_access(engine: &Engine) -> bool {
         if !propose_via_master(engine, Body::Audit(facts)).await {
             return false;
         }
-        engine.observations.forget_access(&facts_to_send);
+        engine.observations.acknowledge_access(&facts_to_send);
     }
 }

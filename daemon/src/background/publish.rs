@@ -19,14 +19,14 @@ use tiebeam_proto::report;
 use tiebeamd_store::durable;
 
 /// Least time between two files.
-const COALESCE: Duration = Duration::from_millis(100);
+const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// After writing a file the publisher pauses this many times as long, so it uses a twentieth of a
 /// core.
-const PUBLISH_REST: u32 = 19;
+const PAUSE_FACTOR: u32 = 19;
 /// The interval for comparing the file with the published content.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 /// Published and edited files that are kept, each.
-const KEPT: usize = 10;
+const FILES_MAX: usize = 10;
 /// The folder below the data folder.
 pub const FOLDER: &str = "config";
 /// The published file.
@@ -45,14 +45,14 @@ pub enum PublishError {
 /// Caches the rendered children of each section by hash, because most of a configuration is
 /// unchanged in the next revision.
 #[derive(Default)]
-struct Pieces(BTreeMap<(Name, Name), (Hash, String)>);
+struct YamlRenderCache(BTreeMap<(Name, Name), (Hash, String)>);
 
-impl Pieces {
+impl YamlRenderCache {
     /// The lines of one child of a section, indented by two.
-    fn of(&mut self, section: &Name, name: &Name, node: &Node) -> &str {
+    fn get_or_render(&mut self, section: &Name, name: &Name, node: &Node) -> &str {
         let key = (section.clone(), name.clone());
         if self.0.get(&key).is_none_or(|(hash, _)| *hash != node.hash()) {
-            let lines = yaml(name, node.to_value());
+            let lines = render_entry(name, node.to_value());
             let indented = lines.split_inclusive('\n').map(|line| match line {
                 "\n" => line.to_owned(),
                 _ => format!("  {line}"),
@@ -63,7 +63,7 @@ impl Pieces {
     }
 
     /// Forgets what is not in the configuration any more.
-    fn forget(&mut self, root: &MapNode) {
+    fn evict_removed(&mut self, root: &MapNode) {
         self.0.retain(|(section, name), _| {
             let section = root.get(section).and_then(|section| section.as_map());
             section.is_some_and(|section| section.get(name).is_some())
@@ -72,40 +72,41 @@ impl Pieces {
 }
 
 /// A map of one member as YAML.
-fn yaml(name: &str, value: Value) -> String {
+fn render_entry(name: &str, value: Value) -> String {
     jobfile::yaml(&Value::Object([(name.to_owned(), value)].into_iter().collect()))
 }
 
 /// The configuration as YAML, as if it were written in one piece.
-fn body(root: &MapNode, pieces: &mut Pieces) -> String {
+fn render_body(root: &MapNode, cache: &mut YamlRenderCache) -> String {
     if root.is_empty() {
         return "{}\n".to_owned();
     }
     let mut body = String::new();
     for (name, node) in root.iter() {
         let Some(section) = node.as_map().filter(|section| !section.is_empty()) else {
-            body.push_str(&yaml(name, node.to_value()));
+            body.push_str(&render_entry(name, node.to_value()));
             continue;
         };
-        let heading = yaml(name, Value::Object(Default::default()));
+        let heading = render_entry(name, Value::Object(Default::default()));
         body.push_str(heading.trim_end_matches(" {}\n"));
         body.push('\n');
         for (child, node) in section.iter() {
-            body.push_str(pieces.of(name, child, node));
+            body.push_str(cache.get_or_render(name, child, node));
         }
     }
-    pieces.forget(root);
+    cache.evict_removed(root);
     body
 }
 
 /// The file's text for a State.
 pub fn render(state: &State) -> String {
-    render_with(state, &mut Pieces::default())
+    render_cached(state, &mut YamlRenderCache::default())
 }
 
-fn render_with(state: &State, pieces: &mut Pieces) -> String {
+fn render_cached(state: &State, cache: &mut YamlRenderCache) -> String {
     let revision = state.revision;
-    let body = state.config.root().as_map().map_or_else(String::new, |root| body(root, pieces));
+    let body =
+        state.config.root().as_map().map_or_else(String::new, |root| render_body(root, cache));
     let checksum = hex(&Sha256::digest(body.as_bytes()));
     let root = hex(&state.config.hash());
     format!(
@@ -115,18 +116,22 @@ fn render_with(state: &State, pieces: &mut Pieces) -> String {
     )
 }
 
-fn write(folder: &Path, state: &State, pieces: &mut Pieces) -> Result<String, PublishError> {
-    let text = render_with(state, pieces);
+fn write_files(
+    folder: &Path,
+    state: &State,
+    cache: &mut YamlRenderCache,
+) -> Result<String, PublishError> {
+    let text = render_cached(state, cache);
     durable::make_folder(folder, 0o700).map_err(PublishError::Write)?;
-    let kept = folder.join(format!("cluster-{}.yaml", state.revision));
-    durable::replace(&kept, text.as_bytes(), 0o600).map_err(PublishError::Write)?;
+    let revision_file = folder.join(format!("cluster-{}.yaml", state.revision));
+    durable::replace(&revision_file, text.as_bytes(), 0o600).map_err(PublishError::Write)?;
     durable::replace(&folder.join(FILE), text.as_bytes(), 0o600).map_err(PublishError::Write)?;
-    thin_out(folder, "cluster-")?;
+    prune_files(folder, "cluster-")?;
     Ok(text)
 }
 
 /// The files whose names begin with `prefix`, by the number that follows.
-fn numbered(folder: &Path, prefix: &str) -> Result<Vec<(u64, String)>, PublishError> {
+fn list_numbered(folder: &Path, prefix: &str) -> Result<Vec<(u64, String)>, PublishError> {
     let failed = |error| PublishError::Folder(folder.to_owned(), error);
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(failed)? {
@@ -140,10 +145,10 @@ fn numbered(folder: &Path, prefix: &str) -> Result<Vec<(u64, String)>, PublishEr
     Ok(found)
 }
 
-/// Keeps the newest [`KEPT`] of these files.
-fn thin_out(folder: &Path, prefix: &str) -> Result<(), PublishError> {
-    let found = numbered(folder, prefix)?;
-    for (_, name) in found.iter().rev().skip(KEPT) {
+/// Keeps the newest [`FILES_MAX`] of these files.
+fn prune_files(folder: &Path, prefix: &str) -> Result<(), PublishError> {
+    let found = list_numbered(folder, prefix)?;
+    for (_, name) in found.iter().rev().skip(FILES_MAX) {
         let removed = std::fs::remove_file(folder.join(name));
         removed.map_err(|error| PublishError::Folder(folder.to_owned(), error))?;
     }
@@ -152,8 +157,8 @@ fn thin_out(folder: &Path, prefix: &str) -> Result<(), PublishError> {
 
 /// The name for an edit of this time, behind all that are there: after the clock was put back the
 /// newest edit would else be the first to go, and of two in one second one would be lost.
-fn aside_path(folder: &Path, seconds: u64) -> PathBuf {
-    let last = numbered(folder, "edited-").unwrap_or_default().pop();
+fn edit_backup_path(folder: &Path, seconds: u64) -> PathBuf {
+    let last = list_numbered(folder, "edited-").unwrap_or_default().pop();
     let number = last.map_or(seconds, |(last, _)| seconds.max(last.saturating_add(1)));
     folder.join(format!("edited-{number}.yaml"))
 }
@@ -164,27 +169,27 @@ pub async fn publish(engine: Arc<Engine>) {
     // First apply everything that was committed before this process started.
     while !engine.cluster.is_caught_up() {
         tokio::select! {
-            () = tokio::time::sleep(COALESCE) => {}
+            () = tokio::time::sleep(PUBLISH_INTERVAL_MIN) => {}
             () = engine.stop.cancelled() => return,
         }
     }
-    let mut due = engine.applied.due();
+    let mut due = engine.applied.follow_due();
     let mut last: Option<(u64, String)> = None;
-    let pieces = Arc::new(Mutex::new(Pieces::default()));
+    let cache = Arc::new(Mutex::new(YamlRenderCache::default()));
     let mut compare = tokio::time::interval(COMPARE_EVERY);
     loop {
         let state = engine.applied.state();
         if last.as_ref().map(|(revision, _)| *revision) != Some(state.revision) {
             let begun = Instant::now();
-            last = publish_once(&engine, &folder, state, last, &pieces).await;
+            last = publish_once(&engine, &folder, state, last, &cache).await;
             // A large configuration that changes all the time is published less often.
-            tokio::time::sleep(COALESCE.max(begun.elapsed() * PUBLISH_REST)).await;
+            tokio::time::sleep(PUBLISH_INTERVAL_MIN.max(begun.elapsed() * PAUSE_FACTOR)).await;
         }
         tokio::select! {
             _ = due.changed() => {}
             _ = compare.tick() => {
                 if let Some((_, text)) = &last {
-                    compare_file(&engine, &folder, text);
+                    restore_if_changed(&engine, &folder, text);
                 }
             }
             () = engine.stop.cancelled() => return,
@@ -197,22 +202,30 @@ async fn publish_once(
     folder: &Path,
     state: Arc<State>,
     last: Option<(u64, String)>,
-    pieces: &Arc<Mutex<Pieces>>,
+    cache: &Arc<Mutex<YamlRenderCache>>,
 ) -> Option<(u64, String)> {
     // A file that a daemon published is overwritten, and a hand-edited one is saved first.
     let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
     if std::fs::read(folder.join(FILE)).is_ok_and(|file| !is_own(&file) && is_edited(&file)) {
-        keep_aside(engine, folder, last.as_ref().map_or(state.revision, |(revision, _)| *revision));
+        save_hand_edit(
+            engine,
+            folder,
+            last.as_ref().map_or(state.revision, |(revision, _)| *revision),
+        );
     }
-    let (place, shown) = (folder.to_owned(), state.clone());
-    let pieces = pieces.clone();
+    let (directory, snapshot) = (folder.to_owned(), state.clone());
+    let cache = cache.clone();
     let written = tokio::task::spawn_blocking(move || {
-        write(&place, &shown, &mut pieces.lock().unwrap_or_else(PoisonError::into_inner))
+        write_files(
+            &directory,
+            &snapshot,
+            &mut cache.lock().unwrap_or_else(PoisonError::into_inner),
+        )
     })
     .await;
     match written {
         Ok(Ok(text)) => {
-            engine.published.note(state.revision);
+            engine.published.set(state.revision);
             Some((state.revision, text))
         }
         Ok(Err(error)) => {
@@ -233,35 +246,35 @@ fn is_edited(file: &[u8]) -> bool {
     checksum != Some(hex(&Sha256::digest(body)).as_str())
 }
 
-fn compare_file(engine: &Arc<Engine>, folder: &Path, published: &str) {
+fn restore_if_changed(engine: &Arc<Engine>, folder: &Path, published: &str) {
     let file = folder.join(FILE);
     let same = std::fs::read(&file).is_ok_and(|bytes| bytes == published.as_bytes());
     if same {
         return;
     }
-    keep_aside(engine, folder, engine.published.revision());
+    save_hand_edit(engine, folder, engine.published.revision());
     if let Err(error) = durable::replace(&file, published.as_bytes(), 0o600) {
         tracing::error!(error = %report::chain(&error), "config not put back");
     }
 }
 
-fn keep_aside(engine: &Arc<Engine>, folder: &Path, revision: u64) {
+fn save_hand_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
     let seconds = u64::try_from(crate::local::clock::wall_now().0 / 1_000_000).unwrap_or(0);
-    let aside = aside_path(folder, seconds);
+    let backup = edit_backup_path(folder, seconds);
     engine.metrics.hand_edits.inc();
-    let kept = std::fs::rename(folder.join(FILE), &aside);
-    let name = aside.file_name().filter(|_| kept.is_ok());
+    let renamed = std::fs::rename(folder.join(FILE), &backup);
+    let name = backup.file_name().filter(|_| renamed.is_ok());
     let name = name.map(|name| name.to_string_lossy().into_owned());
-    let paths = super::hand_edit::changed_paths(folder, &aside).unwrap_or_default();
-    crate::background::notices::hand_edit(engine, revision, name, paths);
-    match kept {
+    let paths = super::hand_edit::changed_paths(folder, &backup).unwrap_or_default();
+    crate::background::node_notices::report_hand_edit(engine, revision, name, paths);
+    match renamed {
         Ok(()) => tracing::warn!(
-            kept = %aside.display(), revision,
+            kept = %backup.display(), revision,
             "the published configuration was edited by hand; the edit is kept aside"
         ),
         Err(error) => tracing::warn!(%error, revision, "the published configuration is gone"),
     }
-    if let Err(error) = thin_out(folder, "edited-") {
+    if let Err(error) = prune_files(folder, "edited-") {
         tracing::warn!(error = %report::chain(&error), "cannot thin out edited files");
     }
 }
@@ -271,26 +284,26 @@ mod tests {
     use super::*;
     use serde_json::json;
     use tiebeam_core::{Path as Place, Tree};
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     #[test]
     fn an_edit_is_kept_whatever_the_clock_said_before() {
-        let folder = Folder::new();
+        let folder = ScratchFolder::new();
         let keep = |seconds: u64| {
-            let kept = aside_path(folder.path(), seconds);
+            let kept = edit_backup_path(folder.path(), seconds);
             assert!(!kept.exists(), "{}", kept.display());
             std::fs::write(&kept, "a: 1").unwrap();
-            thin_out(folder.path(), "edited-").unwrap();
+            prune_files(folder.path(), "edited-").unwrap();
             kept
         };
         // The second one of a second has a name of its own, too.
-        (0..KEPT).for_each(|_| drop(keep(4_000_000_000)));
+        (0..FILES_MAX).for_each(|_| drop(keep(4_000_000_000)));
         assert!(keep(1_800_000_000).exists());
-        assert_eq!(numbered(folder.path(), "edited-").unwrap().len(), KEPT);
+        assert_eq!(list_numbered(folder.path(), "edited-").unwrap().len(), FILES_MAX);
     }
 
     #[test]
-    fn what_a_person_wrote_is_told_from_what_was_published() {
+    fn an_edited_file_is_distinguished_from_a_published_one() {
         let published = render(&tiebeam_core::fixture::state());
         assert!(!is_edited(published.as_bytes()));
         assert!(is_edited(published.replacen("admin", "nimda", 1).as_bytes()));
@@ -301,12 +314,12 @@ mod tests {
     }
 
     #[test]
-    fn pieces_make_the_same_text_as_the_whole() {
-        let mut pieces = Pieces::default();
+    fn cached_rendering_matches_rendering_in_one_pass() {
+        let mut pieces = YamlRenderCache::default();
         let mut tree = Tree::new();
         let mut check = |tree: &Tree| {
             let whole = jobfile::yaml(&tree.root().to_value());
-            assert_eq!(body(tree.root().as_map().unwrap(), &mut pieces), whole);
+            assert_eq!(render_body(tree.root().as_map().unwrap(), &mut pieces), whole);
             pieces.0.len()
         };
         assert_eq!(check(&tree), 0);

@@ -20,17 +20,17 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_PERCENT: u64 = 80;
 
 /// Measures, warns, and proposes cuts while this node is the master, until the node stops.
-pub async fn watch(engine: Arc<Engine>) {
+pub async fn enforce_retention(engine: Arc<Engine>) {
     let mut warned = false;
     loop {
-        let (bytes, bytes_max) = (engine.history.bytes(), bytes_max(&engine));
-        let nearly = is_nearly_full(bytes, bytes_max);
-        if nearly && !warned {
+        let (bytes, bytes_max) = (engine.history.bytes(), history_limit(&engine));
+        let nearly_full = is_nearly_full(bytes, bytes_max);
+        if nearly_full && !warned {
             tracing::warn!(bytes, bytes_max, "the history is nearly as large as it may become");
         }
-        warned = nearly;
+        warned = nearly_full;
         if engine.is_master() {
-            cut(&engine, bytes_max).await;
+            truncate_history(&engine, bytes_max).await;
             prune_reads(&engine).await;
         }
         tokio::select! {
@@ -41,14 +41,18 @@ pub async fn watch(engine: Arc<Engine>) {
 }
 
 /// The least that a bound of the whole cluster leaves of the history: a segment of it.
-const LEAST_BYTES: u64 = 64 << 20;
+const CLUSTER_LIMIT_MIN: u64 = 64 << 20;
 
 /// This node's own bound, or the cluster's (`job_retention`), whichever is less.
-pub fn bytes_max(engine: &Engine) -> u64 {
+pub fn history_limit(engine: &Engine) -> u64 {
     let own = engine.settings.load().history.bytes_max.0;
-    match tiebeam_core::settings::integer(&engine.applied.state().config, "history", "bytes_max") {
+    match tiebeam_core::settings::integer_setting(
+        &engine.applied.state().config,
+        "history",
+        "bytes_max",
+    ) {
         0 => own,
-        of_all => own.min(of_all.max(LEAST_BYTES)),
+        cluster_limit => own.min(cluster_limit.max(CLUSTER_LIMIT_MIN)),
     }
 }
 
@@ -57,8 +61,10 @@ fn is_nearly_full(bytes: u64, bytes_max: u64) -> bool {
 }
 
 /// Proposes a higher floor if the history is over its bound.
-async fn cut(engine: &Arc<Engine>, bytes_max: u64) {
-    let Some((floor_index, floor_previous)) = engine.history.floor_for(bytes_max) else { return };
+async fn truncate_history(engine: &Arc<Engine>, bytes_max: u64) {
+    let Some((floor_index, floor_previous)) = engine.history.floor_for_size(bytes_max) else {
+        return;
+    };
     // Truncated records still count until their files are deleted.
     if floor_index <= engine.applied.state().chain.floor_index {
         return;
@@ -90,7 +96,9 @@ async fn link_before(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
 
 /// Proposes to let go of records of reads that are too old or too many.
 async fn prune_reads(engine: &Engine) {
-    let Some(cut) = engine.applied.state().reads_due(engine.applied.clock_us()) else { return };
+    let Some(cut) = engine.applied.state().due_read_pruning(engine.applied.clock_us()) else {
+        return;
+    };
     let reads_below = cut.reads_below;
     match engine.proposer.propose(Body::Cut(cut)).await {
         Ok(ApplyResult::Done) => tracing::debug!(reads_below, "records of reads are pruned"),
@@ -101,8 +109,8 @@ async fn prune_reads(engine: &Engine) {
 
 /// Warns from 80 % of the limit until the first records are dropped. A history that stays at its
 /// limit after that works as configured, and is no problem.
-pub fn warning(engine: &Engine) -> Option<String> {
-    let (bytes, bytes_max) = (engine.history.bytes(), bytes_max(engine));
+pub fn size_warning(engine: &Engine) -> Option<String> {
+    let (bytes, bytes_max) = (engine.history.bytes(), history_limit(engine));
     let uncut = engine.applied.state().chain.floor_index <= 1;
     (uncut && is_nearly_full(bytes, bytes_max)).then(|| {
         format!(

@@ -22,30 +22,30 @@ const SUSPECT_US: i64 = 60_000_000;
 /// Clocks of which the median says something.
 const QUORUM: usize = 3;
 
-pub struct Clocks {
+pub struct ClockSkewMonitor {
     own: u32,
     started: Instant,
     started_us: i64,
     /// By node id: its wall clock at the moment `started`, in microseconds.
-    begun_us: Mutex<BTreeMap<u32, i64>>,
+    baselines_us: Mutex<BTreeMap<u32, i64>>,
     reported: Mutex<Vec<String>>,
 }
 
-impl Clocks {
+impl ClockSkewMonitor {
     /// Before anything was heard.
-    pub fn new(own: u32) -> Clocks {
-        Clocks {
+    pub fn new(own: u32) -> ClockSkewMonitor {
+        ClockSkewMonitor {
             own,
             started: Instant::now(),
             started_us: wall_now().0,
-            begun_us: Mutex::default(),
+            baselines_us: Mutex::default(),
             reported: Mutex::default(),
         }
     }
 
     /// Records the wall clock that a member has just reported, in microseconds.
-    pub fn note(&self, node: u32, theirs_us: i64) {
-        lock(&self.begun_us).insert(node, theirs_us.saturating_sub(self.monotonic_us()));
+    pub fn record_reading(&self, node: u32, theirs_us: i64) {
+        lock(&self.baselines_us).insert(node, theirs_us.saturating_sub(self.monotonic_us()));
     }
 
     fn monotonic_us(&self) -> i64 {
@@ -58,7 +58,7 @@ impl Clocks {
     }
 
     /// With this node's wall clock at `wall_us`.
-    fn suspects(&self, state: &State, wall_us: i64) -> Vec<Suspect> {
+    fn suspects(&self, state: &State, wall_us: i64) -> Vec<SuspectClock> {
         let own_us = wall_us.saturating_sub(self.monotonic_us());
         let stepped_us = own_us.saturating_sub(self.started_us);
         suspects(state, self.own, &self.ahead_us(state, own_us), stepped_us)
@@ -72,7 +72,7 @@ impl Clocks {
         let others = self.ahead_us(state, wall_now().0.saturating_sub(self.monotonic_us()));
         let error = median(state, &others).map(i64::saturating_neg);
         let error = error.filter(|us| !is_accepted && us.saturating_abs() > CLOCK_SLACK_US);
-        self.own_off_us(state).or(error).unwrap_or(0)
+        self.suspect_offset_us(state).or(error).unwrap_or(0)
     }
 
     /// This node's wall clock, but no later than that of most voters: one clock that is ahead must
@@ -89,7 +89,7 @@ impl Clocks {
 
     /// By how much each member's clock is ahead of this node's, which showed `own_us` at the start.
     fn ahead_us(&self, state: &State, own_us: i64) -> BTreeMap<u32, i64> {
-        let mut ahead_us = lock(&self.begun_us).clone();
+        let mut ahead_us = lock(&self.baselines_us).clone();
         ahead_us.retain(|node, _| *node != self.own && state.members.contains_key(node));
         ahead_us.values_mut().for_each(|begun_us| *begun_us = begun_us.saturating_sub(own_us));
         ahead_us.insert(self.own, 0);
@@ -97,7 +97,7 @@ impl Clocks {
     }
 
     /// Writes to the log what has changed of the warnings.
-    pub fn tell(&self, state: &State) {
+    pub fn log_changes(&self, state: &State) {
         let (now, mut reported) = (self.warnings(state), lock(&self.reported));
         // The seconds move on; whose clock it is does not.
         if now.len() != reported.len() {
@@ -111,16 +111,16 @@ impl Clocks {
 
     /// Whether this node's own clock is suspect.
     pub fn is_suspect(&self, state: &State) -> bool {
-        self.own_off_us(state).is_some()
+        self.suspect_offset_us(state).is_some()
     }
 
     /// Whether this node's own clock is right by itself, whatever was accepted of it.
-    pub fn is_right(&self, state: &State) -> bool {
+    pub fn is_accurate(&self, state: &State) -> bool {
         !self.is_suspect(&State { clocks: Default::default(), ..state.clone() })
     }
 
     /// By how many microseconds this node's own clock is off, if it is suspect.
-    pub fn own_off_us(&self, state: &State) -> Option<i64> {
+    pub fn suspect_offset_us(&self, state: &State) -> Option<i64> {
         let suspects = self.suspects(state, wall_now().0);
         suspects.into_iter().find(|one| one.node == self.own).map(|one| one.off_us)
     }
@@ -131,34 +131,34 @@ impl Clocks {
         if node == self.own {
             return Some(0);
         }
-        let begun_us = *lock(&self.begun_us).get(&node)?;
+        let begun_us = *lock(&self.baselines_us).get(&node)?;
         Some(wall_now().0.saturating_sub(self.monotonic_us()).saturating_sub(begun_us))
     }
 
     /// Whether enough clocks were heard to say anything of one's own.
-    pub fn knows_enough(&self, state: &State) -> bool {
-        let heard = lock(&self.begun_us);
+    pub fn has_enough_readings(&self, state: &State) -> bool {
+        let heard = lock(&self.baselines_us);
         let known = |(node, _): &(u32, _)| *node == self.own || heard.contains_key(node);
         state.voters().filter(known).count() >= QUORUM.min(state.voters().count())
     }
 }
 
 /// A clock that is suspect.
-struct Suspect {
+struct SuspectClock {
     node: u32,
     off_us: i64,
     text: String,
 }
 
 /// The prefix of the warning about this node's own clock.
-const OWN: &str = "clock: the wall clock of this node";
+const OWN_PREFIX: &str = "clock: the wall clock of this node";
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether a clock is off by more than is believed, and it is not what was accepted of it.
-fn is_off(state: &State, node: u32, off_us: i64) -> bool {
+fn exceeds_tolerance(state: &State, node: u32, off_us: i64) -> bool {
     let accepted = state.clocks.get(&node).and_then(|note| note.accepted_us);
     let far = |from: i64| off_us.saturating_sub(from).saturating_abs() > SUSPECT_US;
     far(0) && accepted.is_none_or(far)
@@ -179,26 +179,29 @@ fn suspects(
     own: u32,
     ahead_us: &BTreeMap<u32, i64>,
     stepped_us: i64,
-) -> Vec<Suspect> {
+) -> Vec<SuspectClock> {
     let Some(median) = median(state, ahead_us) else {
-        let text = format!("{OWN} stepped by {} s", stepped_us / 1_000_000);
-        let own = Suspect { node: own, off_us: stepped_us, text };
-        return Vec::from_iter(is_off(state, own.node, stepped_us).then_some(own));
+        let text = format!("{OWN_PREFIX} stepped by {} s", stepped_us / 1_000_000);
+        let own = SuspectClock { node: own, off_us: stepped_us, text };
+        return Vec::from_iter(exceeds_tolerance(state, own.node, stepped_us).then_some(own));
     };
     let mut found = Vec::new();
     for (node, ahead) in ahead_us {
         let off_us = ahead.saturating_sub(median);
-        if !is_off(state, *node, off_us) {
+        if !exceeds_tolerance(state, *node, off_us) {
             continue;
         }
         let seconds = off_us.unsigned_abs() / 1_000_000;
-        let way = if off_us > 0 { "ahead of" } else { "behind" };
-        let rest = format!("is {seconds} s {way} the median of the voters'");
+        let direction = if off_us > 0 { "ahead of" } else { "behind" };
+        let rest = format!("is {seconds} s {direction} the median of the voters'");
         if *node == own {
-            found.insert(0, Suspect { node: own, off_us, text: format!("{OWN} {rest}") });
+            found.insert(
+                0,
+                SuspectClock { node: own, off_us, text: format!("{OWN_PREFIX} {rest}") },
+            );
         } else {
             let text = format!("clock: the wall clock of node {node} {rest}");
-            found.push(Suspect { node: *node, off_us, text });
+            found.push(SuspectClock { node: *node, off_us, text });
         }
     }
     found
@@ -207,10 +210,10 @@ fn suspects(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::notice::ClockNote;
+    use tiebeam_core::node_notice::ClockOffsets;
     use tiebeam_core::state::Member;
 
-    fn texts(found: Vec<Suspect>) -> Vec<String> {
+    fn texts(found: Vec<SuspectClock>) -> Vec<String> {
         found.into_iter().map(|one| one.text).collect()
     }
 
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_that_is_told_of_is_the_one_that_differs_from_most() {
+    fn clock_that_differs_from_the_majority_is_reported() {
         let three = state(&[11, 12, 13]);
         let clocks = |others: &[(u32, i64)]| {
             let mut all: BTreeMap<u32, i64> = others.iter().copied().collect();
@@ -243,11 +246,11 @@ mod tests {
         assert!(other[0].contains("s ahead of"), "{other:?}");
         let own = clocks(&[(12, -10 * YEAR_US), (13, -10 * YEAR_US)]);
         assert_eq!(own.len(), 1, "{own:?}");
-        assert!(own[0].starts_with(OWN) && own[0].contains("ahead of"), "{own:?}");
+        assert!(own[0].starts_with(OWN_PREFIX) && own[0].contains("ahead of"), "{own:?}");
     }
 
     #[test]
-    fn with_fewer_than_three_voters_a_step_is_what_tells() {
+    fn clock_step_is_suspect_with_fewer_than_three_voters() {
         let (two, own) = (state(&[11, 12]), BTreeMap::from([(11, 0), (12, YEAR_US)]));
         assert!(suspects(&two, 11, &own, 59_000_000).is_empty());
         let stepped = |us| texts(suspects(&two, 11, &own, us));
@@ -258,11 +261,11 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_accepted_is_believed_until_it_moves() {
+    fn accepted_clock_is_trusted_until_its_offset_changes() {
         let mut three = state(&[11, 12, 13]);
         let others = BTreeMap::from([(11, 0), (12, -YEAR_US), (13, -YEAR_US)]);
         assert_eq!(suspects(&three, 11, &others, 0)[0].off_us, YEAR_US);
-        let note = |accepted_us| ClockNote { accepted_us: Some(accepted_us), suspect_s: None };
+        let note = |accepted_us| ClockOffsets { accepted_us: Some(accepted_us), suspect_s: None };
         three.clocks.insert(11, note(YEAR_US + 59_000_000));
         assert!(suspects(&three, 11, &others, 0).is_empty());
         three.clocks.insert(11, note(YEAR_US + 61_000_000));
@@ -272,28 +275,28 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_accepted_is_not_right_by_itself() {
-        let clocks = Clocks::new(11);
+    fn accepted_clock_does_not_count_as_accurate() {
+        let clocks = ClockSkewMonitor::new(11);
         let mut three = state(&[11, 12, 13]);
         let off = |ahead_us: i64| {
             for node in [12, 13] {
-                clocks.note(node, wall_now().0 - ahead_us);
+                clocks.record_reading(node, wall_now().0 - ahead_us);
             }
         };
         off(YEAR_US);
-        let note = ClockNote { accepted_us: Some(YEAR_US), suspect_s: None };
+        let note = ClockOffsets { accepted_us: Some(YEAR_US), suspect_s: None };
         three.clocks.insert(11, note);
-        assert!(!clocks.is_suspect(&three) && !clocks.is_right(&three), "believed, but off");
+        assert!(!clocks.is_suspect(&three) && !clocks.is_accurate(&three), "believed, but off");
         off(0);
-        assert!(!clocks.is_suspect(&three) && clocks.is_right(&three), "put right");
+        assert!(!clocks.is_suspect(&three) && clocks.is_accurate(&three), "put right");
     }
 
     #[test]
-    fn a_step_of_the_own_clock_is_not_blamed_on_those_who_are_away() {
-        let (clocks, three) = (Clocks::new(11), state(&[11, 12, 13]));
+    fn local_clock_step_is_not_blamed_on_offline_members() {
+        let (clocks, three) = (ClockSkewMonitor::new(11), state(&[11, 12, 13]));
         let now_us = wall_now().0;
-        clocks.note(12, now_us);
-        clocks.note(13, now_us);
+        clocks.record_reading(12, now_us);
+        clocks.record_reading(13, now_us);
         let found = clocks.suspects(&three, now_us + YEAR_US);
         assert_eq!(found.iter().map(|one| one.node).collect::<Vec<_>>(), [11]);
         assert!(found[0].off_us > YEAR_US - SUSPECT_US);
@@ -301,31 +304,34 @@ mod tests {
     }
 
     #[test]
-    fn the_master_s_clock_is_compared_with_the_own_one() {
-        let clocks = Clocks::new(11);
+    fn offset_from_a_peer_clock_is_measured() {
+        let clocks = ClockSkewMonitor::new(11);
         assert_eq!((clocks.ahead_of(11), clocks.ahead_of(12)), (Some(0), None));
-        clocks.note(12, wall_now().0 - YEAR_US);
+        clocks.record_reading(12, wall_now().0 - YEAR_US);
         let ahead_us = clocks.ahead_of(12).unwrap();
         assert!((ahead_us - YEAR_US).abs() < SUSPECT_US, "{ahead_us}");
     }
 
     #[test]
-    fn a_clock_that_is_ahead_of_the_others_ends_no_token() {
-        let clocks = Clocks::new(11);
+    fn fast_clock_does_not_expire_tokens() {
+        let clocks = ClockSkewMonitor::new(11);
         let three = state(&[11, 12, 13]);
         let right_us = wall_now().0 - YEAR_US;
-        clocks.note(12, right_us);
+        clocks.record_reading(12, right_us);
         assert!(clocks.wall_for_expiry(&three).0 >= right_us + YEAR_US, "one other is no majority");
-        clocks.note(13, right_us);
+        clocks.record_reading(13, right_us);
         assert!((clocks.wall_for_expiry(&three).0 - right_us).abs() < SUSPECT_US);
     }
 
     #[test]
-    fn what_a_removed_member_told_is_forgotten() {
-        let clocks = Clocks::new(11);
-        assert!(!clocks.knows_enough(&state(&[11, 12, 13])) && clocks.knows_enough(&state(&[11])));
+    fn readings_of_removed_members_are_ignored() {
+        let clocks = ClockSkewMonitor::new(11);
+        assert!(
+            !clocks.has_enough_readings(&state(&[11, 12, 13]))
+                && clocks.has_enough_readings(&state(&[11]))
+        );
         for (node, theirs) in [(12, wall_now().0), (13, wall_now().0), (14, 0)] {
-            clocks.note(node, theirs);
+            clocks.record_reading(node, theirs);
         }
         assert_eq!(clocks.warnings(&state(&[11, 12, 13, 14])).len(), 1);
         assert!(clocks.warnings(&state(&[11, 12, 13])).is_empty());

@@ -6,33 +6,33 @@ use std::sync::{Mutex, PoisonError};
 use tokio::sync::oneshot;
 
 #[derive(Default)]
-pub struct CommitWaiters(Mutex<Waiting>);
+pub struct CommitWaiters(Mutex<WaiterQueue>);
 
 #[derive(Default)]
-struct Waiting {
-    last: u64,
+struct WaiterQueue {
+    last_id: u64,
     by_index: BTreeMap<(u64, u64), oneshot::Sender<()>>,
 }
 
 impl CommitWaiters {
-    /// Resolves when [`CommitWaiters::raise`] reaches `index`.
+    /// Resolves when [`CommitWaiters::wake_up_to`] reaches `index`.
     pub fn wait(&self, index: u64) -> oneshot::Receiver<()> {
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // Drop abandoned waiters, which a stalled member would keep here. All have the same
         // timeout, so they are at the front.
         while waiting.by_index.first_entry().is_some_and(|first| first.get().is_closed()) {
             waiting.by_index.pop_first();
         }
-        waiting.last += 1;
-        let number = waiting.last;
-        waiting.by_index.insert((index, number), tell);
-        told
+        waiting.last_id += 1;
+        let number = waiting.last_id;
+        waiting.by_index.insert((index, number), sender);
+        receiver
     }
 
     /// Wakes who waits for an index up to the one that `reached` finds; it is asked only if
     /// somebody waits.
-    pub fn raise(&self, reached: impl FnOnce() -> u64) {
+    pub fn wake_up_to(&self, reached: impl FnOnce() -> u64) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.by_index.is_empty() {
             return;
@@ -41,9 +41,9 @@ impl CommitWaiters {
             Some(next) => waiting.by_index.split_off(&(next, 0)),
             None => BTreeMap::new(),
         };
-        for (_, tell) in std::mem::replace(&mut waiting.by_index, later) {
+        for (_, sender) in std::mem::replace(&mut waiting.by_index, later) {
             // A waiter that timed out has already answered its caller.
-            let _ = tell.send(());
+            let _ = sender.send(());
         }
     }
 }
@@ -53,25 +53,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_is_woken_at_its_index_and_not_before() {
+    fn waiter_is_woken_at_its_index_and_not_before() {
         let commits = CommitWaiters::default();
-        commits.raise(|| panic!("nobody waits"));
+        commits.wake_up_to(|| panic!("nobody waits"));
         let (mut low, mut high) = (commits.wait(5), commits.wait(9));
-        commits.raise(|| 4);
+        commits.wake_up_to(|| 4);
         assert!(low.try_recv().is_err());
-        commits.raise(|| 8);
+        commits.wake_up_to(|| 8);
         assert!(low.try_recv().is_ok() && high.try_recv().is_err());
-        commits.raise(|| u64::MAX);
+        commits.wake_up_to(|| u64::MAX);
         assert!(high.try_recv().is_ok());
     }
 
     #[test]
-    fn who_gave_up_waiting_is_not_kept() {
+    fn abandoned_waiters_are_dropped() {
         let commits = CommitWaiters::default();
         for index in 0..100 {
             drop(commits.wait(index));
         }
-        let kept = commits.0.lock().map(|waiting| waiting.by_index.len());
-        assert_eq!(kept.ok(), Some(1));
+        let remaining = commits.0.lock().map(|waiting| waiting.by_index.len());
+        assert_eq!(remaining.ok(), Some(1));
     }
 }

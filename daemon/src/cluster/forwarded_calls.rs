@@ -15,14 +15,14 @@ pub struct ForwardedCalls {
 
 /// A call that runs; it can be stopped until this is dropped.
 pub struct ForwardedCallGuard<'a> {
-    passed: &'a ForwardedCalls,
+    calls: &'a ForwardedCalls,
     key: (u64, u64),
 }
 
 impl ForwardedCalls {
     /// Registers a call, so that its member can stop it. `None` if the limit is reached, or the
     /// member sent no call number. Such a call runs until the member abandons it.
-    pub fn begin(
+    pub fn register(
         &self,
         member: u64,
         number: u64,
@@ -34,7 +34,7 @@ impl ForwardedCalls {
             return None;
         }
         running.insert(key, stop.clone());
-        Some(ForwardedCallGuard { passed: self, key })
+        Some(ForwardedCallGuard { calls: self, key })
     }
 
     /// Stops the waiting of a member's call; false if no such call runs, or not yet.
@@ -47,7 +47,7 @@ impl ForwardedCalls {
 
 impl Drop for ForwardedCallGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.passed.running).remove(&self.key);
+        lock(&self.calls.running).remove(&self.key);
     }
 }
 
@@ -57,22 +57,22 @@ mod tests {
 
     #[test]
     fn a_call_is_stopped_by_its_member_while_it_runs() {
-        let (passed, stop) = (ForwardedCalls::default(), CancellationToken::new());
-        assert!(!passed.stop(1, 7), "the stop may overtake the call");
-        let running = passed.begin(1, 7, &stop);
-        assert!(running.is_some() && passed.begin(1, 7, &stop).is_none());
-        assert!(!passed.stop(2, 7) && !stop.is_cancelled(), "another member's call");
-        assert!(passed.stop(1, 7) && stop.is_cancelled());
+        let (calls, stop) = (ForwardedCalls::default(), CancellationToken::new());
+        assert!(!calls.stop(1, 7), "the stop may overtake the call");
+        let running = calls.register(1, 7, &stop);
+        assert!(running.is_some() && calls.register(1, 7, &stop).is_none());
+        assert!(!calls.stop(2, 7) && !stop.is_cancelled(), "another member's call");
+        assert!(calls.stop(1, 7) && stop.is_cancelled());
         drop(running);
-        assert!(!passed.stop(1, 7) && lock(&passed.running).is_empty());
+        assert!(!calls.stop(1, 7) && lock(&calls.running).is_empty());
     }
 
     #[test]
-    fn there_is_a_bound_and_a_call_without_a_number_is_not_kept() {
-        let (passed, stop) = (ForwardedCalls::default(), CancellationToken::new());
-        assert!(passed.begin(1, 0, &stop).is_none());
+    fn calls_over_the_limit_or_without_a_number_are_not_registered() {
+        let (calls, stop) = (ForwardedCalls::default(), CancellationToken::new());
+        assert!(calls.register(1, 0, &stop).is_none());
         let most = WAITING_PER_NODE_MAX as u64;
-        let all: Vec<_> = (1..=most).map(|number| passed.begin(1, number, &stop)).collect();
-        assert!(all.iter().all(Option::is_some) && passed.begin(1, most + 1, &stop).is_none());
+        let all: Vec<_> = (1..=most).map(|number| calls.register(1, number, &stop)).collect();
+        assert!(all.iter().all(Option::is_some) && calls.register(1, most + 1, &stop).is_none());
     }
 }

@@ -1,30 +1,30 @@
 //! This node's view of the cluster: the members, their reports, and the nodes that a commit waits
 //! for.
 //!
-//! `peer` is the channel between members, and `rpc` sends requests over it. `report` is a member's
-//! progress, for which `commit_waiters` wait. `voters` decides who may lead. `forwarded_calls`
+//! `peer` is the channel between members, and `rpc` sends requests over it. `member_report` is a member's
+//! progress, for which `commit_waiters` wait. `succession` decides who may lead. `forwarded_calls`
 //! holds the calls from followers. `snapshot_source` serves snapshots, and `snapshot_offer` is the
 //! one to fetch. `clock_skew` compares wall clocks.
 
 pub mod clock_skew;
 mod commit_waiters;
 mod forwarded_calls;
+mod member_report;
 pub mod peer;
-mod report;
 pub mod rpc;
 pub mod snapshot_offer;
 pub mod snapshot_source;
 pub mod stop_reason;
-pub mod voters;
+pub mod succession;
 
-use crate::cluster::clock_skew::Clocks;
-use crate::cluster::peer::{Directory, PeerAddress, Peers};
+use crate::cluster::clock_skew::ClockSkewMonitor;
+use crate::cluster::peer::{PeerAddress, PeerDirectory, Peers};
 use crate::state::applied::AppliedState;
 use crate::state::raft::Outbox;
-use crate::state::role::Role;
+use crate::state::role::RaftRole;
 use commit_waiters::CommitWaiters;
 use forwarded_calls::ForwardedCalls;
-pub use report::{Histories, MemberReport};
+pub use member_report::{HistoryRangesReport, MemberReport};
 use snapshot_offer::SnapshotOffers;
 use snapshot_source::OpenSnapshots;
 use std::collections::BTreeMap;
@@ -48,9 +48,9 @@ pub const FRAME_REPORT: u8 = 2;
 /// The master's report of the members' durable histories.
 pub const FRAME_HISTORIES: u8 = 3;
 /// A member's stop reason.
-pub const FRAME_WORDS: u8 = 4;
+pub const FRAME_STOP_REASON: u8 = 4;
 /// Timeout for sending the stop reason of a failing member.
-const WORDS_WAIT: Duration = Duration::from_millis(200);
+const STOP_REASON_WAIT: Duration = Duration::from_millis(200);
 /// The master polls the members' liveness at this interval while a commit is awaited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -62,31 +62,31 @@ pub struct Cluster {
     election_timeout: Duration,
     /// Addresses of members from this node's settings. They win over the configuration.
     addresses: BTreeMap<u32, String>,
-    role: watch::Receiver<Role>,
+    role: watch::Receiver<RaftRole>,
     peers: OnceLock<Arc<Peers>>,
     reports: Mutex<BTreeMap<u64, MemberReport>>,
     commits: CommitWaiters,
     /// Calls that are answered once the members have applied what they propose.
-    awaited: AtomicU64,
+    waiting_calls: AtomicU64,
     /// The newest index that was reported to a caller as committed.
     reported_committed: AtomicU64,
     /// The snapshot that this node is to fetch.
-    pub orders: SnapshotOffers,
+    pub snapshot_offers: SnapshotOffers,
     /// Whether everything that was committed when this process started is applied.
     caught_up: AtomicBool,
     /// Fires when a member's report may need the master's action.
     reported: Notify,
     /// The number of the cluster key that State names, if it is here; else 0.
-    key: AtomicU64,
+    key_number: AtomicU64,
     /// The number of the cluster key that this master lacks, and since when.
-    misses_key: Mutex<Option<(u32, Instant)>>,
+    missing_key: Mutex<Option<(u32, Instant)>>,
     /// The members' wall clocks.
-    pub clocks: Clocks,
+    pub clocks: ClockSkewMonitor,
     /// Calls that members passed on to this node.
-    pub passed: ForwardedCalls,
+    pub forwarded: ForwardedCalls,
     /// Snapshots that members fetch from this node.
-    pub given: OpenSnapshots,
-    pub words: stop_reason::StopNotices,
+    pub open_snapshots: OpenSnapshots,
+    pub stop_notices: stop_reason::StopNotices,
 }
 
 /// The raft thread's access to the peers. It must not see the rest of the cluster.
@@ -99,24 +99,24 @@ impl Outbox for ClusterOutbox {
 
     fn announce(&self, to: u64) {
         if let Some(peers) = self.0.peers.get() {
-            peers.announce(to);
+            peers.announce_frame(to);
         }
     }
 
-    fn fetch_snapshot(&self, mark: LogPosition) {
-        self.0.orders.put(mark);
+    fn fetch_snapshot(&self, position: LogPosition) {
+        self.0.snapshot_offers.put(position);
     }
 
-    fn gives_snapshot(&self, index: u64) -> bool {
-        self.0.given.is_open(index)
+    fn is_serving_snapshot(&self, index: u64) -> bool {
+        self.0.open_snapshots.is_open(index)
     }
 
     fn is_commit_awaited(&self) -> bool {
-        self.0.awaited.load(Ordering::Relaxed) > 0
+        self.0.waiting_calls.load(Ordering::Relaxed) > 0
     }
 }
 
-impl Directory for Cluster {
+impl PeerDirectory for Cluster {
     fn cluster_id(&self) -> String {
         self.cluster_id.clone()
     }
@@ -126,8 +126,8 @@ impl Directory for Cluster {
         let others = state.members.values().filter(|member| member.raft_id != self.raft_id);
         others
             .filter_map(|member| {
-                let given = self.addresses.get(&RaftId(member.raft_id).node()).cloned();
-                let address = given.or_else(|| address_of(&state, member.raft_id))?;
+                let overridden = self.addresses.get(&RaftId(member.raft_id).node()).cloned();
+                let address = overridden.or_else(|| address_of(&state, member.raft_id))?;
                 let key_hash = member.key_hash.clone();
                 Some(PeerAddress { raft_id: member.raft_id, key_hash, address })
             })
@@ -137,7 +137,7 @@ impl Directory for Cluster {
 
 /// The advertised `host:port` of a member.
 pub fn address_of(state: &State, raft_id: u64) -> Option<String> {
-    let (node, _) = state.member_of(raft_id)?;
+    let (node, _) = state.member_by_raft_id(raft_id)?;
     let entry = state.config.value(&State::node_path(node))?;
     entry["address"].as_str().map(str::to_owned)
 }
@@ -148,14 +148,14 @@ pub struct CommitWaitGuard(Arc<Cluster>);
 impl CommitWaitGuard {
     /// Counts one.
     pub fn begin(cluster: &Arc<Cluster>) -> CommitWaitGuard {
-        cluster.awaited.fetch_add(1, Ordering::Relaxed);
+        cluster.waiting_calls.fetch_add(1, Ordering::Relaxed);
         CommitWaitGuard(cluster.clone())
     }
 }
 
 impl Drop for CommitWaitGuard {
     fn drop(&mut self) {
-        self.0.awaited.fetch_sub(1, Ordering::Relaxed);
+        self.0.waiting_calls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -175,7 +175,7 @@ impl Cluster {
         raft_id: u64,
         cluster_id: String,
         applied: Arc<AppliedState>,
-        role: watch::Receiver<Role>,
+        role: watch::Receiver<RaftRole>,
         election_timeout: Duration,
         addresses: BTreeMap<u32, String>,
     ) -> Cluster {
@@ -189,22 +189,22 @@ impl Cluster {
             peers: OnceLock::new(),
             reports: Mutex::default(),
             commits: CommitWaiters::default(),
-            awaited: AtomicU64::new(0),
+            waiting_calls: AtomicU64::new(0),
             reported_committed: AtomicU64::new(0),
-            orders: SnapshotOffers::default(),
+            snapshot_offers: SnapshotOffers::default(),
             caught_up: AtomicBool::new(false),
             reported: Notify::new(),
-            key: AtomicU64::new(0),
-            misses_key: Mutex::default(),
-            clocks: Clocks::new(RaftId(raft_id).node()),
-            passed: ForwardedCalls::default(),
-            given: OpenSnapshots::default(),
-            words: stop_reason::StopNotices::default(),
+            key_number: AtomicU64::new(0),
+            missing_key: Mutex::default(),
+            clocks: ClockSkewMonitor::new(RaftId(raft_id).node()),
+            forwarded: ForwardedCalls::default(),
+            open_snapshots: OpenSnapshots::default(),
+            stop_notices: stop_reason::StopNotices::default(),
         }
     }
 
     /// The connections to the others, once they are there.
-    pub fn connect(&self, peers: Arc<Peers>) {
+    pub fn set_peers(&self, peers: Arc<Peers>) {
         // This function is called only once, at the start.
         let _ = self.peers.set(peers);
     }
@@ -215,7 +215,7 @@ impl Cluster {
     }
 
     /// This node's id.
-    pub fn own(&self) -> u32 {
+    pub fn node_id(&self) -> u32 {
         RaftId(self.raft_id).node()
     }
 
@@ -233,7 +233,7 @@ impl Cluster {
     /// learner or a removed node never campaigns, so raft never clears its leader.
     pub fn leader(&self) -> Option<u64> {
         let leader = self.role.borrow().leader?;
-        let is_member = self.applied.state().members.contains_key(&self.own());
+        let is_member = self.applied.state().members.contains_key(&self.node_id());
         (is_member && self.is_online(leader)).then_some(leader)
     }
 
@@ -295,7 +295,7 @@ impl Cluster {
     }
 
     /// A member's progress as the master knows it in this term.
-    fn heard(&self, raft_id: u64, term: u64) -> MemberProgress {
+    fn member_progress(&self, raft_id: u64, term: u64) -> MemberProgress {
         let report = self.report_of(raft_id).filter(|report| report.term == term);
         MemberProgress {
             applied: report.map_or(0, |report| report.applied),
@@ -307,7 +307,7 @@ impl Cluster {
     pub fn note_report(&self, from: u64, report: MemberReport) {
         let before = {
             let mut reports = lock(&self.reports);
-            let report = report.after(reports.get(&from));
+            let report = report.merged_with(reports.get(&from));
             reports.insert(from, report)
         };
         if report.leaving
@@ -315,34 +315,34 @@ impl Cluster {
         {
             peers.note_left(from);
         }
-        self.commits.raise(|| self.applied_by_all());
-        let told = |report: &MemberReport| (report.term, report.feature_level, report.key);
+        self.commits.wake_up_to(|| self.applied_by_all());
+        let summary = |report: &MemberReport| (report.term, report.feature_level, report.key);
         let state = self.applied.state();
-        let joins = state.member_of(from).is_some_and(|(_, member)| member.joining);
-        if joins || before.as_ref().map(told) != Some(told(&report)) {
+        let joins = state.member_by_raft_id(from).is_some_and(|(_, member)| member.joining);
+        if joins || before.as_ref().map(summary) != Some(summary(&report)) {
             self.reported.notify_one();
         }
     }
 
     /// Resolves when a member reports something that may need the master's action: its presence,
     /// its feature level or its key. A report from before the call counts once.
-    pub async fn reported(&self) {
+    pub async fn wait_for_report(&self) {
         self.reported.notified().await;
     }
 
     /// Notes which cluster key of State's is here; 0 for none.
     pub fn note_key(&self, number: u64) {
-        self.key.store(number, Ordering::Relaxed);
+        self.key_number.store(number, Ordering::Relaxed);
     }
 
     /// The value from [`Cluster::note_key`].
-    pub fn key(&self) -> u64 {
-        self.key.load(Ordering::Relaxed)
+    pub fn key_number(&self) -> u64 {
+        self.key_number.load(Ordering::Relaxed)
     }
 
     /// Notes which cluster key this master misses, if any; for how long by now.
-    pub fn misses_key(&self, missing: Option<u32>) -> Option<Duration> {
-        let mut noted = lock(&self.misses_key);
+    pub fn track_missing_key(&self, missing: Option<u32>) -> Option<Duration> {
+        let mut noted = lock(&self.missing_key);
         let before = noted.filter(|(number, _)| Some(*number) == missing);
         *noted = missing.map(|number| before.unwrap_or_else(|| (number, Instant::now())));
         noted.map(|(_, since)| since.elapsed())
@@ -350,12 +350,12 @@ impl Cluster {
 
     /// The members' progress as the master knows it in this term.
     pub fn member_view(&self, term: u64) -> impl MemberView {
-        move |raft_id| self.heard(raft_id, term)
+        move |raft_id| self.member_progress(raft_id, term)
     }
 
     /// The index up to which nobody is awaited any more: every member that is online has applied
     /// it, or it was reported as committed because `commit_wait_ms` had passed.
-    fn settled(&self) -> u64 {
+    fn committed_index(&self) -> u64 {
         match self.applied_by_all() {
             0 => 0,
             all => all.max(self.reported_committed.load(Ordering::Relaxed)),
@@ -365,42 +365,42 @@ impl Cluster {
     /// The index that every awaited member which is online has applied.
     fn applied_by_all(&self) -> u64 {
         let term = self.role.borrow().term;
-        commit_wait::applied_by_all(&self.applied.state(), self.own(), &self.member_view(term))
+        commit_wait::applied_by_all(&self.applied.state(), self.node_id(), &self.member_view(term))
     }
 
     /// Whether the change at `index` counts as committed now. The answer then stays the same for
     /// later callers.
     pub fn is_committed(&self, index: u64) -> bool {
-        self.settled() >= index
+        self.committed_index() >= index
     }
 
     /// Waits until the change at `index`, applied here, is committed, at most `commit_wait_ms`.
     /// `None` if this node is not the master any more: it may not say so.
-    pub async fn committed(&self, index: u64) -> Option<CommitStatus> {
+    pub async fn wait_committed(&self, index: u64) -> Option<CommitStatus> {
         let begin = tokio::time::Instant::now();
-        let passed_us = || u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let elapsed_us = || u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
         let state = self.applied.state();
         let wait = CommitWait::begin(&state, self.role.borrow().leadership(), index, 0);
-        let until = begin + Duration::from_micros(wait.until_us());
-        if !wait.is_over(self.settled(), 0) {
-            let mut told = self.commits.wait(index);
+        let until = begin + Duration::from_micros(wait.deadline_us());
+        if !wait.is_over(self.committed_index(), 0) {
+            let mut wakeup = self.commits.wait(index);
             loop {
-                let look = (tokio::time::Instant::now() + POLL_INTERVAL).min(until);
-                let woken = tokio::time::timeout_at(look, &mut told).await.is_ok();
-                if woken || wait.is_over(self.settled(), passed_us()) {
+                let next_poll = (tokio::time::Instant::now() + POLL_INTERVAL).min(until);
+                let woken = tokio::time::timeout_at(next_poll, &mut wakeup).await.is_ok();
+                if woken || wait.is_over(self.committed_index(), elapsed_us()) {
                     break;
                 }
             }
         }
         let leadership = self.role.borrow().leadership();
-        let parted =
-            wait.answer(&state, self.own(), leadership, &self.member_view(leadership.term))?;
+        let status =
+            wait.status(&state, self.node_id(), leadership, &self.member_view(leadership.term))?;
         self.reported_committed.fetch_max(index, Ordering::Relaxed);
-        Some(parted)
+        Some(status)
     }
 
     /// Sends this node's report to the master, unless it is the master or knows none.
-    pub fn report(&self, report: impl FnOnce() -> MemberReport) {
+    pub fn send_report(&self, report: impl FnOnce() -> MemberReport) {
         let role = *self.role.borrow();
         let Some(leader) = role.leader.filter(|leader| *leader != self.raft_id) else { return };
         if !self.is_caught_up() {
@@ -409,19 +409,19 @@ impl Cluster {
         if let Some(peers) = self.peers.get() {
             let report = MemberReport { term: role.term, ..report() };
             // If it is lost: the next one says the same and more.
-            peers.send_along(leader, FRAME_REPORT, report.encode());
+            peers.send_batched(leader, FRAME_REPORT, report.encode());
         }
     }
 
     /// Notifies the members that this node stops, so that the master no longer waits for it. All
     /// are notified, because the next leader may be unknown here. An earlier version ignores the
     /// flag, and waits as before.
-    pub fn leave(&self, report: MemberReport) {
+    pub fn announce_shutdown(&self, report: MemberReport) {
         let Some(peers) = self.peers.get() else { return };
         // The applied index counts only once this node has caught up after its start.
         let term = if self.is_caught_up() { self.role.borrow().term } else { 0 };
         let last = MemberReport { term, leaving: true, ..report }.encode();
-        for member in self.others() {
+        for member in self.other_members() {
             peers.send(member, FRAME_REPORT, last.clone());
         }
     }
@@ -429,10 +429,10 @@ impl Cluster {
     /// Tells every member why this node stops; `why` is empty if somebody stops it.
     pub fn broadcast_stop_reason(&self, why: &str) {
         let Some(peers) = self.peers.get() else { return };
-        let words =
+        let notice =
             stop_reason::StopNotice { time: crate::local::clock::wall_now(), why: why.to_owned() };
-        for member in self.others() {
-            peers.send(member, FRAME_WORDS, words.encode());
+        for member in self.other_members() {
+            peers.send(member, FRAME_STOP_REASON, notice.encode());
         }
     }
 
@@ -440,32 +440,33 @@ impl Cluster {
     /// needs to leave.
     pub fn broadcast_fatal_error(&self, why: &str) -> Duration {
         self.broadcast_stop_reason(why);
-        if self.others().is_empty() { Duration::ZERO } else { WORDS_WAIT }
+        if self.other_members().is_empty() { Duration::ZERO } else { STOP_REASON_WAIT }
     }
 
     /// The durable range of each member's history, with `own` for this node.
-    pub fn histories(&self, own: MemberReport) -> Histories {
-        let held = |report: &MemberReport| DurableRange {
+    pub fn durable_ranges(&self, own: MemberReport) -> HistoryRangesReport {
+        let range_of = |report: &MemberReport| DurableRange {
             from: report.history_from,
             to: report.history_to,
         };
         let state = self.applied.state();
         let members = state.members.values().map(|member| member.raft_id);
         let others = members.filter(|raft_id| *raft_id != self.raft_id);
-        let told = others.filter_map(|raft_id| Some((raft_id, held(&self.report_of(raft_id)?))));
-        Histories(told.chain([(self.raft_id, held(&own))]).collect())
+        let ranges =
+            others.filter_map(|raft_id| Some((raft_id, range_of(&self.report_of(raft_id)?))));
+        HistoryRangesReport(ranges.chain([(self.raft_id, range_of(&own))]).collect())
     }
 
     /// Whether this node takes that member for the leader.
-    pub fn follows(&self, raft_id: u64) -> bool {
+    pub fn is_following(&self, raft_id: u64) -> bool {
         self.role.borrow().leader == Some(raft_id)
     }
 
     /// Sends every member the durable ranges of all members' histories.
-    pub fn broadcast_durable_ranges(&self, histories: &Histories) {
+    pub fn broadcast_durable_ranges(&self, histories: &HistoryRangesReport) {
         let Some(peers) = self.peers.get() else { return };
         let frame = histories.encode();
-        for member in self.others() {
+        for member in self.other_members() {
             // A lost frame is harmless, because it is sent periodically.
             peers.send(member, FRAME_HISTORIES, frame.clone());
         }

@@ -8,15 +8,15 @@ use http_body_util::{BodyExt, Full, Limited};
 use std::time::Duration;
 
 /// Longest wait for an answer that needs no work.
-pub const ANSWER_WAIT: Duration = Duration::from_secs(10);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of an answer: a call's, the text of a file, the digests of a million outputs.
-pub const ANSWER_BYTES_MAX: usize = 128 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
     /// There is nobody to ask.
     #[error("no other member is known")]
-    Nobody,
+    NoPeers,
     /// It was not reached, or did not answer.
     #[error("the request failed")]
     Request(#[source] PeerError),
@@ -25,7 +25,7 @@ pub enum RemoteError {
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// It took too long.
     #[error("there was no answer in time")]
-    Late,
+    Timeout,
     /// It answered that it cannot.
     #[error("a member answered {status}: {text}")]
     Status {
@@ -57,7 +57,7 @@ fn request(method: Method, path: String, body: Bytes) -> Request<Full<Bytes>> {
 ///
 /// # Errors
 /// It broke off, or is longer.
-pub async fn read<B>(
+pub async fn read_body<B>(
     body: B,
     bytes_max: usize,
 ) -> Result<Bytes, Box<dyn std::error::Error + Send + Sync>>
@@ -79,7 +79,7 @@ impl Cluster {
         request: Request<Full<Bytes>>,
         limit: Duration,
     ) -> Result<Bytes, RemoteError> {
-        self.request_peer_limited(member, request, limit, ANSWER_BYTES_MAX).await
+        self.request_peer_limited(member, request, limit, RESPONSE_BYTES_MAX).await
     }
 
     /// Sends a request to a peer, with a size limit for the response.
@@ -93,22 +93,22 @@ impl Cluster {
         limit: Duration,
         bytes_max: usize,
     ) -> Result<Bytes, RemoteError> {
-        let peers = self.peers().ok_or(RemoteError::Nobody)?;
-        let asked = async {
+        let peers = self.peers().ok_or(RemoteError::NoPeers)?;
+        let exchange = async {
             let answer = peers.request(member, request).await.map_err(RemoteError::Request)?;
             let status = answer.status();
-            let body = read(answer.into_body(), bytes_max).await.map_err(RemoteError::Body)?;
+            let body = read_body(answer.into_body(), bytes_max).await.map_err(RemoteError::Body)?;
             if status.is_success() {
                 return Ok(body);
             }
             let text = String::from_utf8_lossy(&body).chars().take(200).collect();
             Err(RemoteError::Status { status: status.as_u16(), text })
         };
-        tokio::time::timeout(limit, asked).await.unwrap_or(Err(RemoteError::Late))
+        tokio::time::timeout(limit, exchange).await.unwrap_or(Err(RemoteError::Timeout))
     }
 
     /// The other members, the master first, then those that are online.
-    pub fn others(&self) -> Vec<u64> {
+    pub fn other_members(&self) -> Vec<u64> {
         let leader = self.role.borrow().leader;
         let state = self.applied.state();
         let mut others: Vec<u64> = state.members.values().map(|member| member.raft_id).collect();
@@ -126,8 +126,8 @@ impl Cluster {
         path: String,
         limit: Duration,
     ) -> Result<Bytes, RemoteError> {
-        let mut last = RemoteError::Nobody;
-        for member in self.others() {
+        let mut last = RemoteError::NoPeers;
+        for member in self.other_members() {
             match self.request_peer(member, get(path.clone()), limit).await {
                 Ok(body) => return Ok(body),
                 Err(error) => last = error,
@@ -137,7 +137,7 @@ impl Cluster {
     }
 
     /// The master, if it is another node.
-    pub fn master_elsewhere(&self) -> Option<u64> {
+    pub fn remote_master(&self) -> Option<u64> {
         let leader = self.role.borrow().leader?;
         (leader != self.raft_id).then_some(leader)
     }
@@ -148,9 +148,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_is_read_up_to_its_bound() {
+    async fn response_body_is_read_up_to_the_limit() {
         let body = || Full::new(Bytes::from_static(b"12345"));
-        assert_eq!(read(body(), 5).await.unwrap(), "12345");
-        assert!(read(body(), 4).await.is_err());
+        assert_eq!(read_body(body(), 5).await.unwrap(), "12345");
+        assert!(read_body(body(), 4).await.is_err());
     }
 }

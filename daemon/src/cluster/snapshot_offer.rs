@@ -10,14 +10,14 @@ use tokio::sync::Notify;
 pub struct SnapshotOffers {
     wanted: Mutex<Option<LogPosition>>,
     /// Fires with a new order.
-    pub told: Notify,
+    pub changed: Notify,
 }
 
 impl SnapshotOffers {
     /// Replaces the order.
-    pub fn put(&self, mark: LogPosition) {
-        *lock(&self.wanted) = Some(mark);
-        self.told.notify_one();
+    pub fn put(&self, position: LogPosition) {
+        *lock(&self.wanted) = Some(position);
+        self.changed.notify_one();
     }
 
     /// The order that stands.
@@ -26,9 +26,9 @@ impl SnapshotOffers {
     }
 
     /// It is carried out, or given up.
-    pub fn done(&self, mark: LogPosition) {
+    pub fn clear(&self, position: LogPosition) {
         let mut wanted = lock(&self.wanted);
-        if *wanted == Some(mark) {
+        if *wanted == Some(position) {
             *wanted = None;
         }
     }

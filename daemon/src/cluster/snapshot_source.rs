@@ -2,7 +2,7 @@
 //! snapshots have replaced the file.
 
 use super::lock;
-use crate::local::disk::DataDisk;
+use crate::local::raft_disk::DataDisk;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, snapshot_path};
 
 /// A file stays open this long after its last read. A deleted file uses disk space until then.
-pub const KEPT_FOR: Duration = Duration::from_secs(30);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The files by index, and when each was asked for last.
 #[derive(Default)]
@@ -24,7 +24,7 @@ impl OpenSnapshots {
     ///
     /// # Errors
     /// There is no such file, and none is open.
-    pub fn file(&self, index: u64, path: &Path) -> io::Result<Arc<File>> {
+    pub fn get_or_open(&self, index: u64, path: &Path) -> io::Result<Arc<File>> {
         let mut files = lock(&self.0);
         let file = match files.get(&index) {
             Some((file, _)) => file.clone(),
@@ -40,21 +40,21 @@ impl OpenSnapshots {
     }
 
     /// Closes the files that nobody has asked for since.
-    pub fn close_unused(&self, kept_for: Duration) {
-        lock(&self.0).retain(|_, (_, asked)| asked.elapsed() < kept_for);
+    pub fn close_unused(&self, idle_timeout: Duration) {
+        lock(&self.0).retain(|_, (_, last_used)| last_used.elapsed() < idle_timeout);
     }
 }
 
 /// Whether the snapshot at `index` exists but is corrupt or unreadable. A peer that fetched it
 /// would otherwise fail and retry for ever.
-pub fn is_damaged(data: &Path, index: u64) -> bool {
+pub fn is_snapshot_corrupt(data: &Path, index: u64) -> bool {
     let read = snapshot::read(&mut DataDisk::new(data), &snapshot_path(SNAPSHOT_FOLDER, index));
     read.is_err_and(|error| error.finding().is_some())
 }
 
 /// Whether there is no newer snapshot than the one at `index`.
-pub fn is_newest(data: &Path, index: u64) -> bool {
-    let all = snapshot::indices(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
+pub fn is_newest_snapshot(data: &Path, index: u64) -> bool {
+    let all = snapshot::list_indices(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
     all.is_ok_and(|all| all.last() == Some(&index))
 }
 
@@ -64,30 +64,31 @@ mod tests {
     use std::os::unix::fs::FileExt;
     use tiebeam_replica::LogPosition;
     use tiebeam_replica::snapshot::SnapshotMeta;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     #[test]
-    fn a_snapshot_that_is_not_what_was_written_is_found_out() {
-        let (folder, mark) = (Folder::new(), LogPosition { index: 7, term: 1 });
-        let (data, meta) = (folder.path(), SnapshotMeta { mark, ..SnapshotMeta::default() });
+    fn corrupt_snapshot_is_detected() {
+        let (folder, mark) = (ScratchFolder::new(), LogPosition { index: 7, term: 1 });
+        let (data, meta) =
+            (folder.path(), SnapshotMeta { position: mark, ..SnapshotMeta::default() });
         snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta.clone(), b"state")
             .expect("saved");
-        assert!(!is_damaged(data, 7));
+        assert!(!is_snapshot_corrupt(data, 7));
         let path = data.join(snapshot_path(SNAPSHOT_FOLDER, 7));
         let mut bytes = std::fs::read(&path).expect("read");
         *bytes.last_mut().expect("a byte") ^= 1;
         std::fs::write(&path, bytes).expect("written");
-        assert!(is_damaged(data, 7));
-        assert!(!is_damaged(data, 8), "it is not there");
-        assert!(is_newest(data, 7) && !is_newest(data, 6));
+        assert!(is_snapshot_corrupt(data, 7));
+        assert!(!is_snapshot_corrupt(data, 8), "it is not there");
+        assert!(is_newest_snapshot(data, 7) && !is_newest_snapshot(data, 6));
         // Of a folder the disk gives no more than of a bad sector.
         std::fs::create_dir(data.join(snapshot_path(SNAPSHOT_FOLDER, 9))).expect("made");
-        assert!(is_damaged(data, 9));
+        assert!(is_snapshot_corrupt(data, 9));
         snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, b"state").expect("saved");
         let load = || snapshot::load(&mut DataDisk::new(data), SNAPSHOT_FOLDER);
         let loaded = load().expect("an older one serves");
         assert_eq!(
-            (loaded.snapshot.map(|one| one.meta.mark), loaded.findings.len()),
+            (loaded.snapshot.map(|one| one.meta.position), loaded.findings.len()),
             (Some(mark), 1)
         );
         std::fs::remove_file(path).expect("removed");
@@ -96,16 +97,19 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_is_being_fetched_can_be_read_to_its_end() {
-        let (folder, given) = (Folder::new(), OpenSnapshots::default());
+        let (folder, snapshots) = (ScratchFolder::new(), OpenSnapshots::default());
         let path = folder.path().join("snap-7");
         std::fs::write(&path, b"piece").expect("written");
-        assert!(given.file(7, &path).is_ok());
+        assert!(snapshots.get_or_open(7, &path).is_ok());
         std::fs::remove_file(&path).expect("a newer one took its place");
-        given.close_unused(KEPT_FOR);
+        snapshots.close_unused(IDLE_TIMEOUT);
         let mut piece = [0; 5];
-        given.file(7, &path).and_then(|file| file.read_exact_at(&mut piece, 0)).expect("read");
+        snapshots
+            .get_or_open(7, &path)
+            .and_then(|file| file.read_exact_at(&mut piece, 0))
+            .expect("read");
         assert_eq!(&piece, b"piece");
-        given.close_unused(Duration::ZERO);
-        assert!(given.file(7, &path).is_err(), "nobody fetches it any more");
+        snapshots.close_unused(Duration::ZERO);
+        assert!(snapshots.get_or_open(7, &path).is_err(), "nobody fetches it any more");
     }
 }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use tiebeam_proto::time::Time;
 
 /// A member's stop reason is valid for this long.
-const KEPT_FOR: Duration = Duration::from_secs(60);
+const FAILURE_TTL: Duration = Duration::from_secs(60);
 /// A normal stop notice is valid for this long. By then the member is gone or back.
-const STOPS_FOR: Duration = Duration::from_millis(1_500);
+const SHUTDOWN_TTL: Duration = Duration::from_millis(1_500);
 /// Bytes of a reason: it becomes a record.
 const TEXT_BYTES_MAX: usize = 300;
 
@@ -42,31 +42,33 @@ pub struct StopNotices(Mutex<BTreeMap<u64, (Instant, StopNotice)>>);
 
 impl StopNotices {
     /// Keeps what a member said.
-    pub fn note(&self, from: u64, words: StopNotice) {
-        let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.retain(|_, (at, _)| at.elapsed() < KEPT_FOR);
-        heard.insert(from, (Instant::now(), words));
+    pub fn insert(&self, from: u64, notice: StopNotice) {
+        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        notices.retain(|_, (at, _)| at.elapsed() < FAILURE_TTL);
+        notices.insert(from, (Instant::now(), notice));
     }
 
     /// A member's stop notice, if it is recent.
-    pub fn of(&self, member: u64) -> Option<StopNotice> {
-        let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (at, words) = heard.get(&member)?;
-        let lasts = if words.why.is_empty() { STOPS_FOR } else { KEPT_FOR };
-        (at.elapsed() < lasts).then(|| words.clone())
+    pub fn get(&self, member: u64) -> Option<StopNotice> {
+        let notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (at, notice) = notices.get(&member)?;
+        let ttl = if notice.why.is_empty() { SHUTDOWN_TTL } else { FAILURE_TTL };
+        (at.elapsed() < ttl).then(|| notice.clone())
     }
 
     /// Forgets the words of members that were heard well after them: those run again.
-    pub fn forget_outlived(&self, silence: impl Fn(u64) -> Duration) {
-        let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.retain(|member, (at, _)| at.elapsed() < KEPT_FOR.min(silence(*member) + STOPS_FOR));
+    pub fn remove_stale(&self, silence: impl Fn(u64) -> Duration) {
+        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        notices.retain(|member, (at, _)| {
+            at.elapsed() < FAILURE_TTL.min(silence(*member) + SHUTDOWN_TTL)
+        });
     }
 
     /// The members that could not go on; each is given once.
     pub fn take_failed(&self) -> Vec<(u64, StopNotice)> {
-        let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let failed = heard.extract_if(.., |_, (_, words)| !words.why.is_empty());
-        failed.map(|(member, (_, words))| (member, words)).collect()
+        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = notices.extract_if(.., |_, (_, notice)| !notice.why.is_empty());
+        failed.map(|(member, (_, notice))| (member, notice)).collect()
     }
 }
 
@@ -75,21 +77,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_survive_their_frame_and_are_never_too_many() {
-        let words = StopNotice { time: Time(7), why: "é".repeat(400) };
-        let heard = StopNotice::decode(&words.encode()).unwrap();
-        assert_eq!((heard.time, heard.why.len()), (Time(7), 300));
+    fn stop_notice_round_trips_and_is_truncated() {
+        let notice = StopNotice { time: Time(7), why: "é".repeat(400) };
+        let decoded = StopNotice::decode(&notice.encode()).unwrap();
+        assert_eq!((decoded.time, decoded.why.len()), (Time(7), 300));
         assert_eq!(StopNotice::decode(b"short"), None);
         assert_eq!(StopNotice::decode(&[&[0; 8][..], b"a\x1bb"].concat()).unwrap().why, "ab");
     }
 
     #[test]
-    fn who_failed_is_told_once_and_who_was_stopped_tells_it_himself() {
-        let heard = StopNotices::default();
-        heard.note(1, StopNotice { time: Time(1), why: String::new() });
-        heard.note(2, StopNotice { time: Time(2), why: "disk".into() });
-        assert_eq!(heard.of(2).map(|words| words.why).as_deref(), Some("disk"));
-        assert_eq!(heard.take_failed().len(), 1);
-        assert!(heard.take_failed().is_empty() && heard.of(1).is_some());
+    fn failures_are_taken_once_and_normal_stops_remain() {
+        let notices = StopNotices::default();
+        notices.insert(1, StopNotice { time: Time(1), why: String::new() });
+        notices.insert(2, StopNotice { time: Time(2), why: "disk".into() });
+        assert_eq!(notices.get(2).map(|notice| notice.why).as_deref(), Some("disk"));
+        assert_eq!(notices.take_failed().len(), 1);
+        assert!(notices.take_failed().is_empty() && notices.get(1).is_some());
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct HeldDevice {
 pub(super) fn held_devices(state: &State) -> impl Iterator<Item = HeldDevice> {
     let devices = state.config.at(&["devices"]).and_then(|node| node.as_map());
     devices.into_iter().flat_map(|map| map.iter()).filter_map(|(device, entry)| {
-        let job = entry.as_map()?.get("held")?.text("job")?;
+        let job = entry.as_map()?.get("held")?.string_field("job")?;
         Some(HeldDevice { device: device.to_string(), job: job.to_owned() })
     })
 }

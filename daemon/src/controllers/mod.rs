@@ -2,7 +2,7 @@
 //!
 //! Everything that is due follows from State, so a new master continues where the old one stopped.
 
-mod deferred;
+mod deferred_jobs;
 mod device_return;
 mod root_job;
 mod snapshot_expiry;
@@ -51,9 +51,9 @@ impl DueJob {
 }
 
 /// Polls State until the node stops.
-pub async fn reconcile(engine: Arc<Engine>) {
+pub async fn run_controllers(engine: Arc<Engine>) {
     let mut due_jobs = BTreeSet::new();
-    let mut read_at = [None; 2];
+    let mut last_revisions = [None; 2];
     let mut tasks: BTreeMap<DueJob, AbortOnDropHandle<()>> = BTreeMap::new();
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {
         let state = engine.applied.state();
@@ -61,15 +61,15 @@ pub async fn reconcile(engine: Arc<Engine>) {
             tasks.clear();
             continue;
         }
-        let trusts_clock = engine.cluster.clocks.own_off_us(&state).is_none();
-        let now = trusts_clock.then(|| engine.proposer.wall());
+        let trusts_clock = engine.cluster.clocks.suspect_offset_us(&state).is_none();
+        let now = trusts_clock.then(|| engine.proposer.wall_now());
         if let Some(now) = now {
-            deferred::enqueue_due(&engine, &state, now).await;
+            deferred_jobs::enqueue_due(&engine, &state, now).await;
         }
         let revisions = ["devices", "firmware"]
             .map(|name| state.config.at(&[name]).map(|node| node.revision()));
-        if read_at != revisions {
-            read_at = revisions;
+        if last_revisions != revisions {
+            last_revisions = revisions;
             due_jobs = DueJob::all(&state);
         }
         // A task ends only by a panic, and is started again below.

@@ -25,10 +25,10 @@ pub(super) async fn retry_until_done(engine: Arc<Engine>, job: RootJob) {
     let mut pause = FIRST_RETRY;
     let mut retry_error = None;
     loop {
-        let ended = run(&engine, job.name, &job.params, &job.reason).await;
+        let ended = run_as_root(&engine, job.name, &job.params, &job.reason).await;
         if let (Err(why), Some(device)) = (ended, &job.held_device) {
-            let open = || engine.retry_errors.open("held", device.clone());
-            retry_error.get_or_insert_with(open).note(why);
+            let open = || engine.retry_errors.slot("held", device.clone());
+            retry_error.get_or_insert_with(open).set_error(why);
         }
         tokio::time::sleep(pause).await;
         pause = LONGEST_RETRY.min(2 * pause);
@@ -36,7 +36,12 @@ pub(super) async fn retry_until_done(engine: Arc<Engine>, job: RootJob) {
 }
 
 /// Runs a job as root, or waits for the one that the last master began.
-async fn run(engine: &Arc<Engine>, name: &str, params: &Value, reason: &str) -> Result<(), String> {
+async fn run_as_root(
+    engine: &Arc<Engine>,
+    name: &str,
+    params: &Value,
+    reason: &str,
+) -> Result<(), String> {
     let params = params.as_object().cloned().unwrap_or_default();
     let id = loop {
         let state = engine.applied.state();
@@ -49,15 +54,20 @@ async fn run(engine: &Arc<Engine>, name: &str, params: &Value, reason: &str) -> 
         }
         match submit::start_as_root(engine, name, params.clone(), reason).await {
             Err(error)
-                if crate::pipeline::child_job::is_passing(&error) && engine.space.is_enough() =>
+                if crate::pipeline::child_job::is_transient(&error)
+                    && engine.space.has_enough_space() =>
             {
                 tokio::time::sleep(POLL_INTERVAL).await
             }
             started => break started.map_err(|error| error.message)?.id,
         }
     };
-    let _ = engine.applied.job_end(parse_job_id(&id).map_or(0, |(_, sequence)| sequence)).await;
-    let (record, _) = engine.job(&id).ok().flatten().ok_or_else(|| format!("see job {id}"))?;
+    let _ = engine
+        .applied
+        .wait_for_job_end(parse_job_id(&id).map_or(0, |(_, sequence)| sequence))
+        .await;
+    let (record, _) =
+        engine.job_record(&id).ok().flatten().ok_or_else(|| format!("see job {id}"))?;
     let why = record.result.result_desc.as_deref().unwrap_or_default();
     if record.outcome == Some(Outcome::Ok) { Ok(()) } else { Err(format!("{why} ({name} {id})")) }
 }

@@ -14,7 +14,7 @@ pub(super) struct ExpiringSnapshot {
 pub(super) fn expiring_snapshots(state: &State) -> impl Iterator<Item = ExpiringSnapshot> {
     let snapshots = state.config.at(&["firmware", "snapshots"]).and_then(|node| node.as_map());
     snapshots.into_iter().flat_map(|map| map.iter()).filter_map(|(name, entry)| {
-        let expires = Time::parse(entry.text("expires")?)?;
+        let expires = Time::parse(entry.string_field("expires")?)?;
         Some(ExpiringSnapshot { name: name.to_string(), expires })
     })
 }

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::account::Viewer;
+use tiebeam_core::account::JobViewer;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::{
-    ChangeQuery, Coverage, FoundRecord, HistoryReader, RecordQuery, Visitor,
+    ChangeQuery, FoundRecord, HistoryReader, RecordQuery, RecordVisitor, ScanCoverage,
 };
 use tiebeam_proto::limits::{CHANGES_SCANNED_MAX, RECORDS_READ_MAX};
 use tiebeam_proto::record::JobRecord;
@@ -21,23 +21,23 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{Outcome, canonical, report};
 use tiebeamd_store::history::{
-    Filter, HistoryError, IndexFields, PAGE_RECORDS_MAX, Subjects, changes_path,
+    HistoryError, HistoryFilter, IndexFields, PAGE_RECORDS_MAX, RecordSelection, changes_path,
 };
 
 /// By how much the time in an index may differ from the time in an answer. A change is indexed by
 /// its committed stamp, and what a node saw by itself is placed among its neighbours.
 const MARGIN_US: i64 = 60_000_000;
 /// Times that are off by less are not corrected.
-const EXACT_US: i64 = 1_000_000;
+const TOLERANCE_US: i64 = 1_000_000;
 /// Steps of the clock by which times are corrected.
 const STEPS_MAX: usize = 1000;
 /// Changes that wait to be sorted. One entry archives many, in the order of their job ids.
 const UNSORTED_MAX: usize = 20_000;
 /// Pages of jobs of one name that are looked through for one that went well.
-const PAGES: usize = 20;
+const SEARCH_PAGES_MAX: usize = 20;
 
 /// The history up to one State.
-pub struct Reader<'a> {
+pub struct HistoryScanner<'a> {
     engine: &'a Engine,
     state: Arc<State>,
     /// By how much the master's clock is ahead now.
@@ -46,7 +46,7 @@ pub struct Reader<'a> {
 }
 
 /// The records between two steps of the clock.
-struct Stretch {
+struct ClockSpan {
     first: u64,
     last: u64,
     off_us: i64,
@@ -54,58 +54,58 @@ struct Stretch {
     next: Option<(Time, i64)>,
 }
 
-impl Stretch {
+impl ClockSpan {
     /// The offset by which a record is in the period, if it may be. A step is recorded a moment
     /// late, so the last records before it may have the new time.
-    fn offset_in(&self, query: &RecordQuery, facts: &IndexFields) -> Option<i64> {
-        let ended = facts.ended_by_master();
+    fn matching_offset(&self, query: &RecordQuery, facts: &IndexFields) -> Option<i64> {
+        let ended = facts.master_end_time();
         let is_after_step = |(step, _): &(Time, i64)| {
-            (-EXACT_US..MARGIN_US).contains(&ended.saturating_sub(step.0))
+            (-TOLERANCE_US..MARGIN_US).contains(&ended.saturating_sub(step.0))
         };
         let next = self.next.filter(is_after_step).map(|(_, off_us)| off_us);
         [self.off_us].into_iter().chain(next).find(|off_us| {
             let (begun, slack) =
                 if facts.job().is_some() { (facts.begun, 0) } else { (ended, MARGIN_US) };
-            let off_us = if off_us.saturating_abs() > EXACT_US { *off_us } else { 0 };
+            let off_us = if off_us.saturating_abs() > TOLERANCE_US { *off_us } else { 0 };
             query.since.is_none_or(|since| ended.saturating_sub(off_us) + slack >= since.0)
                 && query.until.is_none_or(|until| begun.saturating_sub(off_us) - slack <= until.0)
         })
     }
 
-    fn filter(&self, query: &RecordQuery) -> Filter {
+    fn filter(&self, query: &RecordQuery) -> HistoryFilter {
         let next_us = self.next.map_or(self.off_us, |(_, off_us)| off_us);
         let shifted = |time: Time, by_us: i64| Time(time.0.saturating_add(by_us));
-        Filter {
+        HistoryFilter {
             since: query.since.map(|since| shifted(since, self.off_us.min(next_us) - MARGIN_US)),
             until: query.until.map(|until| shifted(until, self.off_us.max(next_us) + MARGIN_US)),
             subjects: match query.events {
-                [] => Subjects::Notable,
-                words => Subjects::Events(words),
+                [] => RecordSelection::Notable,
+                words => RecordSelection::Events(words),
             },
             name: query.name.map(str::to_owned),
             node: query.node,
             first_record: self.first,
-            ..Filter::default()
+            ..HistoryFilter::default()
         }
     }
 }
 
-fn unreadable(error: HistoryError) -> JobError {
+fn to_job_error(error: HistoryError) -> JobError {
     tracing::error!(error = %report::chain(&error), "cannot read the history");
     JobError::failed("the history cannot be read; history_verify says where")
 }
 
-impl<'a> Reader<'a> {
+impl<'a> HistoryScanner<'a> {
     /// The history as of now.
-    pub fn new(engine: &'a Engine, off_us: i64) -> Reader<'a> {
-        Reader { engine, state: engine.applied.state(), off_us, steps: OnceCell::new() }
+    pub fn new(engine: &'a Engine, off_us: i64) -> HistoryScanner<'a> {
+        HistoryScanner { engine, state: engine.applied.state(), off_us, steps: OnceCell::new() }
     }
 
     /// Hands the facts of fitting records to `visit`, from the record `last` down.
     fn walk<T>(
         &self,
-        mut filter: Filter,
-        owner: Option<&Viewer>,
+        mut filter: HistoryFilter,
+        owner: Option<&JobViewer>,
         last: u64,
         mut visit: impl FnMut(u64, IndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
@@ -114,7 +114,7 @@ impl<'a> Reader<'a> {
         let mut next = Some(last);
         while let Some(last) = next {
             let page = self.engine.history.find(&filter, user, last, PAGE_RECORDS_MAX);
-            let page = page.map_err(unreadable)?;
+            let page = page.map_err(to_job_error)?;
             for (index, facts) in page.records {
                 if let Break(end) = visit(index, facts)? {
                     return Ok(Break(end));
@@ -125,16 +125,16 @@ impl<'a> Reader<'a> {
         Ok(Continue(()))
     }
 
-    /// As [`Reader::walk`], with the changes that were stamped after the end of the filter.
+    /// As [`HistoryScanner::walk`], with the changes that were stamped after the end of the filter.
     fn walk_period<T>(
         &self,
-        filter: Filter,
-        owner: Option<&Viewer>,
+        filter: HistoryFilter,
+        owner: Option<&JobViewer>,
         last: u64,
         mut visit: impl FnMut(u64, IndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
-        let until = filter.until.filter(|_| !matches!(filter.subjects, Subjects::Events(_)));
-        for (index, facts) in self.stamped_late(until, owner, last)? {
+        let until = filter.until.filter(|_| !matches!(filter.subjects, RecordSelection::Events(_)));
+        for (index, facts) in self.late_commits(until, owner, last)? {
             let fits = index >= filter.first_record
                 && filter.name.as_ref().is_none_or(|name| *name == facts.name);
             if fits && let Break(end) = visit(index, facts)? {
@@ -144,13 +144,13 @@ impl<'a> Reader<'a> {
         self.walk(filter, owner, last, visit)
     }
 
-    fn canonical(&self, index: u64) -> Result<Option<Arc<[u8]>>, JobError> {
-        Ok(self.engine.history.record(index).map_err(unreadable)?.map(|record| record.canonical))
+    fn record_bytes(&self, index: u64) -> Result<Option<Arc<[u8]>>, JobError> {
+        Ok(self.engine.history.record(index).map_err(to_job_error)?.map(|record| record.canonical))
     }
 
     /// Changes that wait for their committed stamp, newest first, numbered behind the chain's head.
-    fn uncommitted(&self, owner: Option<&Viewer>) -> Vec<(u64, Arc<JobRecord>)> {
-        let records = super::records::uncommitted(&self.state);
+    fn uncommitted(&self, owner: Option<&JobViewer>) -> Vec<(u64, Arc<JobRecord>)> {
+        let records = super::records::uncommitted_records(&self.state);
         let newest = self.state.chain.index + records.len() as u64;
         let numbered = (0..=newest).rev().zip(records);
         let is_visible =
@@ -160,26 +160,29 @@ impl<'a> Reader<'a> {
 
     /// The changes that ended by the end of a filter and are indexed later, newest first. The last
     /// changes before an outage get their committed stamp only when the cluster is back.
-    fn stamped_late(
+    fn late_commits(
         &self,
         until: Option<Time>,
-        owner: Option<&Viewer>,
+        owner: Option<&JobViewer>,
         last: u64,
     ) -> Result<Vec<(u64, IndexFields)>, JobError> {
         let Some(until) = until else { return Ok(Vec::new()) };
         let history = &self.engine.history;
-        let filter =
-            Filter { subjects: Subjects::Changes, until: Some(until), ..Filter::default() };
+        let filter = HistoryFilter {
+            subjects: RecordSelection::Changes,
+            until: Some(until),
+            ..HistoryFilter::default()
+        };
         let indexed = self.walk(filter, None, last, |_, facts| Ok(Break(facts.revision)))?;
         let mut late = Vec::new();
         for revision in indexed.break_value().flatten().unwrap_or(1) + 1.. {
-            let Some(record) = history.revision(revision).map_err(unreadable)? else { break };
-            let seen = Seen::read(&record.canonical);
-            if seen.at() > until || record.link.index > last {
+            let Some(record) = history.revision(revision).map_err(to_job_error)? else { break };
+            let summary = Seen::read(&record.canonical);
+            if summary.at() > until || record.link.index > last {
                 break;
             }
-            let facts = IndexFields::of(&record.canonical);
-            let job = seen.job.as_deref().unwrap_or_default();
+            let facts = IndexFields::from_json(&record.canonical);
+            let job = summary.job.as_deref().unwrap_or_default();
             if facts.ended > until.0 && owner.is_none_or(|owner| owner.owns(&facts.user, job)) {
                 late.push((record.link.index, facts));
             }
@@ -189,69 +192,75 @@ impl<'a> Reader<'a> {
     }
 
     /// Newest first.
-    fn stretches(&self) -> Result<Vec<Stretch>, JobError> {
-        let mut stretches = Vec::new();
-        let mut stretch =
-            Stretch { first: 0, last: self.state.chain.index, off_us: self.off_us, next: None };
+    fn clock_spans(&self) -> Result<Vec<ClockSpan>, JobError> {
+        let mut spans = Vec::new();
+        let mut span =
+            ClockSpan { first: 0, last: self.state.chain.index, off_us: self.off_us, next: None };
         for (index, step) in self.clock_steps()? {
-            let earlier = Stretch {
+            let earlier = ClockSpan {
                 first: 0,
                 last: index.saturating_sub(1),
-                off_us: stretch.off_us.saturating_sub(step.clock_step_us().unwrap_or(0)),
-                next: Some((step.time, stretch.off_us)),
+                off_us: span.off_us.saturating_sub(step.clock_step_us().unwrap_or(0)),
+                next: Some((step.time, span.off_us)),
             };
-            stretches.push(Stretch { first: *index, ..stretch });
-            stretch = earlier;
+            spans.push(ClockSpan { first: *index, ..span });
+            span = earlier;
         }
-        stretches.push(stretch);
-        Ok(stretches)
+        spans.push(span);
+        Ok(spans)
     }
 
     /// The coverage of a scan that has reached the oldest record.
-    fn coverage_since(&self, since: Option<Time>) -> Result<Coverage, JobError> {
+    fn coverage_since(&self, since: Option<Time>) -> Result<ScanCoverage, JobError> {
         let history = &self.engine.history;
         let floor = self.state.chain.floor_index.max(1);
         let time_from = |index: u64| {
-            let records = history.range(index, u64::MAX).map_err(unreadable)?;
+            let records = history.range(index, u64::MAX).map_err(to_job_error)?;
             Ok::<_, JobError>(records.first().map(|first| Seen::read(&first.canonical).at()))
         };
         if let Some((_, last_missing)) = history.gaps(floor).into_iter().max()
             && time_from(last_missing + 1)?.is_none_or(|time| Some(time) > since)
         {
-            return Ok(Coverage::Gap);
+            return Ok(ScanCoverage::Gap);
         }
         let oldest = if floor > 1 { time_from(floor)? } else { None };
-        Ok(oldest.filter(|time| Some(*time) > since).map_or(Coverage::Whole, Coverage::Deleted))
+        Ok(oldest
+            .filter(|time| Some(*time) > since)
+            .map_or(ScanCoverage::Complete, ScanCoverage::Deleted))
     }
 }
 
-impl HistoryReader for Reader<'_> {
-    fn records(&self, query: &RecordQuery, visit: Visitor<'_>) -> Result<Coverage, JobError> {
+impl HistoryReader for HistoryScanner<'_> {
+    fn records(
+        &self,
+        query: &RecordQuery,
+        visit: RecordVisitor<'_>,
+    ) -> Result<ScanCoverage, JobError> {
         let owner = query.owner.as_ref();
         for (index, record) in self.uncommitted(owner) {
             let fits =
                 query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);
             let canonical = &canonical::of_sorted(&*record);
             if fits && visit(FoundRecord { index, canonical, off_us: self.off_us }).is_break() {
-                return Ok(Coverage::Whole);
+                return Ok(ScanCoverage::Complete);
             }
         }
         let mut count = 0;
-        for stretch in self.stretches()? {
-            let filter = stretch.filter(query);
-            let end = self.walk_period(filter, owner, stretch.last, |index, facts| {
-                let Some(off_us) = stretch.offset_in(query, &facts) else {
+        for span in self.clock_spans()? {
+            let filter = span.filter(query);
+            let end = self.walk_period(filter, owner, span.last, |index, facts| {
+                let Some(off_us) = span.matching_offset(query, &facts) else {
                     return Ok(Continue(()));
                 };
-                let off_us = if off_us.saturating_abs() > EXACT_US { off_us } else { 0 };
+                let off_us = if off_us.saturating_abs() > TOLERANCE_US { off_us } else { 0 };
                 count += 1;
                 if count > RECORDS_READ_MAX {
-                    let time = Time(facts.ended_by_master().saturating_sub(off_us));
-                    return Ok(Break(Coverage::Limit { time, revision: None }));
+                    let time = Time(facts.master_end_time().saturating_sub(off_us));
+                    return Ok(Break(ScanCoverage::Limit { time, revision: None }));
                 }
-                let Some(canonical) = self.canonical(index)? else { return Ok(Continue(())) };
+                let Some(canonical) = self.record_bytes(index)? else { return Ok(Continue(())) };
                 Ok(visit(FoundRecord { index, canonical: &canonical, off_us })
-                    .map_break(|()| Coverage::Whole))
+                    .map_break(|()| ScanCoverage::Complete))
             })?;
             if let Break(coverage) = end {
                 return Ok(coverage);
@@ -260,44 +269,50 @@ impl HistoryReader for Reader<'_> {
         self.coverage_since(query.since)
     }
 
-    fn changes(&self, query: &ChangeQuery, visit: Visitor<'_>) -> Result<Coverage, JobError> {
+    fn changes(
+        &self,
+        query: &ChangeQuery,
+        visit: RecordVisitor<'_>,
+    ) -> Result<ScanCoverage, JobError> {
         let owner = query.owner.as_ref();
         let last = query.last_revision.unwrap_or(u64::MAX);
         let mut offer = |index: u64, canonical: &[u8]| {
             if !changes_path(canonical, query.path.as_str()) {
                 return Continue(());
             }
-            visit(FoundRecord { index, canonical, off_us: 0 }).map_break(|()| Coverage::Whole)
+            visit(FoundRecord { index, canonical, off_us: 0 })
+                .map_break(|()| ScanCoverage::Complete)
         };
         for (index, record) in self.uncommitted(owner) {
             let revision = record.result.result_revision.unwrap_or(0);
             if revision <= last && offer(index, &canonical::of_sorted(&*record)).is_break() {
-                return Ok(Coverage::Whole);
+                return Ok(ScanCoverage::Complete);
             }
         }
         let mut count = 0;
         let mut read = |revision: u64, (index, time): (u64, Time)| {
             if revision < query.first_revision || Some(time) < query.since {
-                return Ok(Break(Coverage::Whole));
+                return Ok(Break(ScanCoverage::Complete));
             }
             count += 1;
             if count > CHANGES_SCANNED_MAX {
-                return Ok(Break(Coverage::Limit { time, revision: Some(revision + 1) }));
+                return Ok(Break(ScanCoverage::Limit { time, revision: Some(revision + 1) }));
             }
-            let canonical = self.canonical(index)?;
+            let canonical = self.record_bytes(index)?;
             Ok::<_, JobError>(canonical.map_or(Continue(()), |bytes| offer(index, &bytes)))
         };
         let until = query.until.map(|until| Time(until.0.saturating_add(MARGIN_US)));
-        let filter = Filter { subjects: Subjects::Changes, until, ..Filter::default() };
+        let filter =
+            HistoryFilter { subjects: RecordSelection::Changes, until, ..HistoryFilter::default() };
         let mut unsorted: BTreeMap<u64, (u64, Time)> = BTreeMap::new();
         let mut expected = last.min(self.state.revision - self.state.uncommitted.len() as u64);
         let end = self.walk_period(filter, owner, self.state.chain.index, |index, facts| {
             let revision = facts.revision.filter(|revision| *revision <= last);
             unsorted.extend(revision.map(|revision| (revision, (index, Time(facts.ended)))));
             while unsorted.contains_key(&expected) || unsorted.len() > UNSORTED_MAX {
-                let Some((revision, place)) = unsorted.pop_last() else { break };
+                let Some((revision, position)) = unsorted.pop_last() else { break };
                 expected = revision.saturating_sub(1);
-                if let Break(coverage) = read(revision, place)? {
+                if let Break(coverage) = read(revision, position)? {
                     return Ok(Break(coverage));
                 }
             }
@@ -306,8 +321,8 @@ impl HistoryReader for Reader<'_> {
         if let Break(coverage) = end {
             return Ok(coverage);
         }
-        for (revision, place) in unsorted.into_iter().rev() {
-            if let Break(coverage) = read(revision, place)? {
+        for (revision, position) in unsorted.into_iter().rev() {
+            if let Break(coverage) = read(revision, position)? {
                 return Ok(coverage);
             }
         }
@@ -319,11 +334,14 @@ impl HistoryReader for Reader<'_> {
             return Ok(steps);
         }
         let mut steps = Vec::new();
-        let filter = Filter { subjects: Subjects::Events(&["clock_step"]), ..Filter::default() };
+        let filter = HistoryFilter {
+            subjects: RecordSelection::Events(&["clock_step"]),
+            ..HistoryFilter::default()
+        };
         let _ = self.walk(filter, None, self.state.chain.index, |index, facts| {
             // An old index lacks the word, and has the size of the step as the note.
             if facts.note.parse::<i64>().is_ok() {
-                let seen = self.canonical(index)?.map(|canonical| Seen::read(&canonical));
+                let seen = self.record_bytes(index)?.map(|canonical| Seen::read(&canonical));
                 steps.extend(seen.filter(|seen| seen.is("clock_step")).map(|seen| (index, seen)));
             }
             Ok(if steps.len() < STEPS_MAX { Continue(()) } else { Break(()) })
@@ -336,15 +354,18 @@ impl HistoryReader for Reader<'_> {
 ///
 /// # Errors
 /// The history cannot be read.
-pub fn worked_before(engine: &Arc<Engine>, job: &Seen) -> Result<Option<Seen>, HistoryError> {
-    let filter = Filter {
+pub fn find_previous_success(
+    engine: &Arc<Engine>,
+    job: &Seen,
+) -> Result<Option<Seen>, HistoryError> {
+    let filter = HistoryFilter {
         name: Some(job.name.clone()),
         outcome: Some(Outcome::Ok),
         until: Some(job.at()),
-        ..Filter::default()
+        ..HistoryFilter::default()
     };
     let mut cursor = None;
-    for _ in 0..PAGES {
+    for _ in 0..SEARCH_PAGES_MAX {
         let page = engine.history.search(&filter, None, cursor.as_deref(), 200)?;
         for id in page.records.iter().filter_map(|summary| summary["job"].as_str()) {
             let record = engine.history.job(id)?;

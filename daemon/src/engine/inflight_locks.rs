@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::State;
 use tiebeam_core::lock::Lock;
-use tiebeam_executor::submit::{self, Admitted};
+use tiebeam_executor::submit::{self, AdmittedCall};
 
 /// The table.
 #[derive(Clone, Default)]
@@ -24,9 +24,10 @@ impl SharedInflightLocks {
     }
 
     /// Reserves the locks of a job that may be done in one entry.
-    pub fn reserve(&self, state: &State, admitted: &Admitted) -> Option<InflightGuard> {
-        let goes = admitted.goes_once(state, &mut self.table());
-        goes.then(|| InflightGuard { inflight_locks: self.clone(), locks: admitted.locks.clone() })
+    pub fn reserve(&self, state: &State, admitted: &AdmittedCall) -> Option<InflightGuard> {
+        let reserved = admitted.try_reserve_once(state, &mut self.table());
+        reserved
+            .then(|| InflightGuard { inflight_locks: self.clone(), locks: admitted.locks.clone() })
     }
 }
 

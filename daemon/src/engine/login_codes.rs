@@ -1,7 +1,7 @@
 //! One-time codes that authenticate a link in a browser. Each is valid briefly, and only on the
 //! node that issued it.
 
-use crate::local::keys::cluster::random;
+use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::one_time_hash;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use tiebeamd_front::service::Call;
 
 /// For a download, and for a login: that browser first warns of the certificate.
-const LIFE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(120));
+const LIFETIMES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(120));
 const PER_USER_MAX: usize = 64;
 
-pub struct Grant {
+pub struct LoginCodeGrant {
     /// The call that asked for the code.
     pub call: Call,
     /// Job and command of a download; `None` for a login.
@@ -21,29 +21,31 @@ pub struct Grant {
 
 /// Grants by the hash of their code.
 #[derive(Default)]
-pub struct LoginCodes(Mutex<BTreeMap<String, (Instant, Grant)>>);
+pub struct LoginCodes(Mutex<BTreeMap<String, (Instant, LoginCodeGrant)>>);
 
 impl LoginCodes {
-    fn live(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, Grant)>> {
+    fn unexpired(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, LoginCodeGrant)>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, (end, _)| Instant::now() < *end);
         all
     }
 
     /// A new code, unless the user has too many.
-    pub fn issue(&self, grant: Grant) -> Option<String> {
-        let (mut all, code) = (self.live(), tiebeam_proto::canonical::hex(&random::<16>().ok()?));
-        let user = |grant: &Grant| grant.call.caller.as_ref().map(|caller| caller.user.clone());
+    pub fn issue(&self, grant: LoginCodeGrant) -> Option<String> {
+        let (mut all, code) =
+            (self.unexpired(), tiebeam_proto::canonical::hex(&random_bytes::<16>().ok()?));
+        let user =
+            |grant: &LoginCodeGrant| grant.call.caller.as_ref().map(|caller| caller.user.clone());
         if all.values().filter(|(_, other)| user(other) == user(&grant)).count() >= PER_USER_MAX {
             return None;
         }
-        let life = if grant.output.is_some() { LIFE.0 } else { LIFE.1 };
+        let life = if grant.output.is_some() { LIFETIMES.0 } else { LIFETIMES.1 };
         all.insert(one_time_hash(&code), (Instant::now() + life, grant));
         Some(code)
     }
 
     /// Uses a code up.
-    pub fn redeem(&self, code: &str) -> Option<Grant> {
-        self.live().remove(&one_time_hash(code)).map(|(_, grant)| grant)
+    pub fn redeem(&self, code: &str) -> Option<LoginCodeGrant> {
+        self.unexpired().remove(&one_time_hash(code)).map(|(_, grant)| grant)
     }
 }

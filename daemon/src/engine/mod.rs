@@ -2,46 +2,46 @@
 //!
 //! One value of this type lives as long as the daemon serves. It holds the parts together and
 //! decides nothing itself. Beside it are the small tables that several of its users share: locks in
-//! `inflight_locks`, calls that are `wait_limits`, `subscriptions`, results that are `volatile`,
-//! the `published` revision; and how they ask it for `records` and `logins`, or tell the cluster
+//! `inflight_locks`, calls that are `wait_limits`, `subscriptions`, results that are `volatile_results`,
+//! the `published_revision` revision; and how they ask it for `records` and `login_validity`, or tell the cluster
 //! something (`propose`).
 
-pub mod accounts;
 pub mod history_scan;
 pub mod inflight_locks;
+pub mod job_ownership;
 pub mod login_codes;
-pub mod logins;
-pub mod probe;
+pub mod login_validity;
+pub mod probe_process;
 pub mod propose;
-pub mod published;
+pub mod published_revision;
 pub mod quota;
 pub mod records;
 pub mod retry_errors;
 pub mod subscriptions;
-pub mod users;
-pub mod volatile;
+pub mod user_directory;
+pub mod volatile_results;
 pub mod wait_limits;
 
 use crate::auth::Authenticator;
 use crate::engine::inflight_locks::SharedInflightLocks;
-use crate::engine::published::Published;
-use crate::engine::volatile::VolatileResults;
+use crate::engine::published_revision::PublishedRevision;
+use crate::engine::volatile_results::VolatileResults;
 use crate::engine::wait_limits::WaitLimits;
 use crate::local::disk_space::DiskSpace;
 use crate::local::identity::Identity;
-use crate::local::keys::Keys;
+use crate::local::keys::NodeKeys;
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::settings::Settings;
 use crate::state::applied::AppliedState;
 use crate::state::metrics::Metrics;
 use crate::state::proposer::Proposer;
-use crate::state::role::Role;
+use crate::state::role::RaftRole;
 use arc_swap::ArcSwap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeamd_front::tls::TlsState;
-use tiebeamd_host::Host;
+use tiebeamd_host::CommandHost;
 use tiebeamd_store::history::{History, HistoryHandle};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -54,7 +54,7 @@ pub struct Engine {
     /// The node's own settings.
     pub settings: ArcSwap<Settings>,
     /// Its keys.
-    pub keys: Arc<Keys>,
+    pub keys: Arc<NodeKeys>,
     /// The newest State.
     pub applied: Arc<AppliedState>,
     /// The way into the log.
@@ -64,16 +64,16 @@ pub struct Engine {
     /// The last facts of the other members, by node id.
     pub members_facts: ArcSwap<std::collections::BTreeMap<u32, serde_json::Value>>,
     /// This node's part.
-    pub role: watch::Receiver<Role>,
+    pub role: watch::Receiver<RaftRole>,
     /// The history, to read.
     pub history: History,
     /// The history's thread.
     pub history_thread: HistoryHandle,
-    pub job_files: Arc<tiebeamd_store::jobfile::Metrics>,
+    pub job_files: Arc<tiebeamd_store::jobfile::JobFileMetrics>,
     /// Processes on this node.
-    pub host: Host,
+    pub host: CommandHost,
     /// The process that looks at devices.
-    pub probe: probe::Probe,
+    pub probe: probe_process::ProbeHandle,
     /// This member's firmware files.
     pub image_store: Arc<tiebeamd_store::images::ImageStore>,
     /// The errors of work that this master retries.
@@ -90,14 +90,14 @@ pub struct Engine {
     pub volatile: VolatileResults,
     /// Subscriptions that are polled.
     pub subscriptions: subscriptions::Subscriptions,
-    pub waiting: Arc<WaitLimits>,
+    pub wait_limits: Arc<WaitLimits>,
     /// The first job of each account.
-    pub first_jobs: accounts::FirstJobs,
+    pub first_jobs: job_ownership::FirstJobCache,
     /// Bytes of large parameters that each user's reads put into the history.
-    pub read_parameters: quota::Quota,
+    pub read_parameters: quota::HourlyQuota,
     /// Logouts of each user while State has little room for more.
-    pub logouts: quota::Quota,
-    pub published: Published,
+    pub logouts: quota::HourlyQuota,
+    pub published: PublishedRevision,
     /// Room on the disk.
     pub space: Arc<DiskSpace>,
     /// Counters.
@@ -136,7 +136,7 @@ impl Engine {
         &self,
     ) -> Result<Arc<State>, crate::state::proposer::ProposeError> {
         let index = self.proposer.read_index().await?;
-        self.applied.applied(index).await;
+        self.applied.wait_for_index(index).await;
         Ok(self.applied.state())
     }
 }

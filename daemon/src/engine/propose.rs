@@ -10,13 +10,13 @@ pub async fn propose_via_master(engine: &Engine, body: Body) -> bool {
     if engine.is_master() {
         return engine.proposer.propose(body).await.is_ok();
     }
-    let Some(master) = engine.cluster.master_elsewhere() else { return false };
-    let header = Header { wall: engine.proposer.wall(), elapsed_us: 0, proposer: 0 };
+    let Some(master) = engine.cluster.remote_master() else { return false };
+    let header = Header { wall: engine.proposer.wall_now(), elapsed_us: 0, proposer: 0 };
     let bytes = Proposal { header, body }.encode();
-    let sent = rpc::post("/propose".to_owned(), bytes);
+    let request = rpc::post("/propose".to_owned(), bytes);
     let mut role = engine.role.clone();
     tokio::select! {
-        told = engine.cluster.request_peer(master, sent, rpc::ANSWER_WAIT) => told.is_ok(),
+        response = engine.cluster.request_peer(master, request, rpc::RESPONSE_TIMEOUT) => response.is_ok(),
         // A hung master never responds, so stop waiting when the leader changes.
         _ = role.wait_for(|role| role.leader != Some(master)) => false,
     }

@@ -8,7 +8,7 @@ const WINDOW: Duration = Duration::from_secs(3600);
 
 /// Amounts by user.
 #[derive(Default)]
-pub struct Quota(Mutex<Window>);
+pub struct HourlyQuota(Mutex<Window>);
 
 #[derive(Default)]
 struct Window {
@@ -16,13 +16,13 @@ struct Window {
     used: HashMap<String, usize>,
 }
 
-impl Quota {
+impl HourlyQuota {
     /// Adds `amount` to what a user has used, unless the sum would exceed `limit`.
-    pub fn take(&self, user: &str, amount: usize, limit: usize) -> bool {
-        self.take_at(Instant::now(), user, amount, limit)
+    pub fn try_consume(&self, user: &str, amount: usize, limit: usize) -> bool {
+        self.try_consume_at(Instant::now(), user, amount, limit)
     }
 
-    fn take_at(&self, now: Instant, user: &str, amount: usize, limit: usize) -> bool {
+    fn try_consume_at(&self, now: Instant, user: &str, amount: usize, limit: usize) -> bool {
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if window.began.is_none_or(|began| now - began >= WINDOW) {
             *window = Window { began: Some(now), used: HashMap::new() };
@@ -42,12 +42,12 @@ mod tests {
 
     #[test]
     fn each_user_has_the_limit_once_an_hour() {
-        let quota = Quota::default();
+        let quota = HourlyQuota::default();
         let now = Instant::now();
-        assert!(quota.take_at(now, "eve", 7, 10));
-        assert!(!quota.take_at(now, "eve", 4, 10));
-        assert!(quota.take_at(now, "eve", 3, 10), "a refusal uses nothing");
-        assert!(quota.take_at(now, "bob", 10, 10));
-        assert!(quota.take_at(now + WINDOW, "eve", 10, 10));
+        assert!(quota.try_consume_at(now, "eve", 7, 10));
+        assert!(!quota.try_consume_at(now, "eve", 4, 10));
+        assert!(quota.try_consume_at(now, "eve", 3, 10), "a refusal uses nothing");
+        assert!(quota.try_consume_at(now, "bob", 10, 10));
+        assert!(quota.try_consume_at(now + WINDOW, "eve", 10, 10));
     }
 }

@@ -13,7 +13,7 @@ use tiebeamd_store::history::HistoryError;
 /// The history of this node is damaged or has a gap where the answer would be.
 #[derive(Debug, thiserror::Error)]
 #[error("this node's history cannot be read here; history_verify and `tiebeamd check` say where")]
-pub struct Unreadable;
+pub struct HistoryUnreadable;
 
 impl Engine {
     /// The record of a job, live or archived, and whether it reached its last stage; `None` if
@@ -21,7 +21,10 @@ impl Engine {
     ///
     /// # Errors
     /// The history cannot tell whether there is one.
-    pub fn job(&self, id: &str) -> Result<Option<(Arc<JobRecord>, bool)>, Unreadable> {
+    pub fn job_record(
+        &self,
+        id: &str,
+    ) -> Result<Option<(Arc<JobRecord>, bool)>, HistoryUnreadable> {
         let state = self.applied.state();
         if let Some(job) = state.live_job(id) {
             return Ok(Some((job.record.clone(), job.has_ended())));
@@ -33,7 +36,7 @@ impl Engine {
     ///
     /// # Errors
     /// The history cannot tell whether there is one.
-    pub fn archived_job(&self, id: &str) -> Result<Option<Arc<JobRecord>>, Unreadable> {
+    pub fn archived_job(&self, id: &str) -> Result<Option<Arc<JobRecord>>, HistoryUnreadable> {
         if tiebeam_core::job::parse_job_id(id).is_none() {
             return Ok(None);
         }
@@ -43,12 +46,12 @@ impl Engine {
             || {
                 self.history.job(id).map_err(|error| {
                     tracing::error!(job = id, error = %report::chain(&error), "history");
-                    Unreadable
+                    HistoryUnreadable
                 })
             },
         )?;
         let Some(archived) = found else { return Ok(None) };
-        record_of(&archived).map(Some).ok_or(Unreadable)
+        parse_record(&archived).map(Some).ok_or(HistoryUnreadable)
     }
 }
 
@@ -56,21 +59,21 @@ impl Engine {
 /// lookup: a gap that is filled in between has the record, and a later gap removes nothing.
 fn found_or_missing<T>(
     has_gap: impl FnOnce() -> bool,
-    lookup: impl FnOnce() -> Result<Option<T>, Unreadable>,
-) -> Result<Option<T>, Unreadable> {
+    lookup: impl FnOnce() -> Result<Option<T>, HistoryUnreadable>,
+) -> Result<Option<T>, HistoryUnreadable> {
     let may_be_missed = has_gap();
     match lookup()? {
-        None if may_be_missed => Err(Unreadable),
+        None if may_be_missed => Err(HistoryUnreadable),
         found => Ok(found),
     }
 }
 
-fn record_of(archived: &Archived) -> Option<Arc<JobRecord>> {
+fn parse_record(archived: &Archived) -> Option<Arc<JobRecord>> {
     serde_json::from_slice(&archived.canonical).ok().map(Arc::new)
 }
 
 /// Records of jobs that made a revision and wait for their committed stamp, newest first.
-pub(super) fn uncommitted(state: &State) -> Vec<Arc<JobRecord>> {
+pub(super) fn uncommitted_records(state: &State) -> Vec<Arc<JobRecord>> {
     let jobs = state.uncommitted.iter().filter_map(|sequence| state.jobs.get(sequence));
     let mut records: Vec<_> = jobs.map(|job| job.record.clone()).collect();
     records.sort_by_key(|record| std::cmp::Reverse(record.result.result_revision));
@@ -81,7 +84,7 @@ pub(super) fn uncommitted(state: &State) -> Vec<Arc<JobRecord>> {
 ///
 /// # Errors
 /// The history cannot be read.
-pub fn revisions(
+pub fn revision_records(
     engine: &Engine,
     below: Option<u64>,
     limit: usize,
@@ -89,14 +92,15 @@ pub fn revisions(
     let state = engine.applied.state();
     let below = below.unwrap_or(u64::MAX);
     let wanted = |record: &Arc<JobRecord>| record.result.result_revision < Some(below);
-    let mut records: Vec<_> = uncommitted(&state).into_iter().filter(wanted).take(limit).collect();
+    let mut records: Vec<_> =
+        uncommitted_records(&state).into_iter().filter(wanted).take(limit).collect();
     let lowest = records.last().and_then(|record| record.result.result_revision);
     let mut upto = Some(lowest.unwrap_or(below).saturating_sub(1));
     while let Some(from) = upto
         && records.len() < limit
     {
         let page = engine.history.revisions(from, None, None, limit - records.len())?;
-        records.extend(page.records.iter().filter_map(|(_, archived)| record_of(archived)));
+        records.extend(page.records.iter().filter_map(|(_, archived)| parse_record(archived)));
         upto = page.next;
     }
     records.dedup_by_key(|record| record.result.result_revision);
@@ -107,12 +111,15 @@ pub fn revisions(
 ///
 /// # Errors
 /// The history cannot be read.
-pub fn revision(engine: &Engine, revision: u64) -> Result<Option<Arc<JobRecord>>, HistoryError> {
-    let live = uncommitted(&engine.applied.state());
+pub fn revision_record(
+    engine: &Engine,
+    revision: u64,
+) -> Result<Option<Arc<JobRecord>>, HistoryError> {
+    let live = uncommitted_records(&engine.applied.state());
     if let Some(record) = live.into_iter().find(|r| r.result.result_revision == Some(revision)) {
         return Ok(Some(record));
     }
-    Ok(engine.history.revision(revision)?.as_ref().and_then(record_of))
+    Ok(engine.history.revision(revision)?.as_ref().and_then(parse_record))
 }
 
 /// The configuration at a revision that has a full tree in the history (every
@@ -134,7 +141,7 @@ pub fn addenda(engine: &Engine, id: &str) -> Vec<Value> {
 ///
 /// # Errors
 /// The record cannot be written.
-pub fn job_file(engine: &Engine, id: &str, record: &JobRecord) -> Result<String, RpcError> {
+pub fn render_job_file(engine: &Engine, id: &str, record: &JobRecord) -> Result<String, RpcError> {
     let internal = || RpcError::new(ErrorCode::Internal, "the record cannot be written");
     if let Ok(Some(archived)) = engine.history.job(id) {
         let value = serde_json::from_slice(&archived.canonical).map_err(|_| internal())?;
@@ -153,15 +160,15 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn a_record_that_comes_between_two_looks_is_not_called_unknown() {
+    fn record_is_found_if_its_gap_fills_during_the_lookup() {
         // A gap has it; it is filled right after the first look, whichever that is.
         let filled = Cell::new(false);
         let (has_gap, lookup) =
             (|| !filled.replace(true), || Ok(filled.replace(true).then_some(7)));
         assert!(matches!(found_or_missing(has_gap, lookup), Ok(Some(7))));
-        assert!(matches!(found_or_missing(|| true, || Ok(None::<u8>)), Err(Unreadable)));
+        assert!(matches!(found_or_missing(|| true, || Ok(None::<u8>)), Err(HistoryUnreadable)));
         assert!(matches!(found_or_missing(|| false, || Ok(None::<u8>)), Ok(None)));
         assert!(matches!(found_or_missing(|| true, || Ok(Some(7))), Ok(Some(7))));
-        assert!(found_or_missing(|| false, || Err::<Option<u8>, _>(Unreadable)).is_err());
+        assert!(found_or_missing(|| false, || Err::<Option<u8>, _>(HistoryUnreadable)).is_err());
     }
 }

@@ -18,12 +18,12 @@ impl RetryErrors {
     }
 
     /// A place without a failure yet.
-    pub fn open(&self, kind: &'static str, subject: String) -> RetryErrorSlot {
+    pub fn slot(&self, kind: &'static str, subject: String) -> RetryErrorSlot {
         RetryErrorSlot(self.clone(), (kind, subject))
     }
 
     /// Subject and reason of all failures of a kind.
-    pub fn of(&self, kind: &str) -> BTreeMap<String, String> {
+    pub fn by_kind(&self, kind: &str) -> BTreeMap<String, String> {
         let all = self.reasons();
         all.iter()
             .filter(|(key, _)| key.0 == kind)
@@ -34,7 +34,7 @@ impl RetryErrors {
 
 impl RetryErrorSlot {
     /// Notes the newest failure.
-    pub fn note(&self, why: String) {
+    pub fn set_error(&self, why: String) {
         self.0.reasons().insert(self.1.clone(), why);
     }
 }

@@ -16,14 +16,14 @@ pub const POLL_S: u64 = 300;
 const PER_USER_MAX: usize = 64;
 
 /// A subscription that nobody asks for this long is gone; a call that waits asked when it began.
-const IDLE: Duration = Duration::from_secs(2 * POLL_S);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * POLL_S);
 
 /// Jobs that a filter may name.
 const JOBS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Filter {
-    jobs: Jobs,
+pub struct SubscriptionFilter {
+    jobs: JobSelector,
     kinds: BTreeSet<String>,
     /// The cursor behind which the events begin; `None` for now.
     pub since: Option<(u64, u32)>,
@@ -32,7 +32,7 @@ pub struct Filter {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Jobs {
+enum JobSelector {
     All,
     Mine,
     Named(BTreeSet<String>),
@@ -40,14 +40,18 @@ enum Jobs {
 
 const KINDS: [&str; 7] = ["stage", "command", "progress", "config", "node", "cluster", "master"];
 
-impl Filter {
+impl SubscriptionFilter {
     /// Reads the argument of `subscribe`.
     ///
     /// # Errors
     /// An unknown key, or a value that does not fit, by name.
-    pub fn read(value: &Value) -> Result<Filter, RpcError> {
-        let mut filter =
-            Filter { jobs: Jobs::Mine, kinds: BTreeSet::new(), since: None, parts: false };
+    pub fn parse(value: &Value) -> Result<SubscriptionFilter, RpcError> {
+        let mut filter = SubscriptionFilter {
+            jobs: JobSelector::Mine,
+            kinds: BTreeSet::new(),
+            since: None,
+            parts: false,
+        };
         let wrong = |field: &str, must: &str| {
             let text = format!("`{field}` must be {must}");
             RpcError::new(ErrorCode::InvalidArguments, text).field(field)
@@ -60,11 +64,11 @@ impl Filter {
         for (key, value) in object {
             match key.as_str() {
                 "jobs" => {
-                    filter.jobs = jobs(value)
+                    filter.jobs = parse_jobs(value)
                         .ok_or_else(|| wrong("jobs", "\"mine\", \"all\" or a list of job ids"))?;
                 }
                 "kinds" => {
-                    filter.kinds = kinds(value).ok_or_else(|| {
+                    filter.kinds = parse_kinds(value).ok_or_else(|| {
                         wrong("kinds", &format!("a list of {}", KINDS.join(", ")))
                     })?;
                 }
@@ -87,30 +91,30 @@ impl Filter {
         Ok(filter)
     }
 
-    fn of_kind(&self, kind: &str) -> bool {
+    fn matches_kind(&self, kind: &str) -> bool {
         self.kinds.is_empty() || self.kinds.contains(kind)
     }
 
     /// Whether a job of `owner` is one whose events this user asked for.
-    fn of_job(&self, user: &str, owner: &str, job: &str) -> bool {
+    fn matches_job(&self, user: &str, owner: &str, job: &str) -> bool {
         match &self.jobs {
-            Jobs::All => true,
-            Jobs::Mine => owner == user,
-            Jobs::Named(ids) => self.parts || ids.contains(job),
+            JobSelector::All => true,
+            JobSelector::Mine => owner == user,
+            JobSelector::Named(ids) => self.parts || ids.contains(job),
         }
     }
 
     /// Whether the filter names no jobs, or one of these. With `parts`, only this checks names.
-    pub fn names_any(&self, jobs: &[String]) -> bool {
+    pub fn matches_any_job(&self, jobs: &[String]) -> bool {
         match &self.jobs {
-            Jobs::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
+            JobSelector::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
             _ => true,
         }
     }
 
     /// Whether `user` asked for this event.
-    pub fn wants(&self, user: &str, event: &Event) -> bool {
-        let (kind, job) = match &event.what {
+    pub fn matches_event(&self, user: &str, event: &Event) -> bool {
+        let (kind, job) = match &event.body {
             EventBody::Stage { job, .. } => ("stage", job),
             EventBody::Command { job, .. } => ("command", job),
             EventBody::Config { job, .. } => ("config", job),
@@ -119,33 +123,33 @@ impl Filter {
             EventBody::Cluster { .. } => return self.kinds.contains("cluster"),
             EventBody::Master { .. } => return self.kinds.contains("master"),
         };
-        self.of_kind(kind) && self.of_job(user, event.user(), job)
+        self.matches_kind(kind) && self.matches_job(user, event.user(), job)
     }
 
     /// Whether `user` asked for this word of progress.
-    pub fn wants_word(&self, user: &str, word: &ProgressUpdate) -> bool {
-        self.of_kind("progress") && self.of_job(user, &word.user, &word.job)
+    pub fn matches_progress(&self, user: &str, update: &ProgressUpdate) -> bool {
+        self.matches_kind("progress") && self.matches_job(user, &update.user, &update.job)
     }
 }
 
 /// No job id is longer.
 const ID_BYTES_MAX: usize = 64;
 
-fn jobs(value: &Value) -> Option<Jobs> {
+fn parse_jobs(value: &Value) -> Option<JobSelector> {
     match value {
-        Value::Null => Some(Jobs::Mine),
-        Value::String(word) if word == "mine" => Some(Jobs::Mine),
-        Value::String(word) if word == "all" => Some(Jobs::All),
+        Value::Null => Some(JobSelector::Mine),
+        Value::String(word) if word == "mine" => Some(JobSelector::Mine),
+        Value::String(word) if word == "all" => Some(JobSelector::All),
         Value::Array(ids) if ids.len() <= JOBS_MAX => {
             let ids = ids.iter().map(|id| id.as_str().filter(|id| id.len() <= ID_BYTES_MAX));
             let ids = ids.map(|id| id.map(str::to_owned));
-            ids.collect::<Option<BTreeSet<_>>>().map(Jobs::Named)
+            ids.collect::<Option<BTreeSet<_>>>().map(JobSelector::Named)
         }
         _ => None,
     }
 }
 
-fn kinds(value: &Value) -> Option<BTreeSet<String>> {
+fn parse_kinds(value: &Value) -> Option<BTreeSet<String>> {
     if value.is_null() {
         return Some(BTreeSet::new());
     }
@@ -159,7 +163,7 @@ fn parse_cursor(text: &str) -> Option<(u64, u32)> {
 }
 
 /// A cursor as clients see it.
-pub fn cursor_text(cursor: (u64, u32)) -> String {
+pub fn format_cursor(cursor: (u64, u32)) -> String {
     format!("{}.{}", cursor.0, cursor.1)
 }
 
@@ -168,30 +172,30 @@ pub struct SubscriberCursor {
     /// The last event.
     pub cursor: (u64, u32),
     /// The number of progress updates so far. Earlier updates are not delivered.
-    pub words: u64,
+    pub progress_count: u64,
 }
 
 /// Subscriptions that are polled.
 #[derive(Default)]
 pub struct Subscriptions {
-    inner: Mutex<Polled>,
+    inner: Mutex<SubscriptionTable>,
 }
 
 #[derive(Default)]
-struct Polled {
+struct SubscriptionTable {
     by_id: HashMap<String, Subscription>,
 }
 
 #[derive(Clone)]
 struct Subscription {
     user: String,
-    filter: Filter,
+    filter: SubscriptionFilter,
     at: SubscriberCursor,
-    used: Instant,
+    last_used: Instant,
 }
 
 impl Subscriptions {
-    fn polled(&self) -> MutexGuard<'_, Polled> {
+    fn table(&self) -> MutexGuard<'_, SubscriptionTable> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -202,21 +206,23 @@ impl Subscriptions {
     pub fn add(
         &self,
         user: &str,
-        filter: Filter,
+        filter: SubscriptionFilter,
         at: SubscriberCursor,
     ) -> Result<String, RpcError> {
-        let mut polled = self.polled();
-        polled.by_id.retain(|_, subscription| subscription.used.elapsed() < IDLE);
-        if polled.by_id.values().filter(|s| s.user == user).count() >= PER_USER_MAX {
+        let mut table = self.table();
+        table.by_id.retain(|_, subscription| subscription.last_used.elapsed() < IDLE_TIMEOUT);
+        if table.by_id.values().filter(|s| s.user == user).count() >= PER_USER_MAX {
             let text = format!("you have {PER_USER_MAX} subscriptions already");
             return Err(RpcError::new(ErrorCode::TooBusy, text).hint("end some with unsubscribe"));
         }
         // Ids start at a random number, so that an id from an earlier process never matches another
         // client's subscription.
-        let number = crate::local::keys::cluster::random::<8>().map_err(|_| no_number())?;
+        let number =
+            crate::local::keys::cluster_key::random_bytes::<8>().map_err(|_| rng_error())?;
         let id = format!("s{}", tiebeam_proto::canonical::hex(&number));
-        let subscription = Subscription { user: user.to_owned(), filter, at, used: Instant::now() };
-        polled.by_id.insert(id.clone(), subscription);
+        let subscription =
+            Subscription { user: user.to_owned(), filter, at, last_used: Instant::now() };
+        table.by_id.insert(id.clone(), subscription);
         Ok(id)
     }
 
@@ -224,24 +230,28 @@ impl Subscriptions {
     ///
     /// # Errors
     /// There is no such subscription.
-    pub fn find(&self, user: &str, id: &str) -> Result<(Filter, SubscriberCursor), RpcError> {
-        let mut polled = self.polled();
-        let found = polled.by_id.get_mut(id).filter(|subscription| subscription.user == user);
+    pub fn find(
+        &self,
+        user: &str,
+        id: &str,
+    ) -> Result<(SubscriptionFilter, SubscriberCursor), RpcError> {
+        let mut table = self.table();
+        let found = table.by_id.get_mut(id).filter(|subscription| subscription.user == user);
         let unknown = || {
             RpcError::new(ErrorCode::InvalidArguments, "there is no such subscription")
                 .field("id")
                 .hint("subscribe again, with `since` set to the last cursor")
         };
         let found = found.ok_or_else(unknown)?;
-        found.used = Instant::now();
+        found.last_used = Instant::now();
         Ok((found.filter.clone(), found.at))
     }
 
     /// Keeps how far a subscription was read.
-    pub fn read_to(&self, id: &str, at: SubscriberCursor) {
-        if let Some(kept) = self.polled().by_id.get_mut(id) {
-            kept.at = at;
-            kept.used = Instant::now();
+    pub fn advance_cursor(&self, id: &str, at: SubscriberCursor) {
+        if let Some(stored) = self.table().by_id.get_mut(id) {
+            stored.at = at;
+            stored.last_used = Instant::now();
         }
     }
 
@@ -251,10 +261,10 @@ impl Subscriptions {
     /// This user has none of that id.
     pub fn remove(&self, user: &str, id: &str) -> Result<bool, RpcError> {
         self.find(user, id)?;
-        Ok(self.polled().by_id.remove(id).is_some())
+        Ok(self.table().by_id.remove(id).is_some())
     }
 }
 
-fn no_number() -> RpcError {
+fn rng_error() -> RpcError {
     RpcError::new(ErrorCode::Internal, "the system gave no random number")
 }

@@ -8,11 +8,11 @@ use tiebeam_proto::{ErrorCode, RpcError};
 /// The counts.
 #[derive(Default)]
 pub struct WaitLimits {
-    inner: Mutex<Counts>,
+    inner: Mutex<WaitCounts>,
 }
 
 #[derive(Default)]
-struct Counts {
+struct WaitCounts {
     all: usize,
     by_user: HashMap<String, usize>,
 }
@@ -24,7 +24,7 @@ pub struct WaitPermit {
 }
 
 impl WaitLimits {
-    fn counts(&self) -> MutexGuard<'_, Counts> {
+    fn counts(&self) -> MutexGuard<'_, WaitCounts> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -32,7 +32,7 @@ impl WaitLimits {
     ///
     /// # Errors
     /// `too_busy` if that is one too many.
-    pub fn begin(self: &Arc<WaitLimits>, user: &str) -> Result<WaitPermit, RpcError> {
+    pub fn acquire(self: &Arc<WaitLimits>, user: &str) -> Result<WaitPermit, RpcError> {
         let mut counts = self.counts();
         let of_user = counts.by_user.get(user).copied().unwrap_or(0);
         if of_user >= WAITING_PER_USER_MAX || counts.all >= WAITING_PER_NODE_MAX {
@@ -72,14 +72,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_for_others_is_not_told_of_own_calls() {
+    fn refusal_names_the_limit_that_was_reached() {
         let waiting = Arc::new(WaitLimits::default());
-        let refused = |user: &str| waiting.begin(user).map(drop).map_err(|error| error.message);
+        let refused = |user: &str| waiting.acquire(user).map(drop).map_err(|error| error.message);
         let begin = |user: String| (0..WAITING_PER_USER_MAX).map(move |_| user.clone());
         let users = WAITING_PER_NODE_MAX / WAITING_PER_USER_MAX;
         let calls: Vec<WaitPermit> = (0..users)
             .flat_map(|nth| begin(format!("user{nth}")))
-            .map(|user| waiting.begin(&user).expect("there is room"))
+            .map(|user| waiting.acquire(&user).expect("there is room"))
             .collect();
         assert_eq!(refused("user0"), Err("1000 of your calls are waiting already".to_owned()));
         assert_eq!(refused("late"), Err("too many calls are waiting on this node".to_owned()));

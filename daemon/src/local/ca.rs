@@ -71,7 +71,8 @@ pub fn create_authority(
     now: Time,
 ) -> Result<String, CaError> {
     let key = key_pair(ca_key, "CA's key")?;
-    let mut params = params(&format!("Tiebeam CA {cluster_id}"), Vec::new(), CA_DAYS, now);
+    let mut params =
+        certificate_params(&format!("Tiebeam CA {cluster_id}"), Vec::new(), CA_DAYS, now);
     params.not_before -= DAY * CA_BACKDATED_DAYS;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -79,26 +80,29 @@ pub fn create_authority(
 }
 
 /// The CA, ready to sign.
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// Whether this key (PEM) is the one of the certificate (PEM).
-pub fn is_key_of(key: &Secret<String>, certificate: &str) -> bool {
+pub fn key_matches_cert(key: &Secret<String>, certificate: &str) -> bool {
     let summaries = certificate::summaries_from_pem(certificate).unwrap_or_default();
-    let of_it = summaries.first().map(|summary| &summary.key_hash);
-    key_hash(key).is_ok_and(|hash| Some(&hash) == of_it)
+    let cert_key_hash = summaries.first().map(|summary| &summary.key_hash);
+    key_hash(key).is_ok_and(|hash| Some(&hash) == cert_key_hash)
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Takes the CA's certificate and key (both PEM).
     ///
     /// # Errors
     /// One of them cannot be used.
-    pub fn new(ca_certificate: &str, ca_key: &Secret<String>) -> Result<Authority, CaError> {
+    pub fn new(
+        ca_certificate: &str,
+        ca_key: &Secret<String>,
+    ) -> Result<CertificateAuthority, CaError> {
         let key = key_pair(ca_key, "CA's key")?;
         let issuer = Issuer::from_ca_cert_pem(ca_certificate, key).map_err(CaError::Authority)?;
-        Ok(Authority { issuer })
+        Ok(CertificateAuthority { issuer })
     }
 
     /// A node's certificate (PEM) for its public key (PEM), valid for its name and its hosts.
@@ -116,12 +120,12 @@ impl Authority {
         now: Time,
     ) -> Result<String, CaError> {
         let uri = certificate::node_uri(&node.cluster_id, node.node_id, node.incarnation);
-        let mut sans = vec![uri_name(uri)?];
+        let mut sans = vec![uri_san(uri)?];
         // A set, because listen, advertise and name are often the same.
         let hosts: BTreeSet<&str> =
             hosts.iter().map(String::as_str).chain([node.name.as_str()]).collect();
         for host in hosts {
-            sans.extend(host_name(host)?);
+            sans.extend(host_san(host)?);
         }
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(public_key, &node.name, sans, usages, now)
@@ -141,7 +145,7 @@ impl Authority {
         if !certificate::is_user_name(user) {
             return Err(CaError::Name(user.to_owned()));
         }
-        let sans = vec![uri_name(certificate::user_uri(cluster_id, user))?];
+        let sans = vec![uri_san(certificate::user_uri(cluster_id, user))?];
         self.issue(public_key, user, sans, vec![ExtendedKeyUsagePurpose::ClientAuth], now)
     }
 
@@ -155,7 +159,7 @@ impl Authority {
     ) -> Result<String, CaError> {
         let public_key = SubjectPublicKeyInfo::from_pem(public_key)
             .map_err(|e| CaError::Key("holder's public key", e))?;
-        let mut params = params(common_name, sans, LEAF_DAYS, now);
+        let mut params = certificate_params(common_name, sans, LEAF_DAYS, now);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
@@ -181,14 +185,14 @@ pub fn public_key(key: &Secret<String>) -> Result<String, CaError> {
 /// It is not a private key.
 pub fn key_hash(key: &Secret<String>) -> Result<String, CaError> {
     let pair = key_pair(key, "private key")?;
-    Ok(keys::cluster::sha256_text(&[&pair.subject_public_key_info()]))
+    Ok(keys::cluster_key::sha256_text(&[&pair.subject_public_key_info()]))
 }
 
 /// A request for a certificate (PEM), signed by the key that it is for.
 ///
 /// # Errors
 /// It is not a private key.
-pub fn certificate_request(key: &Secret<String>) -> Result<String, CaError> {
+pub fn create_csr(key: &Secret<String>) -> Result<String, CaError> {
     let pair = key_pair(key, "private key")?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -201,16 +205,16 @@ pub fn certificate_request(key: &Secret<String>) -> Result<String, CaError> {
 ///
 /// # Errors
 /// It is no such request.
-pub fn requested_key(request: &str) -> Result<(String, String), CaError> {
+pub fn public_key_from_csr(request: &str) -> Result<(String, String), CaError> {
     let read = CertificateSigningRequestParams::from_pem(request);
     let read = read.map_err(|error| CaError::Key("certificate request", error))?;
     let public = read.public_key.subject_public_key_info();
-    let hash = keys::cluster::sha256_text(&[&public]);
-    Ok((pem("PUBLIC KEY", &public), hash))
+    let hash = keys::cluster_key::sha256_text(&[&public]);
+    Ok((encode_pem("PUBLIC KEY", &public), hash))
 }
 
 /// DER as PEM.
-pub fn pem(label: &str, der: &[u8]) -> String {
+pub fn encode_pem(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let mut lines = format!("-----BEGIN {label}-----\n");
     let mut rest = text.as_str();
@@ -244,7 +248,7 @@ pub fn read_certificate(data: &Path, name: &str) -> Result<String, CaError> {
 
 /// Whether a certificate is due for renewal: two thirds of its life are over, or it is not valid
 /// yet because the signer's clock was ahead.
-pub fn is_renewal_due(certificate: &certificate::Summary, now: Time) -> bool {
+pub fn is_renewal_due(certificate: &certificate::CertSummary, now: Time) -> bool {
     let (begin, end) = (certificate.not_before.0, certificate.not_after.0);
     let due = begin.saturating_add(end.saturating_sub(begin) / 3 * 2);
     !(begin..due).contains(&now.0)
@@ -254,7 +258,12 @@ fn key_pair(pem: &Secret<String>, what: &'static str) -> Result<KeyPair, CaError
     KeyPair::from_pem(pem.expose()).map_err(|e| CaError::Key(what, e))
 }
 
-fn params(common_name: &str, sans: Vec<SanType>, days: u64, now: Time) -> CertificateParams {
+fn certificate_params(
+    common_name: &str,
+    sans: Vec<SanType>,
+    days: u64,
+    now: Time,
+) -> CertificateParams {
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
     let seconds = Duration::from_secs(u64::try_from(now.0 / 1_000_000).unwrap_or(0));
@@ -266,19 +275,19 @@ fn params(common_name: &str, sans: Vec<SanType>, days: u64, now: Time) -> Certif
     params.subject_alt_names = sans;
     // Made of the key otherwise: a renewed certificate would have the number of the one before it,
     // which some clients refuse. It is positive, and so has at most 20 bytes.
-    params.serial_number = keys::cluster::random::<16>().ok().map(|mut number| {
+    params.serial_number = keys::cluster_key::random_bytes::<16>().ok().map(|mut number| {
         number[0] = number[0] & 0x7f | 0x40;
         SerialNumber::from_slice(&number)
     });
     params
 }
 
-fn uri_name(uri: String) -> Result<SanType, CaError> {
+fn uri_san(uri: String) -> Result<SanType, CaError> {
     uri.as_str().try_into().map(SanType::URI).map_err(|_| CaError::Name(uri))
 }
 
 /// The alternative name of a host; `None` for an address that means "all".
-fn host_name(host: &str) -> Result<Option<SanType>, CaError> {
+fn host_san(host: &str) -> Result<Option<SanType>, CaError> {
     let wrong = || CaError::Name(host.to_owned());
     match host.parse::<IpAddr>() {
         Ok(address) if address.is_unspecified() => Ok(None),
@@ -298,8 +307,8 @@ fn is_dns_name(host: &str) -> bool {
 pub(crate) mod tests {
     use super::*;
     use crate::local::certificate::summaries_from_pem;
-    use crate::local::keys::Keys;
-    use tiebeamd_store::durable::scratch::Folder;
+    use crate::local::keys::NodeKeys;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     /// A time in November 2026.
     pub const NOW: Time = Time(1_795_147_506_000_000);
@@ -315,15 +324,15 @@ pub(crate) mod tests {
 
     impl Pki {
         pub fn new() -> Pki {
-            let data = Folder::new();
-            let keys = Keys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
+            let data = ScratchFolder::new();
+            let keys = NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
             let ca_key = keys.ca_key.expect("a CA key");
             let ca = create_authority(CLUSTER, &ca_key, NOW).expect("a CA");
             Pki { ca, ca_key, node_key: keys.node_key }
         }
 
-        pub fn authority(&self) -> Authority {
-            Authority::new(&self.ca, &self.ca_key).unwrap_or_else(|e| panic!("{e}"))
+        pub fn authority(&self) -> CertificateAuthority {
+            CertificateAuthority::new(&self.ca, &self.ca_key).unwrap_or_else(|e| panic!("{e}"))
         }
 
         pub fn node_certificate(&self) -> String {
@@ -345,7 +354,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_certificate_names_the_node_its_hosts_and_its_life() {
+    fn node_certificate_has_the_expected_names_and_validity() {
         let certificate =
             summaries_from_pem(&Pki::new().node_certificate()).expect("read").remove(0);
         let mut sans = certificate.sans.clone();
@@ -372,18 +381,18 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_user_certificate_logs_that_user_in_and_serves_nobody() {
+    fn user_certificate_allows_login_but_not_server_auth() {
         let pki = Pki::new();
         let public = public_key(&pki.node_key).expect("public");
         let pem = pki.authority().issue_user(&public, CLUSTER, "alice", NOW).expect("issued");
         let certificate = summaries_from_pem(&pem).expect("read").remove(0);
-        let alice = certificate::Holder::User("alice".to_owned());
+        let alice = certificate::CertHolder::User("alice".to_owned());
         assert_eq!(certificate.holder(CLUSTER), alice);
-        assert_eq!(certificate.holder("c2"), certificate::Holder::Nobody);
+        assert_eq!(certificate.holder("c2"), certificate::CertHolder::Nobody);
         let server = certificate::check_server_certificate(
             &pki.node_key,
             &pem,
-            certificate::Anchor::Authority(&pki.ca),
+            certificate::ChainAnchor::Authority(&pki.ca),
             &[],
             false,
             NOW,
@@ -393,10 +402,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_request_proves_the_key_and_says_nothing_else() {
+    fn csr_yields_its_key_and_a_forged_one_is_rejected() {
         let pki = Pki::new();
-        let request = certificate_request(&pki.node_key).expect("a request");
-        let (public, hash) = requested_key(&request).expect("its key");
+        let request = create_csr(&pki.node_key).expect("a request");
+        let (public, hash) = public_key_from_csr(&request).expect("its key");
         assert_eq!(hash, key_hash(&pki.node_key).expect("the key's hash"));
         let issued = pki.authority().issue_node(&public, &node(), &[], NOW).expect("issued");
         let issued = summaries_from_pem(&issued).expect("read").remove(0);
@@ -404,12 +413,12 @@ pub(crate) mod tests {
         let mut forged = request.into_bytes();
         let at = forged.len() - 60;
         forged[at] = if forged[at] == b'A' { b'B' } else { b'A' };
-        assert!(requested_key(&String::from_utf8_lossy(&forged)).is_err());
-        assert!(requested_key(&public).is_err());
+        assert!(public_key_from_csr(&String::from_utf8_lossy(&forged)).is_err());
+        assert!(public_key_from_csr(&public).is_err());
     }
 
     #[test]
-    fn names_that_cannot_stand_in_a_certificate_are_refused_by_name() {
+    fn invalid_host_names_are_rejected_and_reported() {
         let pki = Pki::new();
         let public = public_key(&pki.node_key).expect("public");
         for bad in ["a b", "x_y", "host:20003", "", "ä.example"] {
@@ -420,14 +429,14 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn certificates_are_kept_beside_the_keys() {
-        let data = Folder::new();
-        Keys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
+    fn certificates_are_stored_beside_the_keys() {
+        let data = ScratchFolder::new();
+        NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
         let pki = Pki::new();
         for pem in [pki.ca.clone(), pki.node_certificate()] {
             write_certificate(data.path(), NODE_CERTIFICATE, &pem).expect("written");
             assert_eq!(read_certificate(data.path(), NODE_CERTIFICATE).expect("read"), pem);
         }
-        assert!(Keys::load(data.path()).is_ok());
+        assert!(NodeKeys::load(data.path()).is_ok());
     }
 }

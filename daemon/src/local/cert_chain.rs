@@ -4,7 +4,7 @@
 //! Who the certificate must be of is not decided here: `peer::verify` looks it up among the
 //! members, `join::dial` knows a fingerprint only.
 
-use crate::local::certificate::Summary;
+use crate::local::certificate::CertSummary;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
@@ -20,7 +20,7 @@ use std::time::Duration;
 /// It did not, or the certificate cannot be read.
 pub fn check_chain(
     leaf: &CertificateDer<'_>,
-    summary: &Summary,
+    summary: &CertSummary,
     roots: &RootCertStore,
     provider: &CryptoProvider,
 ) -> Result<(), Error> {
@@ -38,7 +38,7 @@ pub fn check_chain(
 ///
 /// # Errors
 /// Always.
-pub fn refuse_old_tls() -> Result<HandshakeSignatureValid, Error> {
+pub fn reject_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::General("nodes speak TLS 1.3".to_owned()))
 }
 
@@ -57,6 +57,6 @@ pub fn check_signature(
 }
 
 /// The schemes of signatures that are offered.
-pub fn schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
+pub fn signature_schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
     provider.signature_verification_algorithms.supported_schemes()
 }

@@ -5,7 +5,7 @@
 //! is, `cert_info` shows its summary, `cert_update` asks it before switching. It works on input
 //! from outside, so it reports and never panics.
 
-use crate::local::keys::cluster::sha256_text;
+use crate::local::keys::cluster_key::sha256_text;
 use crate::local::secret::Secret;
 use rustls::{
     RootCertStore,
@@ -105,7 +105,7 @@ impl CertError {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Summary {
+pub struct CertSummary {
     /// The subject's distinguished name.
     pub subject: String,
     /// The subject's common name, if it has exactly one.
@@ -125,7 +125,7 @@ pub struct Summary {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Holder {
+pub enum CertHolder {
     /// A member (or one that was: State knows).
     Node {
         /// Its node id.
@@ -158,9 +158,9 @@ pub fn is_user_name(name: &str) -> bool {
         && bytes.all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'))
 }
 
-impl Summary {
+impl CertSummary {
     /// Whether nobody else issued it.
-    pub fn signed_itself(&self) -> bool {
+    pub fn is_self_signed(&self) -> bool {
         self.subject == self.issuer
     }
 
@@ -168,39 +168,39 @@ impl Summary {
     ///
     /// # Errors
     /// It is not an X.509 certificate; the error names `cert`.
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Summary, CertError> {
-        read(certificate, "cert")
+    pub fn from_der(certificate: &CertificateDer<'_>) -> Result<CertSummary, CertError> {
+        parse_summary(certificate, "cert")
     }
 
     /// The certificate's holder. The certificate must have been verified.
     ///
     /// A `tiebeam:` URI decides; more than one of them is nobody, so that a node certificate never
     /// logs a user in. Without one the common name is the user.
-    pub fn holder(&self, cluster_id: &str) -> Holder {
+    pub fn holder(&self, cluster_id: &str) -> CertHolder {
         let mut ours = self
             .sans
             .iter()
             .filter_map(|san| san.strip_prefix("URI:").and_then(|uri| uri.strip_prefix(SCHEME)));
         let Some(path) = ours.next() else {
             let name = self.common_name.as_deref().filter(|name| is_user_name(name));
-            return name.map_or(Holder::Nobody, |name| Holder::User(name.to_owned()));
+            return name.map_or(CertHolder::Nobody, |name| CertHolder::User(name.to_owned()));
         };
         if ours.next().is_some() {
-            return Holder::Nobody;
+            return CertHolder::Nobody;
         }
         let parts: Vec<&str> = path.split('/').collect();
-        let number = crate::local::keys::cluster::parse_number;
+        let number = crate::local::keys::cluster_key::parse_number;
         match parts.as_slice() {
             [cluster, "user", name] if *cluster == cluster_id && is_user_name(name) => {
-                Holder::User((*name).to_owned())
+                CertHolder::User((*name).to_owned())
             }
             [cluster, "node", node, incarnation] if *cluster == cluster_id => {
                 match (number(node), number(incarnation)) {
-                    (Some(node_id), Some(incarnation)) => Holder::Node { node_id, incarnation },
-                    _ => Holder::Nobody,
+                    (Some(node_id), Some(incarnation)) => CertHolder::Node { node_id, incarnation },
+                    _ => CertHolder::Nobody,
                 }
             }
-            _ => Holder::Nobody,
+            _ => CertHolder::Nobody,
         }
     }
 }
@@ -229,8 +229,8 @@ pub fn chain_from_pem(
 ///
 /// # Errors
 /// The text is not a chain of certificates.
-pub fn summaries_from_pem(pem: &str) -> Result<Vec<Summary>, CertError> {
-    chain_from_pem(pem, "cert")?.iter().map(Summary::of).collect()
+pub fn summaries_from_pem(pem: &str) -> Result<Vec<CertSummary>, CertError> {
+    chain_from_pem(pem, "cert")?.iter().map(CertSummary::from_der).collect()
 }
 
 /// The name of the curve P-521 in a certificate: its object identifier, 1.3.132.0.35.
@@ -244,7 +244,7 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 ///
 /// # Errors
 /// It is none, or has a passphrase.
-pub fn private_key(pem: &Secret<String>) -> Result<PrivateKeyDer<'static>, CertError> {
+pub fn parse_private_key(pem: &Secret<String>) -> Result<PrivateKeyDer<'static>, CertError> {
     let text = zeroize::Zeroizing::new(tiebeam_proto::pem::text(pem.expose().as_bytes()));
     let is_encrypted = text.contains("ENCRYPTED");
     PrivateKeyDer::from_pem_slice(text.as_bytes())
@@ -259,9 +259,9 @@ pub fn certified_key(
     key_pem: &Secret<String>,
     chain: Vec<CertificateDer<'static>>,
 ) -> Result<CertifiedKey, CertError> {
-    let key = private_key(key_pem)?;
+    let key = parse_private_key(key_pem)?;
     let is_p521 = chain.first().is_some_and(|leaf| contains(leaf, P521));
-    CertifiedKey::from_der(chain, key, &provider()).map_err(|e| match e {
+    CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(|e| match e {
         _ if is_p521 => CertError::Curve,
         rustls::Error::InconsistentKeys(_) => CertError::KeyMismatch,
         rustls::Error::InvalidCertificate(_) => {
@@ -273,7 +273,7 @@ pub fn certified_key(
 
 /// The trust anchor of a chain.
 #[derive(Clone, Copy, Debug)]
-pub enum Anchor<'a> {
+pub enum ChainAnchor<'a> {
     /// To one of these certificates, PEM.
     Authority(&'a str),
     /// To its own last certificate: each is signed by the next, and a single one is fine.
@@ -292,11 +292,11 @@ pub fn served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String, Cert
     let own = chain_from_pem(cert_pem, "cert")?;
     let Some(ca_pem) = ca_pem else { return Ok(served) };
     for link in chain_from_pem(ca_pem, "ca")? {
-        if !read(&link, "ca")?.signed_itself() && !own.contains(&link) {
+        if !parse_summary(&link, "ca")?.is_self_signed() && !own.contains(&link) {
             if !served.ends_with('\n') {
                 served.push('\n');
             }
-            served.push_str(&crate::local::ca::pem("CERTIFICATE", &link));
+            served.push_str(&crate::local::ca::encode_pem("CERTIFICATE", &link));
         }
     }
     Ok(served)
@@ -311,16 +311,16 @@ pub fn served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String, Cert
 pub fn check_server_certificate(
     key_pem: &Secret<String>,
     cert_pem: &str,
-    anchor: Anchor<'_>,
+    anchor: ChainAnchor<'_>,
     names: &[String],
     force: bool,
     now: Time,
-) -> Result<Summary, CertError> {
+) -> Result<CertSummary, CertError> {
     let chain = chain_from_pem(cert_pem, "cert")?;
     check_version(&chain)?;
     let key = certified_key(key_pem, chain)?;
     for certificate in &key.cert {
-        check_times(&Summary::of(certificate)?, now)?;
+        check_validity(&CertSummary::from_der(certificate)?, now)?;
     }
     let (leaf, intermediates) = match key.cert.split_first() {
         Some((leaf, intermediates)) => (leaf, intermediates),
@@ -330,7 +330,7 @@ pub fn check_server_certificate(
     if !force {
         check_names(leaf, names)?;
     }
-    Summary::of(leaf)
+    CertSummary::from_der(leaf)
 }
 
 /// Clients take certificates of version 3 only: older ones name no address.
@@ -338,13 +338,15 @@ fn check_version(chain: &[CertificateDer<'_>]) -> Result<(), CertError> {
     for certificate in chain {
         let parsed = x509_parser::parse_x509_certificate(certificate);
         if parsed.is_ok_and(|(_, parsed)| parsed.version() != X509Version::V3) {
-            return Err(CertError::Version { subject: Summary::of(certificate)?.subject });
+            return Err(CertError::Version {
+                subject: CertSummary::from_der(certificate)?.subject,
+            });
         }
     }
     Ok(())
 }
 
-fn check_times(summary: &Summary, now: Time) -> Result<(), CertError> {
+fn check_validity(summary: &CertSummary, now: Time) -> Result<(), CertError> {
     let subject = summary.subject.clone();
     if now > summary.not_after {
         Err(CertError::Expired { subject, at: summary.not_after })
@@ -358,21 +360,21 @@ fn check_times(summary: &Summary, now: Time) -> Result<(), CertError> {
 fn check_chain(
     leaf: &CertificateDer<'static>,
     intermediates: &[CertificateDer<'static>],
-    anchor: Anchor<'_>,
+    anchor: ChainAnchor<'_>,
     now: Time,
 ) -> Result<(), CertError> {
     let (anchor, anchors) = match anchor {
-        Anchor::Authority(pem) => ("ca", authorities(pem)?),
-        Anchor::Last => ("cert", intermediates.last().cloned().into_iter().collect()),
-        Anchor::Unchecked => return Ok(()),
+        ChainAnchor::Authority(pem) => ("ca", trust_roots(pem)?),
+        ChainAnchor::Last => ("cert", intermediates.last().cloned().into_iter().collect()),
+        ChainAnchor::Unchecked => return Ok(()),
     };
     if anchors.contains(leaf) {
         return Ok(());
     }
     if anchors.is_empty() {
         // A single self-signed certificate is its own trust anchor, because clients pin it.
-        let leaf = Summary::of(leaf)?;
-        return match leaf.signed_itself() {
+        let leaf = CertSummary::from_der(leaf)?;
+        return match leaf.is_self_signed() {
             true => Ok(()),
             false => Err(CertError::Issuer { subject: leaf.subject, issuer: leaf.issuer }),
         };
@@ -380,7 +382,7 @@ fn check_chain(
     let broken = |e: rustls::Error| CertError::Chain { anchor, reason: e.to_string() };
     let mut roots = RootCertStore::empty();
     for certificate in anchors {
-        check_times(&read(&certificate, anchor)?, now)?;
+        check_validity(&parse_summary(&certificate, anchor)?, now)?;
         roots.add(certificate).map_err(broken)?;
     }
     let seconds = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
@@ -389,17 +391,17 @@ fn check_chain(
         &roots,
         intermediates,
         UnixTime::since_unix_epoch(Duration::from_secs(seconds)),
-        provider().signature_verification_algorithms.all,
+        crypto_provider().signature_verification_algorithms.all,
     )
     .map_err(broken)
 }
 
 /// The certificates that clients trust: of a file with a whole chain those that signed themselves.
-fn authorities(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
+fn trust_roots(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
     let all = chain_from_pem(pem, "ca")?;
     let mut roots = Vec::new();
     for certificate in &all {
-        if read(certificate, "ca")?.signed_itself() {
+        if parse_summary(certificate, "ca")?.is_self_signed() {
             roots.push(certificate.clone());
         }
     }
@@ -410,7 +412,7 @@ fn authorities(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
 ///
 /// # Errors
 /// The text is not a chain of certificates.
-pub fn uncovered(cert_pem: &str, names: &[String]) -> Result<Vec<String>, CertError> {
+pub fn uncovered_names(cert_pem: &str, names: &[String]) -> Result<Vec<String>, CertError> {
     let chain = chain_from_pem(cert_pem, "cert")?;
     match chain.first().map_or(Ok(()), |leaf| check_names(leaf, names)) {
         Err(CertError::Names { names }) => Ok(names),
@@ -429,7 +431,10 @@ fn check_names(leaf: &CertificateDer<'_>, names: &[String]) -> Result<(), CertEr
     if missing.is_empty() { Ok(()) } else { Err(CertError::Names { names: missing }) }
 }
 
-fn read(certificate: &CertificateDer<'_>, field: &'static str) -> Result<Summary, CertError> {
+fn parse_summary(
+    certificate: &CertificateDer<'_>,
+    field: &'static str,
+) -> Result<CertSummary, CertError> {
     let malformed = |reason: String| CertError::Malformed { field, reason };
     let (rest, parsed) =
         x509_parser::parse_x509_certificate(certificate).map_err(|e| malformed(e.to_string()))?;
@@ -442,7 +447,7 @@ fn read(certificate: &CertificateDer<'_>, field: &'static str) -> Result<Summary
         _ => None,
     };
     let micros = |seconds: i64| Time(seconds.saturating_mul(1_000_000));
-    Ok(Summary {
+    Ok(CertSummary {
         subject: parsed.subject().to_string(),
         common_name,
         issuer: parsed.issuer().to_string(),
@@ -457,11 +462,11 @@ fn read(certificate: &CertificateDer<'_>, field: &'static str) -> Result<Summary
 fn alternative_names(certificate: &X509Certificate<'_>) -> Result<Vec<String>, String> {
     let extension = certificate.subject_alternative_name().map_err(|e| e.to_string())?;
     let names = extension.map(|found| found.value.general_names.as_slice()).unwrap_or_default();
-    Ok(names.iter().filter_map(shown).collect())
+    Ok(names.iter().filter_map(format_san).collect())
 }
 
 /// One alternative name as text; kinds that nothing here looks at are left out.
-fn shown(name: &GeneralName<'_>) -> Option<String> {
+fn format_san(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some(format!("DNS:{name}")),
         GeneralName::URI(uri) => Some(format!("URI:{uri}")),
@@ -476,7 +481,7 @@ fn shown(name: &GeneralName<'_>) -> Option<String> {
 }
 
 /// The one cryptography provider of the daemon, also before it is installed process-wide.
-pub fn provider() -> CryptoProvider {
+pub fn crypto_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
@@ -492,14 +497,14 @@ mod tests {
     }
 
     #[test]
-    fn a_fitting_certificate_passes_and_each_fault_names_its_field() {
+    fn valid_certificate_passes_and_each_error_names_its_field() {
         let pki = Pki::new();
         let other = Pki::new();
         let (ca, cert) = (pki.ca.as_str(), pki.node_certificate());
         let all = names(&["127.0.0.11", "n11.example", "n11"]);
         let check =
             |key: &Secret<String>, cert: &str, ca: Option<&str>, names: &[String], force, now| {
-                let anchor = ca.map_or(Anchor::Last, Anchor::Authority);
+                let anchor = ca.map_or(ChainAnchor::Last, ChainAnchor::Authority);
                 check_server_certificate(key, cert, anchor, names, force, now)
             };
         let good = check(&pki.node_key, &cert, Some(ca), &all, false, NOW).expect("good");
@@ -530,34 +535,34 @@ mod tests {
             assert!(error.field() == field && error.to_string().contains(word), "{error}");
         }
         assert!(check(key, &cert, Some(ca), &more, true, NOW).is_ok(), "force skips the names");
-        assert_eq!(uncovered(&cert, &more).expect("a chain"), ["127.0.0.12"]);
+        assert_eq!(uncovered_names(&cert, &more).expect("a chain"), ["127.0.0.12"]);
         let unchecked =
-            check_server_certificate(key, &foreign, Anchor::Unchecked, &all, false, NOW);
+            check_server_certificate(key, &foreign, ChainAnchor::Unchecked, &all, false, NOW);
         assert!(unchecked.is_ok(), "only the chain is not checked");
     }
 
     #[test]
     fn the_holder_is_found_by_the_uri_then_by_the_common_name() {
-        let with = |sans: &[&str], common_name: Option<&str>| Summary {
+        let summary_with = |sans: &[&str], common_name: Option<&str>| CertSummary {
             sans: sans.iter().map(|san| (*san).to_owned()).collect(),
             common_name: common_name.map(str::to_owned),
             ..summaries_from_pem(&Pki::new().ca).expect("a summary").remove(0)
         };
-        let user = |name: &str| Holder::User(name.to_owned());
-        let node = Holder::Node { node_id: 11, incarnation: 1 };
+        let user = |name: &str| CertHolder::User(name.to_owned());
+        let node = CertHolder::Node { node_id: 11, incarnation: 1 };
         let node_san = "URI:tiebeam://c1/node/11/1";
         let table = [
-            (with(&["URI:tiebeam://c1/user/alice"], None), user("alice")),
-            (with(&["URI:tiebeam://c1/user/alice"], Some("bob")), user("alice")),
-            (with(&["URI:tiebeam://c2/user/alice"], Some("alice")), Holder::Nobody),
-            (with(&["URI:tiebeam://c1/user/Alice"], Some("alice")), Holder::Nobody),
-            (with(&["URI:tiebeam://c1/user/alice/x"], None), Holder::Nobody),
-            (with(&[node_san], Some("admin")), node),
-            (with(&[node_san, "URI:tiebeam://c1/user/admin"], None), Holder::Nobody),
-            (with(&["URI:tiebeam://c1/node/011/1"], Some("admin")), Holder::Nobody),
-            (with(&["DNS:x", "URI:https://x"], Some("alice")), user("alice")),
-            (with(&[], Some("Alice Smith")), Holder::Nobody),
-            (with(&[], None), Holder::Nobody),
+            (summary_with(&["URI:tiebeam://c1/user/alice"], None), user("alice")),
+            (summary_with(&["URI:tiebeam://c1/user/alice"], Some("bob")), user("alice")),
+            (summary_with(&["URI:tiebeam://c2/user/alice"], Some("alice")), CertHolder::Nobody),
+            (summary_with(&["URI:tiebeam://c1/user/Alice"], Some("alice")), CertHolder::Nobody),
+            (summary_with(&["URI:tiebeam://c1/user/alice/x"], None), CertHolder::Nobody),
+            (summary_with(&[node_san], Some("admin")), node),
+            (summary_with(&[node_san, "URI:tiebeam://c1/user/admin"], None), CertHolder::Nobody),
+            (summary_with(&["URI:tiebeam://c1/node/011/1"], Some("admin")), CertHolder::Nobody),
+            (summary_with(&["DNS:x", "URI:https://x"], Some("alice")), user("alice")),
+            (summary_with(&[], Some("Alice Smith")), CertHolder::Nobody),
+            (summary_with(&[], None), CertHolder::Nobody),
         ];
         for (summary, holder) in table {
             assert_eq!(summary.holder("c1"), holder, "{summary:?}");
@@ -572,13 +577,13 @@ mod tests {
         assert_eq!(all.len(), 2);
         assert_eq!(all[0].issuer, all[1].subject);
         assert_eq!(all[0].common_name.as_deref(), Some("n11"));
-        assert_eq!(all[0].holder(CLUSTER), Holder::Node { node_id: 11, incarnation: 1 });
+        assert_eq!(all[0].holder(CLUSTER), CertHolder::Node { node_id: 11, incarnation: 1 });
         assert_eq!(all[0].key_hash, crate::local::ca::key_hash(&pki.node_key).expect("a key"));
         assert_ne!(all[0].fingerprint, all[1].fingerprint);
     }
 
     #[test]
-    fn user_names_follow_the_wire() {
+    fn user_names_follow_the_protocol_rules() {
         for good in ["root", "_x", "a-b_9", &"a".repeat(32)] {
             assert!(is_user_name(good), "{good}");
         }

@@ -20,17 +20,17 @@ const BLOCK: u64 = 512;
 
 /// The reserve of a data folder.
 #[derive(Debug)]
-pub struct Reserve {
+pub struct DiskReserve {
     path: PathBuf,
     held: u64,
 }
 
-impl Reserve {
+impl DiskReserve {
     /// The reserve as it is there.
-    pub fn of(data: &Path) -> Reserve {
+    pub fn open(data: &Path) -> DiskReserve {
         let path = data.join(FILE);
-        let held = held(&path);
-        Reserve { path, held }
+        let held = allocated_bytes(&path);
+        DiskReserve { path, held }
     }
 
     /// Bytes that it holds.
@@ -42,11 +42,11 @@ impl Reserve {
     ///
     /// # Errors
     /// What the system said; then it holds nothing, or what it held if it could not be removed.
-    pub fn hold(&mut self, bytes: u64) -> io::Result<()> {
-        self.hold_by(bytes, allocate)
+    pub fn resize(&mut self, bytes: u64) -> io::Result<()> {
+        self.resize_with(bytes, allocate)
     }
 
-    fn hold_by(&mut self, bytes: u64, allocate: Allocate) -> io::Result<()> {
+    fn resize_with(&mut self, bytes: u64, allocate: Allocate) -> io::Result<()> {
         if bytes == self.held {
             return Ok(());
         }
@@ -57,15 +57,15 @@ impl Reserve {
         if bytes == 0 {
             return Ok(());
         }
-        let made = allocate(&self.path, bytes);
-        self.held = held(&self.path);
+        let allocated = allocate(&self.path, bytes);
+        self.held = allocated_bytes(&self.path);
         if self.held < bytes {
             let _ = fs::remove_file(&self.path);
             self.held = 0;
             // Some file systems say yes and hold nothing.
-            return made.and(Err(io::ErrorKind::Unsupported.into()));
+            return allocated.and(Err(io::ErrorKind::Unsupported.into()));
         }
-        made
+        allocated
     }
 }
 
@@ -78,47 +78,47 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
 }
 
 /// Bytes of a file that are really there; 0 if there are holes in it, or no file.
-fn held(path: &Path) -> u64 {
-    let facts = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
-    facts.filter(|facts| facts.blocks() * BLOCK >= facts.len()).map_or(0, |facts| facts.len())
+fn allocated_bytes(path: &Path) -> u64 {
+    let metadata = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
+    metadata.filter(|facts| facts.blocks() * BLOCK >= facts.len()).map_or(0, |facts| facts.len())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     #[test]
-    fn it_holds_what_it_says_and_is_made_again_with_holes() {
-        let folder = Folder::new();
+    fn reserve_is_allocated_and_recreated_if_sparse() {
+        let folder = ScratchFolder::new();
         let path = folder.path().join(FILE);
-        let mut reserve = Reserve::of(folder.path());
+        let mut reserve = DiskReserve::open(folder.path());
         assert_eq!(reserve.bytes(), 0);
         for bytes in [1 << 20, 3 << 20, 2 << 20] {
-            reserve.hold(bytes).unwrap();
+            reserve.resize(bytes).unwrap();
             let facts = fs::metadata(&path).unwrap();
             assert_eq!((reserve.bytes(), facts.len()), (bytes, bytes));
             assert!(facts.blocks() * BLOCK >= bytes);
             assert_eq!(facts.mode() & 0o7777, 0o600);
         }
-        assert_eq!(Reserve::of(folder.path()).bytes(), 2 << 20);
+        assert_eq!(DiskReserve::open(folder.path()).bytes(), 2 << 20);
         // As a copy that leaves out what is zero.
         fs::remove_file(&path).unwrap();
         fs::File::create(&path).unwrap().set_len(2 << 20).unwrap();
-        let mut reserve = Reserve::of(folder.path());
+        let mut reserve = DiskReserve::open(folder.path());
         assert_eq!(reserve.bytes(), 0);
-        reserve.hold(1 << 20).unwrap();
-        assert_eq!(Reserve::of(folder.path()).bytes(), 1 << 20);
-        reserve.hold(0).unwrap();
+        reserve.resize(1 << 20).unwrap();
+        assert_eq!(DiskReserve::open(folder.path()).bytes(), 1 << 20);
+        reserve.resize(0).unwrap();
         assert!(!path.exists());
     }
 
     #[test]
-    fn a_file_system_that_promises_room_and_holds_none_is_told_of() {
-        let folder = Folder::new();
-        let mut reserve = Reserve::of(folder.path());
-        let only_longer = |path: &Path, bytes: u64| fs::File::create(path)?.set_len(bytes);
-        let error = reserve.hold_by(1 << 20, only_longer).unwrap_err();
+    fn allocation_that_leaves_a_sparse_file_is_an_error() {
+        let folder = ScratchFolder::new();
+        let mut reserve = DiskReserve::open(folder.path());
+        let extend_sparse = |path: &Path, bytes: u64| fs::File::create(path)?.set_len(bytes);
+        let error = reserve.resize_with(1 << 20, extend_sparse).unwrap_err();
         assert_eq!((error.kind(), reserve.bytes()), (io::ErrorKind::Unsupported, 0));
         assert!(!folder.path().join(FILE).exists());
     }

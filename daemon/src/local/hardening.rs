@@ -22,10 +22,10 @@ use std::{
 
 /// Bits that a data folder must not have: nothing for others, no list and no write for the
 /// group. The group may pass through: the unix socket in it is the group's.
-const MODE_REFUSED: u32 = 0o067;
+const FORBIDDEN_MODE_BITS: u32 = 0o067;
 
 #[derive(Debug, thiserror::Error)]
-pub enum HygieneError {
+pub enum HardeningError {
     /// The kernel refused to protect this process.
     #[error("cannot {operation} for this process")]
     Process {
@@ -93,13 +93,13 @@ pub enum HygieneError {
 
 /// Protects this process: umask 077, no core dumps, memory and environment closed to other
 /// processes of the same user. To be called before the first file is made.
-pub fn harden() -> Result<(), HygieneError> {
-    let failed = |operation| move |source| HygieneError::Process { operation, source };
+pub fn harden_process() -> Result<(), HardeningError> {
+    let failed = |operation| move |source| HardeningError::Process { operation, source };
     umask(Mode::from_bits_truncate(0o077));
     setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(failed("set the core limit"))?;
     // Huge pages make a small daemon a large one: 20 MB of use become 70 MB of memory.
     rustix::thread::disable_transparent_huge_pages(true).map_err(|error| {
-        HygieneError::Process {
+        HardeningError::Process {
             operation: "turn huge pages off",
             source: nix::errno::Errno::from_raw(error.raw_os_error()),
         }
@@ -117,10 +117,10 @@ pub struct DataLock {
 ///
 /// The shims do not hold the lock: it is close-on-exec, so a daemon can start again while they
 /// watch over their commands.
-pub fn take_folder(folder: &Path) -> Result<DataLock, HygieneError> {
-    check_folder(folder, Uid::effective().as_raw())?;
+pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
+    check_owner_and_mode(folder, Uid::effective().as_raw())?;
     let path = folder.join("lock");
-    let failed = |source| HygieneError::Lock { path: path.clone(), source };
+    let failed = |source| HardeningError::Lock { path: path.clone(), source };
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -133,18 +133,18 @@ pub fn take_folder(folder: &Path) -> Result<DataLock, HygieneError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let path = folder.to_path_buf();
-            return Err(HygieneError::InUse { path, holder: holder(&mut file) });
+            return Err(HardeningError::InUse { path, holder: describe_holder(&mut file) });
         }
         Err(TryLockError::Error(source)) => return Err(failed(source)),
     }
     // The holder's id only serves an error message, so a failed write on a full disk is ignored.
-    let _ = note_holder(&mut file);
+    let _ = write_pid(&mut file);
     Ok(DataLock { _file: file })
 }
 
 /// A file of another user that this process cannot use, in the data folder or one level below it,
 /// with its owner. Root leaves such files when it restores or repairs the data of another user.
-pub fn foreign_file(folder: &Path) -> Option<(PathBuf, u32)> {
+pub fn find_foreign_file(folder: &Path) -> Option<(PathBuf, u32)> {
     let entries = |folder: &Path| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         entries.map(|entry| entry.path()).filter(|path| !path.ends_with("lost+found"))
@@ -161,7 +161,7 @@ pub fn foreign_file(folder: &Path) -> Option<(PathBuf, u32)> {
 ///
 /// # Errors
 /// The folder cannot be read.
-pub fn is_unused(folder: &Path) -> io::Result<bool> {
+pub fn is_empty_dir(folder: &Path) -> io::Result<bool> {
     let entries = match std::fs::read_dir(folder) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
@@ -175,33 +175,33 @@ pub fn is_unused(folder: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-fn check_folder(folder: &Path, own: u32) -> Result<(), HygieneError> {
+fn check_owner_and_mode(folder: &Path, own: u32) -> Result<(), HardeningError> {
     let path = folder.to_path_buf();
     let found = match fs::metadata(folder) {
         Ok(found) => found,
-        Err(source) => return Err(HygieneError::Unreadable { path, source }),
+        Err(source) => return Err(HardeningError::Unreadable { path, source }),
     };
     if !found.is_dir() {
-        return Err(HygieneError::NoFolder { path });
+        return Err(HardeningError::NoFolder { path });
     }
     if found.uid() != own {
-        return Err(HygieneError::Owner { path, owner: found.uid(), own });
+        return Err(HardeningError::Owner { path, owner: found.uid(), own });
     }
     let mode = found.mode() & 0o7777;
-    if mode & MODE_REFUSED != 0 {
-        return Err(HygieneError::OpenToOthers { path, mode });
+    if mode & FORBIDDEN_MODE_BITS != 0 {
+        return Err(HardeningError::OpenToOthers { path, mode });
     }
     Ok(())
 }
 
 /// Writes this process's id into the lock file, for the message that the next one gets.
-fn note_holder(file: &mut File) -> io::Result<()> {
+fn write_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     file.seek(SeekFrom::Start(0))?;
     writeln!(file, "{}", std::process::id())
 }
 
-fn holder(file: &mut File) -> String {
+fn describe_holder(file: &mut File) -> String {
     let mut text = String::new();
     match file.take(16).read_to_string(&mut text).map(|_| text.trim().parse::<u32>()) {
         Ok(Ok(process)) => format!(" (process {process})"),
@@ -223,43 +223,43 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_has_one_daemon() {
+    fn second_daemon_cannot_lock_the_data_dir() {
         let path = folder("lock", 0o700);
-        let lock = take_folder(&path).unwrap();
-        let second = take_folder(&path).unwrap_err();
-        assert!(matches!(second, HygieneError::InUse { .. }), "{second}");
+        let lock = lock_data_dir(&path).unwrap();
+        let second = lock_data_dir(&path).unwrap_err();
+        assert!(matches!(second, HardeningError::InUse { .. }), "{second}");
         assert!(second.to_string().contains(&std::process::id().to_string()), "{second}");
         drop(lock);
-        drop(take_folder(&path).unwrap());
+        drop(lock_data_dir(&path).unwrap());
         fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
-    fn a_full_disk_locks_nobody_out() {
+    fn lock_is_acquired_on_a_full_disk() {
         let path = folder("full", 0o700);
         std::os::unix::fs::symlink("/dev/full", path.join("lock")).unwrap();
-        drop(take_folder(&path).unwrap());
+        drop(lock_data_dir(&path).unwrap());
         fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
-    fn a_folder_that_is_not_ours_alone_is_refused() {
+    fn data_dir_with_wrong_owner_or_mode_is_refused() {
         let own = Uid::effective().as_raw();
         for (mode, fits) in [(0o700, true), (0o710, true), (0o750, false), (0o701, false)] {
             let path = folder("mode", mode);
-            assert_eq!(check_folder(&path, own).is_ok(), fits, "{mode:o}");
+            assert_eq!(check_owner_and_mode(&path, own).is_ok(), fits, "{mode:o}");
             fs::remove_dir_all(&path).unwrap();
         }
         let path = folder("owner", 0o700);
-        assert!(matches!(check_folder(&path, own + 1), Err(HygieneError::Owner { .. })));
+        assert!(matches!(check_owner_and_mode(&path, own + 1), Err(HardeningError::Owner { .. })));
         assert!(matches!(
-            check_folder(&path.join("no"), own),
-            Err(HygieneError::Unreadable { .. })
+            check_owner_and_mode(&path.join("no"), own),
+            Err(HardeningError::Unreadable { .. })
         ));
         fs::write(path.join("file"), "").unwrap();
         assert!(matches!(
-            check_folder(&path.join("file"), own),
-            Err(HygieneError::NoFolder { .. })
+            check_owner_and_mode(&path.join("file"), own),
+            Err(HardeningError::NoFolder { .. })
         ));
         fs::remove_dir_all(&path).unwrap();
     }

@@ -16,7 +16,7 @@ use tiebeamd_store::durable;
 /// The file's name below the data folder.
 pub const FILE: &str = "identity";
 /// The file that says that `recover` began here and has not ended.
-pub const UNFINISHED: &str = "recovering";
+pub const RECOVERY_MARKER: &str = "recovering";
 /// The format this version writes and reads.
 pub const FORMAT: u32 = 1;
 /// Largest incarnation: a raft id has 16 bits for it.
@@ -78,7 +78,8 @@ impl Identity {
     /// The identity is not valid, there is one already, or it cannot be written.
     pub fn write_once(&self, data: &Path) -> Result<(), IdentityError> {
         let path = data.join(FILE);
-        durable::write_new(&path, self.text(&path)?.as_bytes(), 0o600).map_err(IdentityError::Write)
+        durable::write_new(&path, self.render(&path)?.as_bytes(), 0o600)
+            .map_err(IdentityError::Write)
     }
 
     /// Writes the file again, for the same node with another incarnation.
@@ -87,12 +88,12 @@ impl Identity {
     /// The identity is not valid, or it cannot be written; the old one is then still there.
     pub fn rewrite(&self, data: &Path) -> Result<(), IdentityError> {
         let path = data.join(FILE);
-        durable::replace(&path, self.text(&path)?.as_bytes(), 0o600).map_err(IdentityError::Write)
+        durable::replace(&path, self.render(&path)?.as_bytes(), 0o600).map_err(IdentityError::Write)
     }
 
-    fn text(&self, path: &Path) -> Result<String, IdentityError> {
+    fn render(&self, path: &Path) -> Result<String, IdentityError> {
         let malformed = |reason| IdentityError::Malformed { path: path.to_owned(), reason };
-        self.check().map_err(malformed)?;
+        self.validate().map_err(malformed)?;
         let Identity { format, cluster_id, node_id, incarnation, name } = self;
         Ok(format!(
             "# Which node of which cluster this folder is. Written once; do not change.\n\
@@ -106,28 +107,28 @@ impl Identity {
     /// # Errors
     /// It cannot be read, or is not an identity of [`FORMAT`], or a `recover` is to be ended first.
     pub fn read(data: &Path) -> Result<Identity, IdentityError> {
-        if data.join(UNFINISHED).exists() {
+        if data.join(RECOVERY_MARKER).exists() {
             return Err(IdentityError::Unfinished(data.to_owned()));
         }
-        Identity::read_unfinished(data)
+        Identity::read_for_recovery(data)
     }
 
     /// Reads the file of a data folder in which a `recover` may be to be ended.
     ///
     /// # Errors
     /// It cannot be read, or is not an identity of [`FORMAT`].
-    pub fn read_unfinished(data: &Path) -> Result<Identity, IdentityError> {
+    pub fn read_for_recovery(data: &Path) -> Result<Identity, IdentityError> {
         let path = data.join(FILE);
         let text = std::fs::read_to_string(&path)
             .map_err(|source| IdentityError::Read { path: path.clone(), source })?;
         let malformed = |reason: String| IdentityError::Malformed { path: path.clone(), reason };
         let identity: Identity =
             tiebeam_proto::yaml::from_str(&text).map_err(|error| malformed(error.to_string()))?;
-        identity.check().map_err(malformed)?;
+        identity.validate().map_err(malformed)?;
         Ok(identity)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         let cluster_fits = !self.cluster_id.is_empty()
             && self.cluster_id.len() <= 64
             && self.cluster_id.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'));
@@ -156,7 +157,7 @@ pub fn is_node_name(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     fn identity() -> Identity {
         Identity {
@@ -170,18 +171,18 @@ mod tests {
 
     #[test]
     fn an_identity_is_written_once_and_read_back() {
-        let folder = Folder::new();
+        let folder = ScratchFolder::new();
         identity().write_once(folder.path()).expect("written");
         assert_eq!(Identity::read(folder.path()).expect("read"), identity());
         assert!(matches!(
             Identity { node_id: 12, ..identity() }.write_once(folder.path()),
-            Err(IdentityError::Write(e)) if e.is_already_there()
+            Err(IdentityError::Write(e)) if e.already_exists()
         ));
         assert_eq!(identity().raft_id(), 11 * 65536 + 1);
     }
 
     #[test]
-    fn what_is_no_identity_is_refused_with_its_reason() {
+    fn invalid_identity_is_refused_with_a_reason() {
         let wrong = [
             (Identity { format: 2, ..identity() }, "format 2"),
             (Identity { cluster_id: "A/b".to_owned(), ..identity() }, "cluster_id"),
@@ -190,11 +191,11 @@ mod tests {
             (Identity { name: "a\"b".to_owned(), ..identity() }, "name"),
         ];
         for (identity, word) in wrong {
-            let folder = Folder::new();
+            let folder = ScratchFolder::new();
             let error = identity.write_once(folder.path()).expect_err(word);
             assert!(error.to_string().contains(word), "{error}");
         }
-        let folder = Folder::new();
+        let folder = ScratchFolder::new();
         std::fs::write(folder.path().join(FILE), "format: 1\nnode: 3\n").expect("written");
         let error = Identity::read(folder.path()).expect_err("an unknown key");
         assert!(error.to_string().contains("node"), "{error}");

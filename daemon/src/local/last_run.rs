@@ -14,7 +14,7 @@ use tiebeamd_store::durable;
 /// The file below the data folder.
 const NAME: &str = "last-run";
 /// Timeout for writing `last-run`. A hung disk may be the reason for the exit.
-const PATIENCE: Duration = Duration::from_millis(200);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The path of `last-run`.
 static FILE: OnceLock<PathBuf> = OnceLock::new();
@@ -35,7 +35,7 @@ pub enum LastRun {
 
 impl LastRun {
     /// One word, for programs.
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             LastRun::None => "first",
             LastRun::Stopped => "stopped",
@@ -46,7 +46,7 @@ impl LastRun {
     }
 
     /// The description for people.
-    pub fn text(&self) -> String {
+    pub fn description(&self) -> String {
         match self {
             LastRun::None => "for the first time".to_owned(),
             LastRun::Stopped => "it had been stopped".to_owned(),
@@ -58,22 +58,22 @@ impl LastRun {
 }
 
 /// The machine's name for the time since it booted.
-fn boot() -> String {
+fn boot_id() -> String {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     id.trim().to_owned()
 }
 
 /// Says how the last run ended and when it was last there, and notes that this one runs.
-pub fn begin(data: &Path) -> (LastRun, Option<Time>) {
+pub fn record_start(data: &Path) -> (LastRun, Option<Time>) {
     let path = data.join(NAME);
-    let seen = std::fs::metadata(&path).and_then(|about| about.modified()).ok();
-    let seen = seen.and_then(|seen| seen.duration_since(UNIX_EPOCH).ok());
-    let seen = seen.and_then(|since| i64::try_from(since.as_micros()).ok()).map(Time);
-    let last = read(&std::fs::read_to_string(&path).unwrap_or_default(), &boot());
+    let last_alive = std::fs::metadata(&path).and_then(|about| about.modified()).ok();
+    let last_alive = last_alive.and_then(|last_alive| last_alive.duration_since(UNIX_EPOCH).ok());
+    let last_alive = last_alive.and_then(|since| i64::try_from(since.as_micros()).ok()).map(Time);
+    let last = parse(&std::fs::read_to_string(&path).unwrap_or_default(), &boot_id());
     // Without the note the next start says "killed".
-    let _ = durable::replace(&path, format!("runs {}\n", boot()).as_bytes(), 0o600);
+    let _ = durable::replace(&path, format!("runs {}\n", boot_id()).as_bytes(), 0o600);
     let _ = FILE.set(path);
-    (last, seen)
+    (last, last_alive)
 }
 
 /// Notes that this run is still there.
@@ -83,36 +83,36 @@ pub fn touch() {
     let _ = file.map(|file| file.set_modified(SystemTime::now()));
 }
 
-fn read(text: &str, boot: &str) -> LastRun {
+fn parse(text: &str, boot: &str) -> LastRun {
     let text = text.trim();
     match text.split_once(' ').unwrap_or((text, "")) {
         ("", _) => LastRun::None,
         ("stopped", _) => LastRun::Stopped,
         ("failed", why) => LastRun::Failed(why.to_owned()),
-        (_, then) if then != boot => LastRun::Restarted,
+        (_, recorded_boot) if recorded_boot != boot => LastRun::Restarted,
         _ => LastRun::Killed,
     }
 }
 
 /// Notes that this run was stopped.
 pub fn note_stopped() {
-    note("stopped\n".to_owned());
+    write_with_timeout("stopped\n".to_owned());
 }
 
 /// Notes that this run cannot go on.
 pub fn note_failed(why: &str) {
     let line: String = why.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    note(format!("failed {line}\n"));
+    write_with_timeout(format!("failed {line}\n"));
 }
 
-fn note(text: String) {
+fn write_with_timeout(text: String) {
     let Some(path) = FILE.get() else { return };
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let writing = std::thread::Builder::new().spawn(move || {
-        let _ = tell.send(durable::replace(path, text.as_bytes(), 0o600).is_ok());
+        let _ = sender.send(durable::replace(path, text.as_bytes(), 0o600).is_ok());
     });
     if writing.is_ok() {
-        let _ = told.recv_timeout(PATIENCE);
+        let _ = receiver.recv_timeout(WRITE_TIMEOUT);
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
             ("runs b1\n", LastRun::Killed),
             ("runs b0\n", LastRun::Restarted),
         ] {
-            assert_eq!(read(text, "b1"), last, "{text}");
+            assert_eq!(parse(text, "b1"), last, "{text}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! What a client sends is never logged as it came; errors are logged without parameters. Control
 //! characters cannot forge a line: the text format escapes them, the JSON format by its nature.
 
-use crate::local::settings::{Format, Settings};
+use crate::local::settings::{LogFormat, Settings};
 use std::collections::VecDeque;
 use std::io::Write;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -15,14 +15,14 @@ use tracing_subscriber::{EnvFilter, reload};
 const RECENT_BYTES_MAX: usize = 1 << 20;
 
 /// The last lines.
-static RECENT: Mutex<Recent> = Mutex::new(Recent { lines: VecDeque::new(), bytes: 0 });
+static RECENT: Mutex<RecentLines> = Mutex::new(RecentLines { lines: VecDeque::new(), bytes: 0 });
 
-struct Recent {
+struct RecentLines {
     lines: VecDeque<Vec<u8>>,
     bytes: usize,
 }
 
-impl Recent {
+impl RecentLines {
     fn push(&mut self, line: &[u8]) {
         self.bytes += line.len();
         self.lines.push_back(line.to_vec());
@@ -35,7 +35,7 @@ impl Recent {
     fn between(&self, from: Time, to: Time) -> String {
         let mut text = String::new();
         for line in self.lines.iter().map(|line| String::from_utf8_lossy(line)) {
-            if time_of(&line).is_none_or(|time| from <= time && time <= to) {
+            if line_timestamp(&line).is_none_or(|time| from <= time && time <= to) {
                 text.push_str(&line);
             }
         }
@@ -44,13 +44,13 @@ impl Recent {
 }
 
 /// The time that a line begins with, in either format.
-fn time_of(line: &str) -> Option<Time> {
+fn line_timestamp(line: &str) -> Option<Time> {
     let text = line.strip_prefix("{\"timestamp\":\"").unwrap_or(line);
     Time::parse(text.split([' ', '"']).next()?)
 }
 
 /// The remembered lines of that time.
-pub fn recent(from: Time, to: Time) -> String {
+pub fn recent_lines(from: Time, to: Time) -> String {
     RECENT.lock().unwrap_or_else(PoisonError::into_inner).between(from, to)
 }
 
@@ -58,9 +58,9 @@ pub fn recent(from: Time, to: Time) -> String {
 ///
 /// A writer that only remembers its errors, such as a full disk or a closed pipe. The formatter
 /// would otherwise panic in the thread that logs.
-struct Remembering<W>(W);
+struct TeeWriter<W>(W);
 
-impl<W: Write> Write for Remembering<W> {
+impl<W: Write> Write for TeeWriter<W> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
         RECENT.lock().unwrap_or_else(PoisonError::into_inner).push(line);
         let _ = self.0.write_all(line);
@@ -74,23 +74,23 @@ impl<W: Write> Write for Remembering<W> {
 }
 
 /// Puts another filter into the running log.
-type Reload = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
+type ReloadFilter = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
 
 /// The running log's filter; there is one log in a process.
-static FILTER: OnceLock<Reload> = OnceLock::new();
+static FILTER: OnceLock<ReloadFilter> = OnceLock::new();
 
 /// Starts logging as the settings say; `RUST_LOG` wins over the level.
 pub fn start(settings: &Settings) {
-    let lines = fmt().with_writer(|| Remembering(std::io::stderr())).with_ansi(false);
+    let lines = fmt().with_writer(|| TeeWriter(std::io::stderr())).with_ansi(false);
     let filter = filter(settings);
     let started = match settings.log.format {
-        Format::Text => {
+        LogFormat::Text => {
             let lines = lines.with_env_filter(filter).with_filter_reloading();
             let handle = lines.reload_handle();
             let _ = FILTER.set(Box::new(move |filter| handle.reload(filter)));
             lines.try_init()
         }
-        Format::Json => {
+        LogFormat::Json => {
             let lines = lines.json().with_env_filter(filter).with_filter_reloading();
             let handle = lines.reload_handle();
             let _ = FILTER.set(Box::new(move |filter| handle.reload(filter)));
@@ -103,7 +103,7 @@ pub fn start(settings: &Settings) {
 }
 
 /// Takes the level of settings that were read again; what `RUST_LOG` says still wins.
-pub fn follow(settings: &Settings) {
+pub fn reload_level(settings: &Settings) {
     let Some(reload) = FILTER.get() else { return };
     if let Err(error) = reload(filter(settings)) {
         tracing::warn!(%error, "the log's level stays as it is");
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_last_lines_are_remembered_with_their_times() {
-        let mut recent = Recent { lines: VecDeque::new(), bytes: 0 };
+        let mut recent = RecentLines { lines: VecDeque::new(), bytes: 0 };
         let text = "2026-11-20T10:25:00.797594Z  INFO a: b\n";
         let json = "{\"timestamp\":\"2026-11-20T10:26:00.000000Z\",\"level\":\"INFO\"}\n";
         recent.push(text.as_bytes());
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn a_line_that_cannot_be_written_is_no_error() {
         let full = std::fs::OpenOptions::new().write(true).open("/dev/full").expect("a full disk");
-        let mut lines = Remembering(full);
+        let mut lines = TeeWriter(full);
         assert!(lines.write_all(b"the disk is full\n").is_ok() && lines.flush().is_ok());
     }
 }

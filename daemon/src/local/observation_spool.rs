@@ -8,7 +8,7 @@
 //! still in memory, and are reported.
 
 use super::clock::wall_now;
-use super::keys::cluster::random;
+use super::keys::cluster_key::random_bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -42,12 +42,12 @@ struct SpoolHeader {
 
 /// The rows that wait.
 pub struct ObservationSpool {
-    waiting: Mutex<PendingRows>,
+    pending: Mutex<PendingRows>,
     writer: mpsc::Sender<SpoolWrite>,
     /// Whether the last write failed.
     failed: Arc<AtomicBool>,
     /// Fires when there is something to tell soon.
-    pressing: Notify,
+    event_added: Notify,
     access_added: Notify,
 }
 
@@ -75,71 +75,71 @@ impl ObservationSpool {
     pub fn open(data: &Path) -> ObservationSpool {
         let path = data.join(NAME);
         let text = std::fs::read(&path).unwrap_or_default();
-        let mut waiting = PendingRows::read(&String::from_utf8_lossy(&text)).unwrap_or_default();
-        if waiting.file.is_empty() {
-            let name = random::<8>().unwrap_or_default();
-            (waiting.file, waiting.next) = (tiebeam_proto::canonical::hex(&name), 1);
+        let mut pending = PendingRows::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
+        if pending.file.is_empty() {
+            let name = random_bytes::<8>().unwrap_or_default();
+            (pending.file, pending.next) = (tiebeam_proto::canonical::hex(&name), 1);
         } else {
             // On a full disk the last run may have reported rows that it could not write. The clock
             // in microseconds is above their numbers, because no run makes a row each microsecond.
-            waiting.next = waiting.next.max(wall_now().0.unsigned_abs());
+            pending.next = pending.next.max(wall_now().0.unsigned_abs());
         }
-        let (writer, orders) = mpsc::channel();
+        let (writer, writes) = mpsc::channel();
         let failed = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&failed);
         let thread = std::thread::Builder::new().name("notices".to_owned());
         // Without the thread everything stays in memory, and is reported from there.
-        let started = thread.spawn(move || write(&path, &orders, &flag));
+        let started = thread.spawn(move || run_writer(&path, &writes, &flag));
         failed.store(started.is_err(), Ordering::Relaxed);
         let observations = ObservationSpool {
-            waiting: Mutex::new(waiting),
+            pending: Mutex::new(pending),
             writer,
             failed,
-            pressing: Notify::new(),
+            event_added: Notify::new(),
             access_added: Notify::new(),
         };
-        observations.write_anew(&mut observations.waiting());
+        observations.rewrite_file(&mut observations.pending());
         observations
     }
 
-    fn waiting(&self) -> MutexGuard<'_, PendingRows> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, PendingRows> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps facts; `after` is the last entry that this node has applied. What comes back resolves
     /// when they are on disk.
     pub fn add(&self, after: u64, facts: Vec<Observation>) -> oneshot::Receiver<()> {
-        let (tell, told) = oneshot::channel();
-        let is_pressing = facts.iter().any(|fact| matches!(fact, Observation::Event(_)));
+        let (sender, receiver) = oneshot::channel();
+        let has_event = facts.iter().any(|fact| matches!(fact, Observation::Event(_)));
         let has_access = facts.iter().any(|fact| matches!(fact, Observation::Access(_)));
-        let mut waiting = self.waiting();
+        let mut pending = self.pending();
         let lines: String =
-            facts.into_iter().filter_map(|fact| waiting.keep(after, fact)).collect();
-        waiting.bytes += lines.len();
+            facts.into_iter().filter_map(|fact| pending.push(after, fact)).collect();
+        pending.bytes += lines.len();
         // The thread ends only with this value.
-        let _ = self.writer.send(SpoolWrite::Append(lines, tell));
-        drop(waiting);
-        if is_pressing {
-            self.pressing.notify_one();
+        let _ = self.writer.send(SpoolWrite::Append(lines, sender));
+        drop(pending);
+        if has_event {
+            self.event_added.notify_one();
         } else if has_access {
             self.access_added.notify_one();
         }
-        told
+        receiver
     }
 
     /// Grows with each fact that is kept.
-    pub fn added(&self) -> u64 {
-        self.waiting().next
+    pub fn next_row_number(&self) -> u64 {
+        self.pending().next
     }
 
     /// Resolves when everything that was added is on disk.
-    pub fn settled(&self) -> oneshot::Receiver<()> {
+    pub fn flush(&self) -> oneshot::Receiver<()> {
         self.add(0, Vec::new())
     }
 
     /// Resolves when an event was added.
-    pub async fn pressing(&self) {
-        self.pressing.notified().await;
+    pub async fn event_added(&self) {
+        self.event_added.notified().await;
     }
 
     /// Resolves when a login or a denial was added.
@@ -148,49 +148,49 @@ impl ObservationSpool {
     }
 
     /// Whether what is added is on disk.
-    pub fn is_written(&self) -> bool {
+    pub fn is_durable(&self) -> bool {
         !self.failed.load(Ordering::Relaxed)
     }
 
     /// The number of pending rows.
     pub fn count(&self) -> usize {
-        let waiting = self.waiting();
-        waiting.rows.len() + waiting.counts.len()
+        let pending = self.pending();
+        pending.rows.len() + pending.counts.len()
     }
 
     /// The rows to tell next, for an entry of this node; `None` if nothing waits.
-    pub fn first(&self, node: u32, after: u64) -> Option<ObservationBatch> {
-        let mut waiting = self.waiting();
-        if waiting.rows.is_empty() {
-            let counts = std::mem::take(&mut waiting.counts).into_values();
+    pub fn next_batch(&self, node: u32, after: u64) -> Option<ObservationBatch> {
+        let mut pending = self.pending();
+        if pending.rows.is_empty() {
+            let counts = std::mem::take(&mut pending.counts).into_values();
             let rows: Vec<Observation> = counts.map(Observation::Access).collect();
             for fact in rows {
-                waiting.keep(after, fact);
+                pending.push(after, fact);
             }
         }
-        let rows: Vec<ObservationRow> = waiting.rows.iter().take(BATCH_MAX).cloned().collect();
+        let rows: Vec<ObservationRow> = pending.rows.iter().take(BATCH_MAX).cloned().collect();
         (!rows.is_empty()).then(|| ObservationBatch {
             node,
-            file: waiting.file.clone(),
+            file: pending.file.clone(),
             rows,
             sent: wall_now(),
         })
     }
 
     /// Drops the rows that State has recorded.
-    pub fn forget(&self, mark: Option<&ObservationCursor>) {
-        let mut waiting = self.waiting();
-        let known = mark.filter(|mark| mark.file == waiting.file).map_or(0, |mark| mark.number);
-        waiting.rows.retain(|row| row.number > known);
-        if waiting.rows.is_empty() && waiting.bytes > BYTES_MAX {
-            self.write_anew(&mut waiting);
+    pub fn acknowledge(&self, cursor: Option<&ObservationCursor>) {
+        let mut pending = self.pending();
+        let known = cursor.filter(|mark| mark.file == pending.file).map_or(0, |mark| mark.number);
+        pending.rows.retain(|row| row.number > known);
+        if pending.rows.is_empty() && pending.bytes > BYTES_MAX {
+            self.rewrite_file(&mut pending);
         }
     }
 
     /// The first facts about access, for a cluster that does not take rows yet.
-    pub fn first_access(&self) -> Vec<(u64, AuditRecord)> {
-        let waiting = self.waiting();
-        let access = waiting.rows.iter().filter_map(|row| match &row.fact {
+    pub fn next_access_batch(&self) -> Vec<(u64, AuditRecord)> {
+        let pending = self.pending();
+        let access = pending.rows.iter().filter_map(|row| match &row.fact {
             Observation::Access(fact) => Some((row.number, fact.clone())),
             Observation::Event(_) => None,
         });
@@ -198,22 +198,22 @@ impl ObservationSpool {
     }
 
     /// Lets go of these rows: the cluster has them, but does not know their numbers.
-    pub fn forget_access(&self, told: &[(u64, AuditRecord)]) {
-        let mut waiting = self.waiting();
-        waiting.rows.retain(|row| told.binary_search_by_key(&row.number, |one| one.0).is_err());
-        self.write_anew(&mut waiting);
+    pub fn acknowledge_access(&self, reported: &[(u64, AuditRecord)]) {
+        let mut pending = self.pending();
+        pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());
+        self.rewrite_file(&mut pending);
     }
 
-    fn write_anew(&self, waiting: &mut PendingRows) {
-        let text = waiting.text();
-        waiting.bytes = text.len();
+    fn rewrite_file(&self, pending: &mut PendingRows) {
+        let text = pending.serialize();
+        pending.bytes = text.len();
         let _ = self.writer.send(SpoolWrite::Replace(text));
     }
 }
 
 impl PendingRows {
     /// Reads the file; `None` if it does not begin as one.
-    fn read(text: &str) -> Option<PendingRows> {
+    fn parse(text: &str) -> Option<PendingRows> {
         let mut lines = text.lines();
         let head: SpoolHeader = serde_json::from_str(lines.next()?).ok()?;
         let rows = lines.filter_map(|line| serde_json::from_str::<ObservationRow>(line).ok());
@@ -222,15 +222,15 @@ impl PendingRows {
         Some(PendingRows { file: head.file, next, rows, ..PendingRows::default() })
     }
 
-    fn text(&self) -> String {
+    fn serialize(&self) -> String {
         let first = self.rows.front().map_or(self.next, |row| row.number);
         let head = SpoolHeader { file: self.file.clone(), next: first };
-        let rows = self.rows.iter().map(line);
-        std::iter::once(line(&head)).chain(rows).collect()
+        let rows = self.rows.iter().map(json_line);
+        std::iter::once(json_line(&head)).chain(rows).collect()
     }
 
     /// Gives a fact its number and its line, if there is room.
-    fn keep(&mut self, after: u64, fact: Observation) -> Option<String> {
+    fn push(&mut self, after: u64, fact: Observation) -> Option<String> {
         if let (true, Observation::Access(fact)) = (self.rows.len() >= ROWS_MAX, &fact) {
             let (audit, format, time) = (fact.audit.clone(), fact.format, fact.time);
             let none = AuditRecord { audit, format, time, ..AuditRecord::default() };
@@ -243,13 +243,13 @@ impl PendingRows {
         }
         let row = ObservationRow { number: self.next, after, fact };
         self.next += 1;
-        let text = line(&row);
+        let text = json_line(&row);
         self.rows.push_back(row);
         Some(text)
     }
 }
 
-fn line<T: serde::Serialize>(value: &T) -> String {
+fn json_line<T: serde::Serialize>(value: &T) -> String {
     // Plain texts and numbers always have a JSON form.
     let mut line = serde_json::to_string(value).unwrap_or_default();
     line.push('\n');
@@ -257,27 +257,27 @@ fn line<T: serde::Serialize>(value: &T) -> String {
 }
 
 /// Carries out orders until nobody gives any.
-fn write(path: &Path, orders: &mpsc::Receiver<SpoolWrite>, failed: &AtomicBool) {
+fn run_writer(path: &Path, writes: &mpsc::Receiver<SpoolWrite>, failed: &AtomicBool) {
     let mut file: Option<File> = None;
-    while let Ok(order) = orders.recv() {
+    while let Ok(request) = writes.recv() {
         let (mut text, mut waiters) = (String::new(), Vec::new());
-        let mut next = Some(order);
-        let mut whole = None;
+        let mut next = Some(request);
+        let mut replacement = None;
         // Everything that waits is one write and one sync.
-        while let Some(order) = next {
-            match order {
-                SpoolWrite::Append(lines, tell) => {
+        while let Some(request) = next {
+            match request {
+                SpoolWrite::Append(lines, waiter) => {
                     text.push_str(&lines);
-                    waiters.push(tell);
+                    waiters.push(waiter);
                 }
                 SpoolWrite::Replace(all) => {
-                    whole = Some(all);
+                    replacement = Some(all);
                     text.clear();
                 }
             }
-            next = orders.try_recv().ok();
+            next = writes.try_recv().ok();
         }
-        let written = put(path, &mut file, whole, &text);
+        let written = write_batch(path, &mut file, replacement, &text);
         if let Err(error) = &written
             && !failed.load(Ordering::Relaxed)
         {
@@ -287,16 +287,21 @@ fn write(path: &Path, orders: &mpsc::Receiver<SpoolWrite>, failed: &AtomicBool) 
         if written.is_err() {
             file = None;
         }
-        for tell in waiters {
-            let _ = tell.send(());
+        for waiter in waiters {
+            let _ = waiter.send(());
         }
     }
 }
 
-fn put(path: &Path, file: &mut Option<File>, whole: Option<String>, text: &str) -> io::Result<()> {
-    if let Some(whole) = whole {
+fn write_batch(
+    path: &Path,
+    file: &mut Option<File>,
+    replacement: Option<String>,
+    text: &str,
+) -> io::Result<()> {
+    if let Some(content) = replacement {
         *file = None;
-        durable::replace(path, whole.as_bytes(), 0o600).map_err(|error| error.source)?;
+        durable::replace(path, content.as_bytes(), 0o600).map_err(|error| error.source)?;
     }
     if text.is_empty() {
         return Ok(());
@@ -314,13 +319,13 @@ fn put(path: &Path, file: &mut Option<File>, whole: Option<String>, text: &str) 
 mod tests {
     use super::*;
     use tiebeam_core::observation::ObservedEvent;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     fn event(name: &str) -> Observation {
         Observation::Event(ObservedEvent { event: name.into(), ..ObservedEvent::default() })
     }
 
-    fn failed(nth: u64) -> Observation {
+    fn login_failed(nth: u64) -> Observation {
         Observation::Access(AuditRecord {
             audit: "login_failed".into(),
             count: nth,
@@ -329,15 +334,15 @@ mod tests {
     }
 
     fn numbers(observations: &ObservationSpool) -> Vec<u64> {
-        let told = observations.first(11, 0);
-        told.into_iter().flat_map(|told| told.rows).map(|row| row.number).collect()
+        let batch = observations.next_batch(11, 0);
+        batch.into_iter().flat_map(|told| told.rows).map(|row| row.number).collect()
     }
 
     #[test]
-    fn what_a_killed_node_saw_is_there_after_its_start_until_state_has_it() {
-        let folder = Folder::new();
+    fn rows_survive_a_kill_until_acknowledged() {
+        let folder = ScratchFolder::new();
         let observations = ObservationSpool::open(folder.path());
-        observations.add(7, vec![event("a"), failed(1)]).blocking_recv().unwrap();
+        observations.add(7, vec![event("a"), login_failed(1)]).blocking_recv().unwrap();
         observations.add(8, vec![event("b")]).blocking_recv().unwrap();
         std::mem::forget(observations);
         // A torn line at the end is none.
@@ -345,33 +350,33 @@ mod tests {
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(b"{\"number\":4,\"aft").unwrap();
         let again = ObservationSpool::open(folder.path());
-        let told = again.first(11, 9).unwrap();
+        let batch = again.next_batch(11, 9).unwrap();
         assert_eq!(
-            told.rows.iter().map(|row| (row.number, row.after)).collect::<Vec<_>>(),
+            batch.rows.iter().map(|row| (row.number, row.after)).collect::<Vec<_>>(),
             [(1, 7), (2, 7), (3, 8)]
         );
-        again.forget(Some(&ObservationCursor { file: "another".into(), number: 9 }));
+        again.acknowledge(Some(&ObservationCursor { file: "another".into(), number: 9 }));
         assert_eq!(numbers(&again), [1, 2, 3]);
-        again.forget(Some(&ObservationCursor { file: told.file.clone(), number: 2 }));
+        again.acknowledge(Some(&ObservationCursor { file: batch.file.clone(), number: 2 }));
         assert_eq!(numbers(&again), [3]);
         again.add(9, vec![event("c")]).blocking_recv().unwrap();
         assert!(matches!(numbers(&again)[..], [3, new] if new > 1 << 40), "above unwritten ones");
-        let last = ObservationSpool::open(folder.path()).first(11, 9).unwrap();
-        assert_eq!(last.file, told.file);
+        let last = ObservationSpool::open(folder.path()).next_batch(11, 9).unwrap();
+        assert_eq!(last.file, batch.file);
     }
 
     #[test]
-    fn facts_without_room_are_counted_and_events_are_kept() {
-        let folder = Folder::new();
+    fn overflow_counts_access_rows_and_still_stores_events() {
+        let folder = ScratchFolder::new();
         let observations = ObservationSpool::open(folder.path());
-        drop(observations.add(0, (0..ROWS_MAX as u64).map(|_| failed(1)).collect()));
-        drop(observations.add(0, vec![failed(3), event("a"), failed(4)]));
+        drop(observations.add(0, (0..ROWS_MAX as u64).map(|_| login_failed(1)).collect()));
+        drop(observations.add(0, vec![login_failed(3), event("a"), login_failed(4)]));
         assert_eq!(observations.count(), ROWS_MAX + 2);
         let mut rows = Vec::new();
-        while let Some(told) = observations.first(11, 0) {
-            let number = told.rows.last().unwrap().number;
-            observations.forget(Some(&ObservationCursor { file: told.file, number }));
-            rows.extend(told.rows);
+        while let Some(batch) = observations.next_batch(11, 0) {
+            let number = batch.rows.last().unwrap().number;
+            observations.acknowledge(Some(&ObservationCursor { file: batch.file, number }));
+            rows.extend(batch.rows);
         }
         assert_eq!(rows.len(), ROWS_MAX + 2);
         let Some(Observation::Access(sum)) = rows.pop().map(|row| row.fact) else {
@@ -382,13 +387,16 @@ mod tests {
     }
 
     #[test]
-    fn before_the_level_facts_about_access_go_without_numbers() {
-        let folder = Folder::new();
+    fn access_rows_are_sent_unnumbered_at_old_feature_levels() {
+        let folder = ScratchFolder::new();
         let observations = ObservationSpool::open(folder.path());
-        observations.add(0, vec![failed(1), event("a"), failed(2)]).blocking_recv().unwrap();
-        let told = observations.first_access();
-        assert_eq!(told.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 3]);
-        observations.forget_access(&told);
+        observations
+            .add(0, vec![login_failed(1), event("a"), login_failed(2)])
+            .blocking_recv()
+            .unwrap();
+        let batch = observations.next_access_batch();
+        assert_eq!(batch.iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1, 3]);
+        observations.acknowledge_access(&batch);
         assert_eq!(numbers(&observations), [2]);
         observations.add(0, vec![event("b")]).blocking_recv().unwrap();
         assert_eq!(

@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 /// The exit status after which the units start the daemon again: `EX_TEMPFAIL`.
-pub const STATUS: u8 = 75;
+pub const EXIT_STATUS: u8 = 75;
 
-static IS_WANTED: AtomicBool = AtomicBool::new(false);
+static IS_REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// Tells this run of the daemon from every other one.
 pub fn run_id() -> &'static str {
@@ -22,14 +22,14 @@ pub fn is_supervised() -> bool {
 }
 
 /// Whether an upgrade has replaced the program's file under a daemon that systemd runs.
-pub fn is_outdated() -> bool {
+pub fn is_binary_replaced() -> bool {
     is_supervised()
         && std::env::current_exe().is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }
 
 /// Begins an orderly stop, once, if this is the run that is meant.
-pub fn begin(run: &str) {
-    if run == run_id() && is_supervised() && !IS_WANTED.swap(true, SeqCst) {
+pub fn request_restart(run: &str) {
+    if run == run_id() && is_supervised() && !IS_REQUESTED.swap(true, SeqCst) {
         // A process may always signal itself.
         let _ =
             rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM);
@@ -37,6 +37,6 @@ pub fn begin(run: &str) {
 }
 
 /// Whether the daemon has stopped in order to start again.
-pub fn is_wanted() -> bool {
-    IS_WANTED.load(SeqCst)
+pub fn is_requested() -> bool {
+    IS_REQUESTED.load(SeqCst)
 }

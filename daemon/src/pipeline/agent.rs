@@ -4,9 +4,9 @@
 use crate::background::outputs::replicate;
 use crate::engine::Engine;
 use crate::engine::propose::propose_via_master;
-use crate::local::keys::cluster::random;
-use crate::pipeline::waits::asked_to_stop;
+use crate::local::keys::cluster_key::random_bytes;
 use crate::pipeline::waits::wait_for_key;
+use crate::pipeline::waits::wait_for_stop;
 use crate::state::supervisor;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,90 +15,94 @@ use tiebeam_core::State;
 use tiebeam_core::job::{Command, parse_job_id};
 use tiebeam_core::level;
 use tiebeam_core::proposal::Body;
-use tiebeam_executor::agent::{ActionResult, Agent, AgentAction, CommandTracker};
+use tiebeam_executor::agent::{ActionResult, AgentAction, CommandAgent, CommandTracker};
 use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_executor::run;
+use tiebeam_executor::job_runner;
 use tiebeam_jobs::CommandRequest;
-use tiebeamd_host::{CommandEnd, CommandSpec, CommandStart, Fence, HostError, ProgramOrigin};
+use tiebeamd_host::{CommandEnd, CommandSpec, CommandStart, FenceResult, HostError, ProgramOrigin};
 
 /// Pause between two looks whether this node has caught up.
-const POLL_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval for deleting old journals.
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 
 /// The agent, shared with the tasks that track commands.
-type Shared = Arc<Mutex<Agent>>;
+type SharedAgent = Arc<Mutex<CommandAgent>>;
 
-fn lock(agent: &Shared) -> MutexGuard<'_, Agent> {
+fn lock(agent: &SharedAgent) -> MutexGuard<'_, CommandAgent> {
     agent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs this node's commands until the node stops.
 pub async fn run(engine: Arc<Engine>) {
-    let agent = Arc::new(Mutex::new(Agent::new(engine.identity.node_id, NoFaults)));
+    let agent = Arc::new(Mutex::new(CommandAgent::new(engine.identity.node_id, NoFaults)));
     let mut due = engine.applied.follow_running();
     loop {
         let caught_up = engine.cluster.is_caught_up();
         let term = engine.role.borrow().term;
-        for tracker in lock(&agent).untracked_commands(&engine.applied.state(), caught_up, term) {
+        for tracker in lock(&agent).track_new_commands(&engine.applied.state(), caught_up, term) {
             let task = track_command(engine.clone(), agent.clone(), tracker);
             tokio::spawn(supervisor::stop_on_panic("command-runner", task));
         }
         tokio::select! {
             _ = due.changed() => {}
             // Catching up sends no notification, so it is polled.
-            () = tokio::time::sleep(POLL_AGAIN), if !caught_up => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if !caught_up => {}
             () = engine.stop.cancelled() => return,
         }
     }
 }
 
-async fn track_command(engine: Arc<Engine>, agent: Shared, mut tracker: CommandTracker) {
+async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: CommandTracker) {
     loop {
-        let next = tracker.next(&engine.applied.state());
+        let next = tracker.next_action(&engine.applied.state());
         if next == AgentAction::Leave {
             break;
         }
-        let saw = tokio::select! {
-            saw = carry_out(&engine, &tracker, next) => Some(saw),
-            () = asked_to_stop(&engine, tracker.name().0), if tracker.can_be_stopped() => None,
-            () = engine.stop.cancelled(), if tracker.can_be_left() => return,
+        let result = tokio::select! {
+            result = perform_action(&engine, &tracker, next) => Some(result),
+            () = wait_for_stop(&engine, tracker.command_id().0), if tracker.can_be_stopped() => None,
+            () = engine.stop.cancelled(), if tracker.can_resume_later() => return,
         };
-        match saw {
-            Some(saw) => tracker.on_result(saw),
+        match result {
+            Some(result) => tracker.on_result(result),
             None => tracker.stop(),
         }
     }
-    lock(&agent).left(&tracker);
-    if engine.applied.state().doubts.contains_key(&tracker.name().0) {
+    lock(&agent).untrack(&tracker);
+    if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
         // The command came into doubt while it was tracked, so it needs another check.
         engine.applied.notify_due();
     }
 }
 
 /// Does one step for a command and tells what came of it.
-async fn carry_out(engine: &Engine, tracker: &CommandTracker, next: AgentAction) -> ActionResult {
-    let (id, (_, key)) = (tracker.id(), tracker.name());
+async fn perform_action(
+    engine: &Engine,
+    tracker: &CommandTracker,
+    next: AgentAction,
+) -> ActionResult {
+    let (id, (_, key)) = (tracker.job_id(), tracker.command_id());
     let failed = |error: HostError| ActionResult::Failed(error.chain());
     let warned = |what: &str, error: HostError| {
         tracing::warn!(job = id, key, error = %error.chain(), "cannot {what}");
         ActionResult::Failed(error.chain())
     };
     match next {
-        AgentAction::Ask => {
-            engine.host.status(id, key).await.map_or_else(failed, ActionResult::Where)
+        AgentAction::Query => {
+            engine.host.status(id, key).await.map_or_else(failed, ActionResult::State)
         }
         AgentAction::Start => match tracker.command() {
-            Some(command) => start(engine, tracker, command).await,
+            Some(command) => start_command(engine, tracker, command).await,
             None => ActionResult::Sealed,
         },
         AgentAction::Wait => match engine.host.wait(id, key).await {
-            Ok(end) => ActionResult::Ended(Box::new(held(engine, tracker, end).await)),
+            Ok(end) => ActionResult::Ended(Box::new(replicate_output(engine, tracker, end).await)),
             Err(error) => failed(error),
         },
         AgentAction::Fence(why) => {
             let fenced = engine.host.fence(id, key, tracker.epoch(), &why).await;
-            let never = |fence| ActionResult::Fenced(fence == Fence::Refused);
+            let never = |fence| ActionResult::Fenced(fence == FenceResult::Refused);
             fenced.map_or_else(|error| warned("fence", error), never)
         }
         AgentAction::Stop => {
@@ -109,11 +113,11 @@ async fn carry_out(engine: &Engine, tracker: &CommandTracker, next: AgentAction)
             let ran = ended.record.started.is_some();
             ended.record.clock_offset_us = ran.then(|| ahead_of_master(engine)).flatten();
             if !ended.record.output.is_empty() {
-                ended.record.salt = salt(engine);
+                ended.record.salt = output_salt(engine);
             }
-            ActionResult::Told(propose_via_master(engine, Body::CommandEnded(ended)).await)
+            ActionResult::Reported(propose_via_master(engine, Body::CommandEnded(ended)).await)
         }
-        AgentAction::Rest(us) => {
+        AgentAction::Sleep(us) => {
             tokio::time::sleep(Duration::from_micros(us)).await;
             ActionResult::Done
         }
@@ -123,50 +127,66 @@ async fn carry_out(engine: &Engine, tracker: &CommandTracker, next: AgentAction)
 
 /// A salt, so that an erased output cannot be guessed from its hash. A cluster below that feature
 /// level would drop it.
-fn salt(engine: &Engine) -> Option<String> {
-    let is_kept = engine.applied.state().feature_level >= level::RECORDED;
-    let random = is_kept.then(random::<16>)?.ok()?;
+fn output_salt(engine: &Engine) -> Option<String> {
+    let is_supported = engine.applied.state().feature_level >= level::RECORDED;
+    let random = is_supported.then(random_bytes::<16>)?.ok()?;
     Some(tiebeam_proto::canonical::hex(&random))
 }
 
 /// By how many microseconds this node's wall clock is ahead of the master's, if there is one.
 fn ahead_of_master(engine: &Engine) -> Option<i64> {
     let leader = engine.role.borrow().leader?;
-    let (master, _) = engine.applied.state().member_of(leader)?;
+    let (master, _) = engine.applied.state().member_by_raft_id(leader)?;
     engine.cluster.clocks.ahead_of(master)
 }
 
 /// An output that the record cannot hold is on further members before the command counts as ended.
-async fn held(engine: &Engine, tracker: &CommandTracker, end: CommandEnd) -> CommandEnd {
-    let sequence = tracker.name().0;
-    let is_to_stop = run::should_stop(&engine.applied.state(), sequence, engine.applied.clock_us());
+async fn replicate_output(
+    engine: &Engine,
+    tracker: &CommandTracker,
+    end: CommandEnd,
+) -> CommandEnd {
+    let sequence = tracker.command_id().0;
+    let is_stopping =
+        job_runner::should_stop(&engine.applied.state(), sequence, engine.applied.clock_us());
     let holders = match end.output_sha256.as_deref().filter(|_| end.blob) {
         Some(digest) => {
-            replicate::hold(engine, tracker.id(), digest, replicate::wait(is_to_stop)).await
+            replicate::replicate_output(
+                engine,
+                tracker.job_id(),
+                digest,
+                replicate::replication_timeout(is_stopping),
+            )
+            .await
         }
         None => Vec::new(),
     };
     CommandEnd { holders, ..end }
 }
 
-async fn start(engine: &Engine, tracker: &CommandTracker, command: &Command) -> ActionResult {
+async fn start_command(
+    engine: &Engine,
+    tracker: &CommandTracker,
+    command: &Command,
+) -> ActionResult {
     wait_for_key(&engine.keys.cluster, &command.spec).await;
-    let Some(mut start) = start_of(engine, tracker.id(), command).await else {
+    let Some(mut start) = build_command_start(engine, tracker.job_id(), command).await else {
         return ActionResult::Sealed;
     };
     if command.terms.expires
         && let Err(why) =
-            super::request_deadline::limit(engine, tracker.name(), &mut start.spec).await
+            super::request_deadline::apply_deadline(engine, tracker.command_id(), &mut start.spec)
+                .await
     {
-        return ActionResult::Unrun(why.to_owned());
+        return ActionResult::StartFailed(why.to_owned());
     }
     match engine.host.start(start).await {
         Ok(()) | Err(HostError::Unknown { .. }) => ActionResult::Started,
-        Err(error) => ActionResult::Unrun(error.chain()),
+        Err(error) => ActionResult::StartFailed(error.chain()),
     }
 }
 
-async fn start_of(engine: &Engine, id: &str, command: &Command) -> Option<CommandStart> {
+async fn build_command_start(engine: &Engine, id: &str, command: &Command) -> Option<CommandStart> {
     let opened = engine.keys.cluster.open(&command.spec).ok()?;
     let request: CommandRequest = serde_json::from_slice(opened.expose()).ok()?;
     let mut spec = CommandSpec::new(request.argv.iter().map(String::as_str));
@@ -175,14 +195,14 @@ async fn start_of(engine: &Engine, id: &str, command: &Command) -> Option<Comman
     spec.user = request.user.clone();
     spec.stdin = zeroize::Zeroizing::new(request.stdin.clone().into_bytes());
     spec.timeout_us = Some(request.timeout_s.saturating_mul(1_000_000));
-    let most = engine.settings.load().exec.output_bytes_max.0;
-    spec.output_bytes_max = request.output_bytes_max.map_or(most, |wanted| wanted.min(most));
+    let limit = engine.settings.load().exec.output_bytes_max.0;
+    spec.output_bytes_max = request.output_bytes_max.map_or(limit, |wanted| wanted.min(limit));
     spec.secrets = request.secrets().map(|text| zeroize::Zeroizing::new(text.to_owned())).collect();
     spec.stdin_is_secret = true;
-    spec.leave = request.leave;
+    spec.leave_running = request.leave;
     let authority = match request.act {
         Some(act) => {
-            super::devices::as_command(engine, *act, &mut spec).await;
+            super::devices::prepare_act_command(engine, *act, &mut spec).await;
             ProgramOrigin::BuiltIn
         }
         None if request.own => ProgramOrigin::Declared,
@@ -193,14 +213,14 @@ async fn start_of(engine: &Engine, id: &str, command: &Command) -> Option<Comman
         key: command.key.clone(),
         epoch: command.epoch,
         digest: command.digest.clone(),
-        authority,
+        origin: authority,
         spec,
     })
 }
 
 /// Drops old journals of jobs that are archived, now and then; not those of jobs in doubt: an empty
 /// journal would prove that the command never ran.
-pub async fn sweep(engine: Arc<Engine>) {
+pub async fn sweep_journals(engine: Arc<Engine>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(SWEEP_EVERY) => {}
@@ -209,7 +229,7 @@ pub async fn sweep(engine: Arc<Engine>) {
         let sweeper = engine.clone();
         let swept = tokio::task::spawn_blocking(move || {
             let now_us = crate::local::clock::wall_now().0;
-            sweeper.host.sweep(now_us, |job| past(&sweeper, job))
+            sweeper.host.prune_journals(now_us, |job| archived_at_us(&sweeper, job))
         });
         if let Ok(Err(error)) = swept.await {
             tracing::warn!(error = %error.chain(), "cannot sweep the command journal");
@@ -220,13 +240,13 @@ pub async fn sweep(engine: Arc<Engine>) {
 /// When a job was archived, by its last stage's time, in microseconds, or, if its record is gone,
 /// when its journals were last written; `None` if it is live, or if the end of one of its commands
 /// is still in doubt: an empty journal proves that a command never ran, so that one must stay.
-fn past(engine: &Engine, job: &str) -> Option<i64> {
-    if !is_settled(&engine.applied.state(), job) {
+fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
+    if !has_final_outcome(&engine.applied.state(), job) {
         return None;
     }
     let Some(archived) = engine.history.job(job).ok()? else {
         // Records of reads are pruned, and others cut, before their journals are old enough.
-        return engine.host.written_us(job);
+        return engine.host.last_write_us(job);
     };
     let record: tiebeam_proto::record::JobRecord =
         serde_json::from_slice(&archived.canonical).ok()?;
@@ -234,8 +254,8 @@ fn past(engine: &Engine, job: &str) -> Option<i64> {
 }
 
 /// Whether a job has ended in State as applied here, and no end of a command is in doubt.
-fn is_settled(state: &State, job: &str) -> bool {
-    parse_job_id(job).is_some() && replicate::is_past(state, job)
+fn has_final_outcome(state: &State, job: &str) -> bool {
+    parse_job_id(job).is_some() && replicate::has_left_state(state, job)
 }
 
 #[cfg(test)]
@@ -244,13 +264,13 @@ mod tests {
     use tiebeam_core::fixture;
 
     #[test]
-    fn only_the_journal_of_a_job_that_is_over_may_go() {
+    fn only_journals_of_ended_jobs_may_be_deleted() {
         let mut state = fixture::state();
         let call = fixture::submission(&state);
         fixture::apply(&mut state, Body::Submit(Box::new(call)));
-        assert!(!is_settled(&state, "11.1"), "it is live");
-        assert!(!is_settled(&state, "11.2"), "it is to come");
+        assert!(!has_final_outcome(&state, "11.1"), "it is live");
+        assert!(!has_final_outcome(&state, "11.2"), "it is to come");
         state.jobs.remove(&1);
-        assert!(is_settled(&state, "11.1"));
+        assert!(has_final_outcome(&state, "11.1"));
     }
 }

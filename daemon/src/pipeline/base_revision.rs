@@ -1,31 +1,33 @@
 //! `base_revision`: a change is made only on the configuration that its preview has shown.
 
-use super::world::{JobWorld, WorldFacts};
+use super::job_world::{JobRunContext, JobWorld};
 use crate::engine::Engine;
 use std::sync::Arc;
 use tiebeam_core::{Path, State};
-use tiebeam_executor::submit::Admitted;
+use tiebeam_executor::submit::AdmittedCall;
 use tiebeam_jobs::world::History;
 use tiebeam_proto::{ErrorCode, RpcError};
 
-fn stale(why: String) -> RpcError {
+fn stale_error(why: String) -> RpcError {
     RpcError::new(ErrorCode::Conflict, why).field("base_revision").hint("make a new preview")
 }
 
 /// Refuses a call if something below its locks differs from its base, or is about to.
-pub(super) fn check(
+pub(super) fn check_unchanged(
     engine: &Arc<Engine>,
-    call: &Admitted,
+    call: &AdmittedCall,
     state: &State,
-    is_taken: bool,
+    has_conflict: bool,
 ) -> Result<(), RpcError> {
     let Some(base) = call.kwargs.base_revision else { return Ok(()) };
-    if is_taken {
-        return Err(stale("another job is changing the same place".to_owned()));
+    if has_conflict {
+        return Err(stale_error("another job is changing the same place".to_owned()));
     }
-    let world = JobWorld::new(engine.clone(), WorldFacts { nonce: String::new(), live: None });
-    let then = world.tree_at(base).map_err(|error| stale(error.to_string()))?;
-    let mut places = call.locks.iter().filter_map(|lock| Path::parse(&lock.path).ok());
-    let changed = places.find(|place| then.value(place) != state.config.value(place));
-    changed.map_or(Ok(()), |place| Err(stale(format!("{place} has changed since revision {base}"))))
+    let world = JobWorld::new(engine.clone(), JobRunContext { nonce: String::new(), live: None });
+    let base_tree = world.tree_at(base).map_err(|error| stale_error(error.to_string()))?;
+    let mut paths = call.locks.iter().filter_map(|lock| Path::parse(&lock.path).ok());
+    let changed = paths.find(|path| base_tree.value(path) != state.config.value(path));
+    changed.map_or(Ok(()), |place| {
+        Err(stale_error(format!("{place} has changed since revision {base}")))
+    })
 }

@@ -5,15 +5,15 @@
 
 use super::submit;
 use crate::engine::Engine;
+use crate::pipeline::job_entries::record_value;
 use crate::pipeline::proposal_outcome::proposal_outcome;
-use crate::pipeline::recorded::record;
-use crate::pipeline::waits::asked_to_stop;
+use crate::pipeline::waits::wait_for_stop;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::admit::Kwargs;
 use tiebeam_core::job::parse_job_id;
 use tiebeam_core::proposal::{Body, Cancel};
+use tiebeam_core::validate_call::Kwargs;
 use tiebeam_executor::command;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::world::ChildJob;
@@ -21,53 +21,53 @@ use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Pause before a start that the log did not take is tried again.
-const START_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs a child job of the job with this sequence number to its end.
 ///
 /// # Errors
 /// The part made no job, or its job is to stop.
-pub async fn run(
+pub async fn run_child_job(
     engine: &Arc<Engine>,
     sequence: u64,
-    part: ChildJob,
+    child_job: ChildJob,
 ) -> Result<Arc<JobRecord>, JobError> {
-    let goes_on = part.child_options.goes_on;
-    let id = find_or_start(engine, sequence, part).await?;
+    let is_detached = child_job.child_options.outlives_parent;
+    let id = find_or_start(engine, sequence, child_job).await?;
     let known = parse_job_id(&id).map(|(_, child)| child);
     let child = known.ok_or_else(|| JobError::failed("the part has no id"))?;
-    let mut end = engine.applied.job_end(child);
+    let mut end = engine.applied.wait_for_job_end(child);
     tokio::select! {
         // The sender outlives its waiters.
         _ = &mut end => {}
-        () = asked_to_stop(engine, sequence) => if !goes_on {
+        () = wait_for_stop(engine, sequence) => if !is_detached {
             tokio::select! {
                 () = cancel(engine, sequence, child) => drop(end.await),
                 _ = &mut end => {}
             }
         }
     }
-    match engine.job(&id) {
-        Ok(Some((record, has_ended))) if has_ended || goes_on => Ok(record),
+    match engine.job_record(&id) {
+        Ok(Some((record, has_ended))) if has_ended || is_detached => Ok(record),
         _ => Err(JobError::Indeterminate(format!("how {id} ended is not known here"))),
     }
 }
 
 /// Cancels the child job, and retries until the cancel is in the log.
 async fn cancel(engine: &Engine, sequence: u64, child: u64) {
-    let user = format!("the job that it is a part of ({})", id_of(engine, sequence));
-    let cancel = Cancel { job: child, user, time: engine.proposer.wall(), late: false };
+    let user = format!("the job that it is a part of ({})", job_id(engine, sequence));
+    let cancel = Cancel { job: child, user, time: engine.proposer.wall_now(), late: false };
     loop {
         let answer = engine.proposer.propose(Body::Cancel(cancel.clone())).await;
         let leadership = engine.role.borrow().leadership();
-        match command::cancelled(proposal_outcome(&answer), leadership) {
+        match command::cancel_retry_delay(proposal_outcome(&answer), leadership) {
             Some(us) => tokio::time::sleep(Duration::from_micros(us)).await,
             None => return,
         }
     }
 }
 
-fn id_of(engine: &Engine, sequence: u64) -> String {
+fn job_id(engine: &Engine, sequence: u64) -> String {
     let state = engine.applied.state();
     state.jobs.get(&sequence).map_or_else(String::new, |job| job.record.job.to_string())
 }
@@ -76,39 +76,45 @@ fn id_of(engine: &Engine, sequence: u64) -> String {
 async fn find_or_start(
     engine: &Arc<Engine>,
     sequence: u64,
-    part: ChildJob,
+    child_job: ChildJob,
 ) -> Result<String, JobError> {
-    let key = format!("part {}", part.key);
-    let id = match command::recorded(&engine.applied.state(), sequence, &key) {
+    let key = format!("part {}", child_job.key);
+    let id = match command::recorded_value(&engine.applied.state(), sequence, &key) {
         Some(known) => known,
         None => {
-            let id = start(engine, sequence, part).await?;
-            record(engine, sequence, key, Value::String(id)).await?
+            let id = start(engine, sequence, child_job).await?;
+            record_value(engine, sequence, key, Value::String(id)).await?
         }
     };
     id.as_str().map(str::to_owned).ok_or_else(|| JobError::failed("the part's id is no text"))
 }
 
 /// Starts the child job, or finds it by its request id, which is the same in every run.
-async fn start(engine: &Arc<Engine>, sequence: u64, part: ChildJob) -> Result<String, JobError> {
+async fn start(
+    engine: &Arc<Engine>,
+    sequence: u64,
+    child_job: ChildJob,
+) -> Result<String, JobError> {
     let state = engine.applied.state();
-    let whole = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;
+    let parent = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;
     // A part that the last master began must be found although no further one may begin.
-    if let Some(begun) = state.live_child(whole, &part.key) {
+    if let Some(begun) = state.live_child(parent, &child_job.key) {
         return Ok(begun.record.job.to_string());
     }
-    if whole.is_account_deleted {
-        return Err(JobError::Declined(format!("the user {} was deleted", whole.record.user)));
+    if parent.is_account_deleted {
+        return Err(JobError::Declined(format!("the user {} was deleted", parent.record.user)));
     }
-    let whole = whole.record.clone();
-    let found = tiebeam_jobs::find_any(part.job);
+    let parent = parent.record.clone();
+    let found = tiebeam_jobs::find_job_or_internal(child_job.job);
     let job = found.ok_or_else(|| JobError::failed("this version has no such job any more"))?;
-    let of = format!("part of {}", whole.job);
+    let origin = format!("part of {}", parent.job);
     let kwargs = Kwargs {
-        params: part.params,
-        request_id: Some(format!("{}/{}", whole.job, part.key)),
-        reason: Some(own_reason(&whole).map_or(of.clone(), |why| format!("{why} ({of})"))),
-        deadline_s: Some(part.deadline_s),
+        params: child_job.params,
+        request_id: Some(format!("{}/{}", parent.job, child_job.key)),
+        reason: Some(
+            caller_reason(&parent).map_or(origin.clone(), |why| format!("{why} ({origin})")),
+        ),
+        deadline_s: Some(child_job.deadline_s),
         ..Kwargs::default()
     };
     loop {
@@ -116,7 +122,8 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: ChildJob) -> Result<St
             return Err(why);
         }
         let started =
-            submit::start_child(engine, &whole, job, kwargs.clone(), &part.child_options).await;
+            submit::start_child(engine, &parent, job, kwargs.clone(), &child_job.child_options)
+                .await;
         match started {
             Ok(started) => return Ok(started.id),
             Err(error)
@@ -125,29 +132,29 @@ async fn start(engine: &Arc<Engine>, sequence: u64, part: ChildJob) -> Result<St
             {
                 return Err(JobError::Declined(error.message));
             }
-            Err(error) if !is_passing(&error) => return Err(JobError::Failed(error.message)),
+            Err(error) if !is_transient(&error) => return Err(JobError::Failed(error.message)),
             // This run's result is discarded, and the next master repeats the run.
             Err(error) if !engine.role.borrow().leads => {
                 return Err(JobError::Indeterminate(error.message));
             }
-            Err(_) => tokio::time::sleep(START_AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }
 
 /// Whether the same start may do better in a moment.
-pub(crate) fn is_passing(error: &RpcError) -> bool {
+pub(crate) fn is_transient(error: &RpcError) -> bool {
     matches!(error.code, ErrorCode::NoMaster | ErrorCode::TooBusy | ErrorCode::OutcomeUnknown)
 }
 
 /// The reason to start no further child job, if there is one.
 fn reason_to_stop(engine: &Engine, sequence: u64) -> Option<JobError> {
-    JobError::to_stop(engine.applied.state().jobs.get(&sequence)?, engine.applied.clock_us())
+    JobError::stop_reason(engine.applied.state().jobs.get(&sequence)?, engine.applied.clock_us())
 }
 
 /// The caller's reason, without the prefix that marks a child job.
-fn own_reason(job: &JobRecord) -> Option<&str> {
+fn caller_reason(job: &JobRecord) -> Option<&str> {
     let reason = job.reason.as_deref()?;
     job.part_of()
-        .map_or(Some(reason), |(whole, _)| reason.strip_suffix(&format!(" (part of {whole})")))
+        .map_or(Some(reason), |(parent, _)| reason.strip_suffix(&format!(" (part of {parent})")))
 }

@@ -3,16 +3,16 @@
 //! What follows from what is [`tiebeam_executor::command`]'s to decide; here are the clock, the log
 //! and the waiting.
 
-use super::recorded::{put, record};
-use super::world::LiveJob;
+use super::job_entries::{propose_job_entry, record_value};
+use super::job_world::LiveJob;
 use crate::engine::Engine;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::proposal::{Body, Expire, Intent};
-use tiebeam_executor::command::{self, CommandAction, Presence};
+use tiebeam_core::proposal::{Body, ExpireRequest, Intent};
+use tiebeam_executor::command::{self, CommandAction, NodePresence};
 use tiebeam_executor::expiry;
-use tiebeam_executor::run::should_stop;
+use tiebeam_executor::job_runner::should_stop;
 use tiebeam_jobs::{CommandRequest, JobError};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::CommandRecord;
@@ -20,17 +20,17 @@ use tiebeam_proto::report;
 use tokio::time::Instant;
 
 /// Pause between two looks whether a node is there.
-const POLL_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a command of a live job: it proposes the intent, and awaits the result. After the job is
 /// given up, it returns only what is already known.
-pub async fn run(
+pub async fn run_command(
     engine: &Arc<Engine>,
     LiveJob { sequence, mut given_up, .. }: LiveJob,
     request: CommandRequest,
 ) -> Result<CommandRecord, JobError> {
-    let plain =
-        serde_json::to_value(&request).map_err(|error| failed("write a command", &error))?;
+    let plain = serde_json::to_value(&request)
+        .map_err(|error| internal_error("write a command", &error))?;
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&plain));
     // The digest is keyed, because it covers `stdin` and `env`, which must not be guessable from
     // State.
@@ -38,9 +38,10 @@ pub async fn run(
     let (command, begun) = ((sequence, request.key.as_str()), Instant::now());
     loop {
         let is_given_up = *given_up.borrow_and_update();
-        let (state, node) = (engine.applied.state(), presence(engine, sequence, &request, begun));
-        if let Some(due_us) = expiry::due_us(&state, command) {
-            expire_at(engine, command, due_us).await?;
+        let (state, node) =
+            (engine.applied.state(), node_presence(engine, sequence, &request, begun));
+        if let Some(due_us) = expiry::request_expiry_us(&state, command) {
+            expire_if_due(engine, command, due_us).await?;
             continue;
         }
         match command::next_action(&state, command, &digest, is_given_up, node) {
@@ -48,66 +49,76 @@ pub async fn run(
             CommandAction::Refused(refusal) => return Err(refusal.into()),
             // The end wakes us; a State that was replaced meanwhile is looked at again.
             CommandAction::Await => tokio::select! {
-                _ = engine.applied.command_end(sequence, &request.key) => {}
+                _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
                 Ok(()) = given_up.changed() => {}
-                () = stays_away(engine, sequence, &request, begun) => {}
+                () = wait_node_timeout(engine, sequence, &request, begun) => {}
             },
-            CommandAction::AwaitNode => tokio::time::sleep(POLL_AGAIN).await,
+            CommandAction::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
             CommandAction::GiveUpNode(key) => {
-                record(engine, sequence, key, Value::Null).await?;
+                record_value(engine, sequence, key, Value::Null).await?;
             }
-            CommandAction::Intend
+            CommandAction::ProposeIntent
                 if request.act.is_some() && !expiry::has_capacity(&state, request.node) =>
             {
-                tokio::time::sleep(POLL_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-            CommandAction::Intend => {
+            CommandAction::ProposeIntent => {
                 let sealed = engine.keys.cluster.seal(&plain);
                 let intent = Intent {
                     job: sequence,
                     key: request.key.clone(),
                     node: request.node,
                     digest: digest.clone(),
-                    spec: sealed.map_err(|error| failed("seal a command", &error))?,
+                    spec: sealed.map_err(|error| internal_error("seal a command", &error))?,
                     deadline_us: request.timeout_s.saturating_mul(1_000_000),
-                    time: engine.proposer.wall(),
+                    time: engine.proposer.wall_now(),
                     terms: request.terms,
                 };
-                put(engine, sequence, Body::Intent(intent)).await?;
+                propose_job_entry(engine, sequence, Body::Intent(intent)).await?;
             }
         }
     }
 }
 
 /// Ends a request as expired if that is due; else waits a moment.
-async fn expire_at(engine: &Engine, (job, key): (u64, &str), due_us: u64) -> Result<(), JobError> {
+async fn expire_if_due(
+    engine: &Engine,
+    (job, key): (u64, &str),
+    due_us: u64,
+) -> Result<(), JobError> {
     if engine.applied.clock_us() >= due_us {
-        put(engine, job, Body::Expire(Expire { job, key: key.to_owned() })).await?;
+        propose_job_entry(engine, job, Body::Expire(ExpireRequest { job, key: key.to_owned() }))
+            .await?;
     }
-    tokio::time::sleep(POLL_AGAIN).await;
+    tokio::time::sleep(POLL_INTERVAL).await;
     Ok(())
 }
 
 /// The liveness of a command's node, which is awaited since `begun`. A job that is being stopped
 /// waits for no node, because the log will refuse its command.
-fn presence(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) -> Presence {
+fn node_presence(
+    engine: &Engine,
+    job: u64,
+    request: &CommandRequest,
+    begun: Instant,
+) -> NodePresence {
     let state = engine.applied.state();
     let online = !engine.cluster.is_offline(request.node)
         || should_stop(&state, job, engine.applied.clock_us());
     let waited_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-    Presence::of(online, waited_us, request.timeout_s.saturating_mul(1_000_000))
+    NodePresence::from_wait(online, waited_us, request.timeout_s.saturating_mul(1_000_000))
 }
 
 /// Resolves when the node of a command is offline and has been waited for long enough.
-async fn stays_away(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) {
+async fn wait_node_timeout(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) {
     tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;
-    while presence(engine, job, request, begun) != Presence::StaysAway {
-        tokio::time::sleep(POLL_AGAIN).await;
+    while node_presence(engine, job, request, begun) != NodePresence::TimedOut {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Logs an internal error, and returns a job error that points to the log.
-pub fn failed(what: &str, error: &dyn std::error::Error) -> JobError {
+pub fn internal_error(what: &str, error: &dyn std::error::Error) -> JobError {
     tracing::error!(error = %report::chain(error), "cannot {what}");
     JobError::Failed(format!("cannot {what}"))
 }

@@ -3,14 +3,14 @@
 
 use super::waits::wait_for_key;
 use crate::cluster::rpc;
-use crate::engine::{Engine, probe};
+use crate::engine::{Engine, probe_process};
 use std::time::Duration;
-use tiebeam_devices::act::{Act, DeviceRequest, Update};
-use tiebeam_devices::cell::CheckFailureKind;
+use tiebeam_devices::act::{DeviceAction, DeviceRequest, UpdateRequest};
+use tiebeam_devices::check_result::CheckFailureKind;
 use tiebeam_devices::probe_protocol::{
-    DeviceCredentials, Grant, ProbeRequest, Survey, SurveyResult,
+    DeviceCredentials, DeviceSurvey, ExecGrant, ProbeRequest, SurveyResult,
 };
-use tiebeam_devices::program::{Program, RunOn};
+use tiebeam_devices::program::{ProgramLocation, SiteProgram};
 use tiebeam_proto::report;
 use tiebeamd_host::CommandSpec;
 use zeroize::Zeroizing;
@@ -19,17 +19,17 @@ use zeroize::Zeroizing;
 ///
 /// # Errors
 /// The member could not look.
-pub async fn survey(engine: &Engine, node: u32, survey: Survey) -> SurveyResult {
+pub async fn survey_on_node(engine: &Engine, node: u32, survey: DeviceSurvey) -> SurveyResult {
     if node == engine.identity.node_id {
-        return survey_here(engine, survey).await;
+        return survey_locally(engine, survey).await;
     }
     let failed = |why: String| {
-        CheckFailureKind::Failed.because(format!("node {node} could not look: {why}"))
+        CheckFailureKind::Failed.with_reason(format!("node {node} could not look: {why}"))
     };
     let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
     let member = member.ok_or_else(|| failed("it is no member".to_owned()))?;
     let request = rpc::post("/survey".to_owned(), serde_json::to_vec(&survey).unwrap_or_default());
-    let limit = Duration::from_secs(survey.timeout_s) + probe::MARGIN;
+    let limit = Duration::from_secs(survey.timeout_s) + probe_process::TIMEOUT_MARGIN;
     let answer = engine.cluster.request_peer(member, request, limit).await;
     let answer = answer.map_err(|error| failed(report::chain(&error)))?;
     serde_json::from_slice(&answer).map_err(|error| failed(error.to_string()))?
@@ -39,15 +39,16 @@ pub async fn survey(engine: &Engine, node: u32, survey: Survey) -> SurveyResult 
 ///
 /// # Errors
 /// The probe could not look.
-pub async fn survey_here(engine: &Engine, mut survey: Survey) -> SurveyResult {
-    open(engine, &mut survey.logins).await;
-    let grants = survey.programs.iter().map(|(name, one)| (name.clone(), grant(engine, one)));
+pub async fn survey_locally(engine: &Engine, mut survey: DeviceSurvey) -> SurveyResult {
+    decrypt_credentials(engine, &mut survey.logins).await;
+    let grants =
+        survey.programs.iter().map(|(name, one)| (name.clone(), authorize_program(engine, one)));
     let grants = grants.collect();
     engine.probe.request(ProbeRequest { number: 0, survey, grants }).await
 }
 
 /// A secret that cannot be opened becomes empty, and only the cells that need it say so.
-pub(super) async fn open(engine: &Engine, logins: &mut DeviceCredentials) {
+pub(super) async fn decrypt_credentials(engine: &Engine, logins: &mut DeviceCredentials) {
     for login in logins.values_mut() {
         wait_for_key(&engine.keys.cluster, &login.secret).await;
         let opened = engine.keys.cluster.open(&login.secret).ok();
@@ -56,31 +57,32 @@ pub(super) async fn open(engine: &Engine, logins: &mut DeviceCredentials) {
     }
 }
 
-fn grant(engine: &Engine, program: &Program) -> Result<Grant, String> {
+fn authorize_program(engine: &Engine, program: &SiteProgram) -> Result<ExecGrant, String> {
     let granted = match program.on {
-        RunOn::Member => engine.host.policy().allowance(&program.argv),
-        RunOn::Device => engine.host.policy().check_enabled().and(Ok(Default::default())),
+        ProgramLocation::Member => engine.host.policy().authorize_check(&program.argv),
+        ProgramLocation::Device => engine.host.policy().check_enabled().and(Ok(Default::default())),
     };
     let node = engine.identity.node_id;
     let (program, account) = granted.map_err(|error| format!("node {node}: {}", error.chain()))?;
-    Ok(Grant { program, account })
+    Ok(ExecGrant { program, account })
 }
 
 /// Makes a command of an act: this program as a probe, with the order on its input.
-pub async fn as_command(engine: &Engine, mut act: Act, spec: &mut CommandSpec) {
-    open(engine, &mut act.logins).await;
+pub async fn prepare_act_command(engine: &Engine, mut act: DeviceAction, spec: &mut CommandSpec) {
+    decrypt_credentials(engine, &mut act.logins).await;
     if let DeviceRequest::Program { program, .. } = &act.to {
-        act.grant = Some(grant(engine, program));
+        act.grant = Some(authorize_program(engine, program));
     }
-    if let DeviceRequest::Update(Update::Upload(upload)) = &mut act.to {
+    if let DeviceRequest::Update(UpdateRequest::Upload(upload)) = &mut act.to {
         let (image_store, digest) = (engine.image_store.clone(), upload.file.sha256.clone());
         let checked = tokio::task::spawn_blocking(move || image_store.verified_path(&digest)).await;
         upload.copy = checked.ok().flatten();
     }
     let program = engine.host.own_program().to_string_lossy();
-    spec.argv = [&program, tiebeamd_probe::ARGUMENT, tiebeamd_probe::ACT].map(String::from).into();
-    spec.cwd = Some(probe::act_folder(&engine.data).await);
-    spec.env = probe::environment();
+    spec.argv =
+        [&program, tiebeamd_probe::SUBCOMMAND, tiebeamd_probe::ACT].map(String::from).into();
+    spec.cwd = Some(probe_process::create_act_dir(&engine.data).await);
+    spec.env = probe_process::probe_environment();
     spec.stdin = Zeroizing::new(serde_json::to_vec(&act).unwrap_or_default());
     // The filter for outputs would not find a password inside the JSON.
     spec.secrets = act.logins.into_values().map(|login| Zeroizing::new(login.secret)).collect();

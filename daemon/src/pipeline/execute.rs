@@ -1,8 +1,8 @@
 //! Running a job function once, to a plan.
 
-use super::world::JobWorld;
+use super::job_world::JobWorld;
 use crate::engine::Engine;
-use crate::pipeline::world::WorldFacts;
+use crate::pipeline::job_world::JobRunContext;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use tiebeam_core::proposal::Plan;
 use tiebeam_jobs::{Job, JobError, Run};
 
 /// Runs the job function against `state`. Never fails: a failure is a plan, a panic too.
-pub async fn once(
+pub async fn run_job_function(
     engine: &Arc<Engine>,
     job: &'static Job,
     user: &str,
     params: &Params,
     state: Arc<State>,
-    facts: WorldFacts,
+    facts: JobRunContext,
     dry_run: bool,
 ) -> Plan {
     let world = Arc::new(JobWorld::new(engine.clone(), facts));
     let run = Run::new(user.to_owned(), params.clone(), state, world);
-    for warning in tiebeam_core::admit::number_warnings(&job.declaration, params) {
+    for warning in tiebeam_core::validate_call::number_warnings(&job.declaration, params) {
         run.warn(warning);
     }
     let function = AssertUnwindSafe((job.run)(run.clone())).catch_unwind();
@@ -32,10 +32,10 @@ pub async fn once(
         Err(JobError::failed("the job failed by a fault of the daemon; its log names the place"))
     });
     let mut plan = run.into_plan(result, dry_run);
-    if let Some(shown) = &mut plan.dry_run {
+    if let Some(preview) = &mut plan.dry_run {
         let locks = (job.declaration.locks)(&engine.applied.state(), params);
         let locks: Vec<String> = locks.iter().map(ToString::to_string).collect();
-        shown["locks"] = serde_json::json!(locks);
+        preview["locks"] = serde_json::json!(locks);
     }
     plan
 }

@@ -1,8 +1,8 @@
 //! Handles a job's requests to a node's image store.
 
 use crate::background::images::{self, with_image_store};
-use crate::cluster::rpc::{self, ANSWER_WAIT};
-use crate::engine::{Engine, probe};
+use crate::cluster::rpc::{self, RESPONSE_TIMEOUT};
+use crate::engine::{Engine, probe_process};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io;
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::address::Address;
 use tiebeam_devices::firmware::image_requests::{
-    Attempt, ImageRequest, ImportRequest, ImportResult, LOAD_S, TransferState,
+    ImageRequest, ImportRequest, ImportResult, LOAD_S, TransferAttempt, TransferState,
 };
 use tiebeam_proto::report;
 use tiebeamd_store::images::TransferMark;
@@ -20,22 +20,26 @@ use tokio::io::AsyncWriteExt;
 ///
 /// # Errors
 /// Says why the member could not, or gave no word.
-pub async fn run(engine: &Engine, node: u32, image_request: ImageRequest) -> Result<Value, String> {
+pub async fn send_image_request(
+    engine: &Engine,
+    node: u32,
+    image_request: ImageRequest,
+) -> Result<Value, String> {
     if node == engine.identity.node_id {
         return handle_locally(engine, image_request).await;
     }
     let member = engine.applied.state().members.get(&node).ok_or("it is no member")?.raft_id;
     let is_long = matches!(image_request, ImageRequest::Load(_) | ImageRequest::Keep(_));
     let request = rpc::post("/errand".to_owned(), json!(image_request).to_string());
-    let limit = if is_long { Duration::from_secs(LOAD_S) } else { ANSWER_WAIT };
-    let falls_silent = async {
+    let limit = if is_long { Duration::from_secs(LOAD_S) } else { RESPONSE_TIMEOUT };
+    let goes_offline = async {
         while engine.sleep_unless_stopped(Duration::from_secs(1)).await
             && !engine.cluster.is_offline(node)
         {}
     };
     let answer = tokio::select! {
         answer = engine.cluster.request_peer(member, request, limit) => answer,
-        () = falls_silent => return Err("it does not answer".to_owned()),
+        () = goes_offline => return Err("it does not answer".to_owned()),
     };
     serde_json::from_slice(&answer.map_err(|error| report::chain(&error))?)
         .map_err(|error| error.to_string())?
@@ -48,16 +52,20 @@ pub async fn run(engine: &Engine, node: u32, image_request: ImageRequest) -> Res
 pub async fn handle_locally(engine: &Engine, request: ImageRequest) -> Result<Value, String> {
     let serves = engine.settings.load().images.listen.is_some();
     let done = match request {
-        ImageRequest::Load(order) => load(engine, *order).await.map(|loaded| json!(loaded)),
+        ImageRequest::Load(import) => {
+            import_images(engine, *import).await.map(|loaded| json!(loaded))
+        }
         ImageRequest::Keep(file) => {
             images::ensure_local(engine, &file).await.and(Ok(json!(serves)))
         }
-        ImageRequest::Locate(bmc) => locate(engine, &bmc).await.map(|address| json!(address)),
+        ImageRequest::Locate(bmc) => {
+            address_for_bmc(engine, &bmc).await.map(|address| json!(address))
+        }
         ImageRequest::Count(attempt) => {
-            given(engine, attempt, false).await.map(|given| json!(given))
+            transfer_state(engine, attempt, false).await.map(|state| json!(state))
         }
         ImageRequest::Close(attempt) => {
-            given(engine, attempt, true).await.map(|given| json!(given))
+            transfer_state(engine, attempt, true).await.map(|state| json!(state))
         }
     };
     done.map_err(|error| error.to_string())
@@ -65,15 +73,22 @@ pub async fn handle_locally(engine: &Engine, request: ImageRequest) -> Result<Va
 
 /// The name of an attempt's marks. It has more than the job's id, because a restored cluster may
 /// reuse ids.
-pub fn mark_name(engine: &Engine, Attempt { job, nth }: Attempt) -> String {
+pub fn transfer_mark_name(
+    engine: &Engine,
+    TransferAttempt { job, nth }: TransferAttempt,
+) -> String {
     format!("{}-{job}-{nth}", engine.applied.state().cluster.incarnation)
 }
 
-async fn given(engine: &Engine, attempt: Attempt, closes: bool) -> io::Result<TransferState> {
-    let name = mark_name(engine, attempt);
+async fn transfer_state(
+    engine: &Engine,
+    attempt: TransferAttempt,
+    closes: bool,
+) -> io::Result<TransferState> {
+    let name = transfer_mark_name(engine, attempt);
     with_image_store(engine, move |image_store| {
         if closes {
-            image_store.mark(&name, TransferMark::Closed)?;
+            image_store.write_mark(&name, TransferMark::Closed)?;
         }
         Ok(
             match (
@@ -90,7 +105,7 @@ async fn given(engine: &Engine, attempt: Attempt, closes: bool) -> io::Result<Tr
 }
 
 /// BMCs often have no DNS, and see another address of this member than clients do.
-async fn locate(engine: &Engine, bmc: &Address) -> io::Result<SocketAddr> {
+async fn address_for_bmc(engine: &Engine, bmc: &Address) -> io::Result<SocketAddr> {
     let settings = engine.settings.load().images.clone();
     let own = settings
         .advertise
@@ -105,13 +120,14 @@ async fn locate(engine: &Engine, bmc: &Address) -> io::Result<SocketAddr> {
     Ok(SocketAddr::new(socket.local_addr()?.ip().to_canonical(), own.port()))
 }
 
-async fn load(engine: &Engine, mut order: ImportRequest) -> io::Result<ImportResult> {
-    super::devices::open(engine, &mut order.logins).await;
-    order.folder.clone_from(&engine.settings.load().images.folder);
-    let inbox = images::inbox(engine).await?;
-    let mut child = probe::spawn(engine.host.own_program(), tiebeamd_probe::LOAD, &inbox.0)?;
-    let order = zeroize::Zeroizing::new(serde_json::to_vec(&order)?);
-    child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(&order).await?;
+async fn import_images(engine: &Engine, mut request: ImportRequest) -> io::Result<ImportResult> {
+    super::devices::decrypt_credentials(engine, &mut request.logins).await;
+    request.folder.clone_from(&engine.settings.load().images.folder);
+    let inbox = images::new_staging_dir(engine).await?;
+    let mut child =
+        probe_process::spawn(engine.host.own_program(), tiebeamd_probe::LOAD, &inbox.0)?;
+    let request_json = zeroize::Zeroizing::new(serde_json::to_vec(&request)?);
+    child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(&request_json).await?;
     let ended = child.wait_with_output().await?;
     let loaded = serde_json::from_slice(&ended.stdout)
         .unwrap_or(Err(format!("the reader ended with {}", ended.status)));
@@ -121,7 +137,7 @@ async fn load(engine: &Engine, mut order: ImportRequest) -> io::Result<ImportRes
             loaded.images.iter().filter_map(|(_, fields)| fields["file"]["sha256"].as_str());
         BTreeSet::from_iter(digests)
             .into_iter()
-            .try_for_each(|digest| image_store.take(&inbox, digest))?;
+            .try_for_each(|digest| image_store.commit_staged(&inbox, digest))?;
         Ok(loaded)
     })
     .await

@@ -18,7 +18,7 @@ const COMMAND_BYTES_MAX: usize = 8 << 10;
 /// Bytes of all commands of one answer.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 /// Bytes in one answer of `job_output` while the command runs.
-pub const PIECE_BYTES: usize = 1 << 20;
+pub const CHUNK_BYTES: usize = 1 << 20;
 /// Longest wait for a node.
 const NODE_WAIT: Duration = Duration::from_secs(1);
 
@@ -43,21 +43,29 @@ pub struct LiveOutput {
 
 /// The newest output of every command of a job that runs, by key; none of a node that does not
 /// answer or has not begun.
-pub async fn of_job(engine: &Engine, id: &str) -> Map<String, Value> {
+pub async fn job_tails(engine: &Engine, id: &str) -> Map<String, Value> {
     let state = engine.applied.state();
     let Some(job) = state.live_job(id).filter(|job| !job.has_ended()) else { return Map::new() };
     let open: Vec<(String, u32)> =
         job.open_commands().map(|command| (command.key.clone(), command.node)).collect();
     let bytes_max = COMMAND_BYTES_MAX.min(ANSWER_BYTES_MAX / open.len().max(1));
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     for (key, node) in open {
-        asked.push(ask(engine, node, LiveOutputRequest { job: id.to_owned(), key, bytes_max }));
+        requests.push(fetch_tail(
+            engine,
+            node,
+            LiveOutputRequest { job: id.to_owned(), key, bytes_max },
+        ));
     }
-    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+    futures_util::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// A command's key and what is shown of it.
-async fn ask(engine: &Engine, node: u32, wanted: LiveOutputRequest) -> Option<(String, Value)> {
+async fn fetch_tail(
+    engine: &Engine,
+    node: u32,
+    wanted: LiveOutputRequest,
+) -> Option<(String, Value)> {
     let live = if node == engine.identity.node_id {
         read_local(engine, &wanted).await?
     } else {
@@ -65,11 +73,11 @@ async fn ask(engine: &Engine, node: u32, wanted: LiveOutputRequest) -> Option<(S
         if !engine.cluster.is_online(member) {
             return None;
         }
-        live_output(&engine.cluster, member, &wanted, NODE_WAIT).await.ok()?
+        request_tail(&engine.cluster, member, &wanted, NODE_WAIT).await.ok()?
     };
     let LiveOutput { output_bytes, output } = live;
-    let shown = json!({"node": node, "output_bytes": output_bytes, "output": output});
-    (output_bytes > 0).then_some((wanted.key, shown))
+    let entry = json!({"node": node, "output_bytes": output_bytes, "output": output});
+    (output_bytes > 0).then_some((wanted.key, entry))
 }
 
 /// The newest output of a command of this node; only while State says that it is to run here.
@@ -81,12 +89,12 @@ pub async fn read_local(engine: &Engine, wanted: &LiveOutputRequest) -> Option<L
         return None;
     }
     let bytes_max = wanted.bytes_max.min(COMMAND_BYTES_MAX);
-    let tail = engine.host.newest(&wanted.job, &wanted.key, bytes_max).await.ok()?;
-    Some(LiveOutput { output_bytes: tail.offset, output: text_of(&tail.bytes) })
+    let tail = engine.host.latest_output(&wanted.job, &wanted.key, bytes_max).await.ok()?;
+    Some(LiveOutput { output_bytes: tail.offset, output: decode_fragment(&tail.bytes) })
 }
 
 /// A running command's output from an offset on; `None` if its node does not respond.
-pub async fn piece(
+pub async fn read_chunk(
     engine: &Engine,
     node: u32,
     (job, key): (&str, &str),
@@ -102,39 +110,39 @@ pub async fn piece(
             .ok()
             .map(Into::into);
     }
-    let mut piece = Vec::new();
-    while piece.len() < PIECE_BYTES
-        && let Ok(tail) = engine.host.tail(job, key, from.saturating_add(piece.len() as u64)).await
+    let mut chunk = Vec::new();
+    while chunk.len() < CHUNK_BYTES
+        && let Ok(tail) = engine.host.tail(job, key, from.saturating_add(chunk.len() as u64)).await
         && !tail.bytes.is_empty()
     {
-        piece.extend(tail.bytes);
+        chunk.extend(tail.bytes);
     }
-    Some(piece)
+    Some(chunk)
 }
 
 /// The text of a part of an output: it may begin within a character, and end within one.
-fn text_of(bytes: &[u8]) -> String {
+fn decode_fragment(bytes: &[u8]) -> String {
     let inside = |byte: &u8| byte & 0b1100_0000 == 0b1000_0000;
     let begin = bytes.iter().take(3).take_while(|byte| inside(byte)).count();
-    let whole = bytes.get(begin..).unwrap_or_default();
-    let end = match std::str::from_utf8(whole) {
+    let aligned = bytes.get(begin..).unwrap_or_default();
+    let end = match std::str::from_utf8(aligned) {
         Err(error) if error.error_len().is_none() => error.valid_up_to(),
-        _ => whole.len(),
+        _ => aligned.len(),
     };
-    String::from_utf8_lossy(whole.get(..end).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(aligned.get(..end).unwrap_or_default()).into_owned()
 }
 
 /// The output so far of a command on a member.
-async fn live_output(
+async fn request_tail(
     cluster: &Cluster,
     member: u64,
     wanted: &LiveOutputRequest,
     limit: Duration,
 ) -> Result<LiveOutput, RemoteError> {
     let body = serde_json::to_vec(wanted).unwrap_or_default();
-    let sent = rpc::post("/output".to_owned(), body);
-    let told = cluster.request_peer(member, sent, limit).await?;
-    serde_json::from_slice(&told).map_err(|_| RemoteError::Status {
+    let request = rpc::post("/output".to_owned(), body);
+    let response = cluster.request_peer(member, request, limit).await?;
+    serde_json::from_slice(&response).map_err(|_| RemoteError::Status {
         status: 200,
         text: "what it told cannot be read".to_owned(),
     })
@@ -145,13 +153,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_begins_and_ends_with_whole_characters() {
+    fn fragment_is_trimmed_to_character_boundaries() {
         let text = "aé€b".as_bytes();
-        assert_eq!(text_of(text), "aé€b");
-        assert_eq!(text_of(&text[2..]), "€b");
-        assert_eq!(text_of(&text[4..]), "b");
-        assert_eq!(text_of(&text[..5]), "aé");
-        assert_eq!(text_of(&[0xff, b'x']), "\u{fffd}x");
-        assert_eq!(text_of(&[]), "");
+        assert_eq!(decode_fragment(text), "aé€b");
+        assert_eq!(decode_fragment(&text[2..]), "€b");
+        assert_eq!(decode_fragment(&text[4..]), "b");
+        assert_eq!(decode_fragment(&text[..5]), "aé");
+        assert_eq!(decode_fragment(&[0xff, b'x']), "\u{fffd}x");
+        assert_eq!(decode_fragment(&[]), "");
     }
 }

@@ -1,6 +1,7 @@
-//! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and `world`
+//! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and `job_world`
 //! gives it commands, child jobs and devices. `agent` runs the commands on every node.
 
+pub mod admission_limits;
 pub mod agent;
 mod base_revision;
 pub(crate) mod child_job;
@@ -8,14 +9,13 @@ mod command;
 pub mod devices;
 pub mod execute;
 pub mod image_requests;
-pub mod limits;
+mod job_entries;
+pub mod job_result;
+pub mod job_world;
 pub mod live_output;
 mod proposal_outcome;
-mod recorded;
 pub mod request_deadline;
 pub mod restart;
-pub mod result;
 pub mod scheduler;
 pub mod submit;
 mod waits;
-pub mod world;

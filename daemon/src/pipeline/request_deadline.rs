@@ -4,28 +4,30 @@ use crate::cluster::rpc;
 use crate::engine::Engine;
 use std::time::Duration;
 use tiebeam_executor::agent::CommandId;
-use tiebeam_executor::expiry::left_us;
+use tiebeam_executor::expiry::send_window_us;
 use tiebeamd_host::CommandSpec;
-use tiebeamd_probe::deadline::{VARIABLE, uptime};
+use tiebeamd_probe::deadline::{DEADLINE_VAR, uptime};
 
 /// Time for the master's answer. A master that stands still has a successor by then.
-const ANSWER_WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the question is asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The master's answer, in microseconds; `None` if this node is not the master.
-pub async fn left_here(engine: &Engine, command: (u64, &str)) -> Option<u64> {
+pub async fn remaining_us(engine: &Engine, command: (u64, &str)) -> Option<u64> {
     let state = engine.confirmed_state().await.ok()?;
-    engine.is_master().then(|| left_us(&state, command, engine.applied.clock_us()))
+    engine.is_master().then(|| send_window_us(&state, command, engine.applied.clock_us()))
 }
 
-async fn ask_master(engine: &Engine, (job, key): &CommandId) -> Option<u64> {
-    let Some(master) = engine.cluster.master_elsewhere() else {
-        return left_here(engine, (*job, key)).await;
+async fn query_remaining_us(engine: &Engine, (job, key): &CommandId) -> Option<u64> {
+    let Some(master) = engine.cluster.remote_master() else {
+        return remaining_us(engine, (*job, key)).await;
     };
     let question = rpc::get(format!("/time-left/{job}/{key}"));
-    serde_json::from_slice(&engine.cluster.request_peer(master, question, ANSWER_WAIT).await.ok()?)
-        .ok()
+    serde_json::from_slice(
+        &engine.cluster.request_peer(master, question, RESPONSE_TIMEOUT).await.ok()?,
+    )
+    .ok()
 }
 
 /// Tells the probe of a command when its time ends. The time counts from the question, because the
@@ -33,23 +35,23 @@ async fn ask_master(engine: &Engine, (job, key): &CommandId) -> Option<u64> {
 ///
 /// # Errors
 /// Why nothing may be sent.
-pub async fn limit(
+pub async fn apply_deadline(
     engine: &Engine,
     name: &CommandId,
     spec: &mut CommandSpec,
 ) -> Result<(), &'static str> {
     let latest = uptime() + Duration::from_micros(spec.timeout_us.unwrap_or(0));
     while uptime() < latest && !engine.stop.is_cancelled() {
-        let asked = uptime();
-        match ask_master(engine, name).await {
+        let queried_at = uptime();
+        match query_remaining_us(engine, name).await {
             Some(0) => return Err("its time was over, or its job was to stop"),
             Some(left_us) => {
-                let end = asked + Duration::from_micros(left_us);
-                spec.env.insert(VARIABLE.to_owned(), end.as_millis().to_string());
+                let end = queried_at + Duration::from_micros(left_us);
+                spec.env.insert(DEADLINE_VAR.to_owned(), end.as_millis().to_string());
                 spec.timeout_us = Some(left_us);
                 return Ok(());
             }
-            None => tokio::time::sleep(ASK_AGAIN).await,
+            None => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
     Err("no master said how much of its time was left")

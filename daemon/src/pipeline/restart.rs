@@ -1,32 +1,36 @@
 //! The peer request of `node_restart`. It identifies the running daemon, and may stop it.
 
-use crate::cluster::rpc::{self, ANSWER_WAIT};
+use crate::cluster::rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::Engine;
 use crate::local::restart;
 use tiebeam_jobs::world::DaemonInstance;
 
 /// Asks a member; `None` without an answer.
-pub async fn request(engine: &Engine, node: u32, ending: String) -> Option<DaemonInstance> {
+pub async fn query_or_restart(
+    engine: &Engine,
+    node: u32,
+    ending: String,
+) -> Option<DaemonInstance> {
     if node == engine.identity.node_id {
         return Some(handle_locally(engine, &ending));
     }
     let member = engine.applied.state().members.get(&node)?.raft_id;
     let answer = engine
         .cluster
-        .request_peer(member, rpc::post("/life".to_owned(), ending), ANSWER_WAIT)
+        .request_peer(member, rpc::post("/life".to_owned(), ending), RESPONSE_TIMEOUT)
         .await;
     serde_json::from_slice(&answer.ok()?).ok()
 }
 
 /// The answer of this member.
 pub fn handle_locally(engine: &Engine, ending: &str) -> DaemonInstance {
-    restart::begin(ending);
+    restart::request_restart(ending);
     DaemonInstance {
         run: restart::run_id().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_supervised: restart::is_supervised(),
         is_ready: engine.cluster.is_caught_up()
             && engine.cluster.leader().is_some()
-            && !restart::is_wanted(),
+            && !restart::is_requested(),
     }
 }

@@ -4,9 +4,9 @@
 use super::execute;
 use crate::engine::Engine;
 use crate::local::keys::ClusterKeys;
+use crate::pipeline::job_world::{JobRunContext, LiveJob};
 use crate::pipeline::proposal_outcome::proposal_outcome;
 use crate::pipeline::waits::wait_for_key;
-use crate::pipeline::world::{LiveJob, WorldFacts};
 use crate::state::proposer::ProposeError;
 use crate::state::supervisor;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,7 @@ use tiebeam_core::declaration::Params;
 use tiebeam_core::proposal::{Body, Plan};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_executor::run::{self, ClockReading, JobDriver, RunAction, STOP_GRACE_US};
+use tiebeam_executor::job_runner::{self, ClockReading, JobDriver, RunAction, STOP_GRACE_US};
 use tiebeam_executor::scheduler::{
     NextWakeup, Scheduler, SchedulerAction, SchedulerInput, SchedulerOutput,
 };
@@ -23,33 +23,33 @@ use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
 
 /// After its commands are given up, a function has this long to return their known results.
-const LAST_WORD: Duration = Duration::from_millis(250);
+const FINAL_GRACE: Duration = Duration::from_millis(250);
 
 /// The scheduler, shared with the tasks that run jobs.
-type Shared = Arc<Mutex<Scheduler>>;
+type SharedScheduler = Arc<Mutex<Scheduler>>;
 
-fn lock(scheduler: &Shared) -> MutexGuard<'_, Scheduler> {
+fn lock(scheduler: &SharedScheduler) -> MutexGuard<'_, Scheduler> {
     scheduler.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Conducts until the node stops.
 pub async fn run(engine: Arc<Engine>) {
-    let scheduler = Shared::default();
-    let mut due = engine.applied.due();
+    let scheduler = SharedScheduler::default();
+    let mut due = engine.applied.follow_due();
     let mut role = engine.role.clone();
     loop {
         let round = step(&engine, &scheduler);
-        for act in round.acts {
+        for act in round.actions {
             match act {
                 SchedulerAction::Run(sequence) => {
                     tiebeamd_host::crash_point("scheduler.run");
-                    spawn(&engine, &scheduler, sequence);
+                    spawn_job(&engine, &scheduler, sequence);
                 }
-                act => propose_act(&engine, &act).await,
+                act => propose_action(&engine, &act).await,
             }
         }
-        match round.rest {
-            NextWakeup::For(us) => tokio::time::sleep(Duration::from_micros(us)).await,
+        match round.wakeup {
+            NextWakeup::After(us) => tokio::time::sleep(Duration::from_micros(us)).await,
             NextWakeup::OnNotify(us) => tokio::select! {
                 // A leader becomes the master once it has applied the first entry of its term.
                 _ = due.changed(), if role.borrow().leads => {}
@@ -61,29 +61,29 @@ pub async fn run(engine: Arc<Engine>) {
     }
 }
 
-fn step(engine: &Engine, scheduler: &Shared) -> SchedulerOutput {
+fn step(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutput {
     let state = engine.applied.state();
     let leadership = engine.role.borrow().leadership();
-    let ClockReading { now_us, clock_us } = moment(engine);
-    let sight = SchedulerInput {
+    let ClockReading { now_us, clock_us } = read_clocks(engine);
+    let input = SchedulerInput {
         own: engine.identity.node_id,
         leadership,
         state: &state,
         now_us,
         clock_us,
     };
-    lock(scheduler).step(sight, &engine.cluster.member_view(leadership.term))
+    lock(scheduler).step(input, &engine.cluster.member_view(leadership.term))
 }
 
 /// Proposes an action of the scheduler. Its result shows in State.
-async fn propose_act(engine: &Engine, act: &SchedulerAction) {
-    if let Some(body) = act.body(engine.proposer.wall()) {
+async fn propose_action(engine: &Engine, act: &SchedulerAction) {
+    if let Some(body) = act.proposal_body(engine.proposer.wall_now()) {
         let _ = engine.proposer.propose(body).await;
     }
 }
 
 /// This node's clocks now.
-fn moment(engine: &Engine) -> ClockReading {
+fn read_clocks(engine: &Engine) -> ClockReading {
     ClockReading { now_us: now_us(engine), clock_us: engine.applied.clock_us() }
 }
 
@@ -93,7 +93,7 @@ fn now_us(engine: &Engine) -> u64 {
 }
 
 /// Runs a job's function in a task of its own.
-fn spawn(engine: &Arc<Engine>, scheduler: &Shared, sequence: u64) {
+fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
     let (engine, scheduler) = (engine.clone(), scheduler.clone());
     // A panic of the job's own function is caught further in, and only fails that job.
     tokio::spawn(supervisor::stop_on_panic("job-runner", async move {
@@ -101,52 +101,52 @@ fn spawn(engine: &Arc<Engine>, scheduler: &Shared, sequence: u64) {
         if let Some(job) = state.jobs.get(&sequence) {
             run_to_end(&engine, &state, job).await;
         }
-        lock(&scheduler).left(sequence);
+        lock(&scheduler).on_job_exit(sequence);
         engine.applied.notify_due();
     }));
 }
 
 async fn run_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
-    let began = (engine.role.borrow().leadership(), moment(engine));
+    let began = (engine.role.borrow().leadership(), read_clocks(engine));
     let mut run =
-        JobDriver::begin(state, job, began, engine.proposer.wall(), (STOP_GRACE_US, NoFaults));
+        JobDriver::begin(state, job, began, engine.proposer.wall_now(), (STOP_GRACE_US, NoFaults));
     loop {
-        let plan = match run.conflict() {
+        let plan = match run.conflict_plan() {
             Some(ended) => ended,
-            None => plan(engine, &mut run).await,
+            None => compute_plan(engine, &mut run).await,
         };
-        if !finish(engine, &mut run, plan, engine.proposer.wall()).await {
+        if !propose_finish(engine, &mut run, plan, engine.proposer.wall_now()).await {
             return;
         }
     }
 }
 
 /// Runs the function until it ends, or is not waited for any more.
-async fn plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
+async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
     let (job, view) = (run.job().clone(), run.view().clone());
-    let indeterminate = |why: &str| Plan::ended(view.revision, Outcome::Indeterminate, why);
-    let Some(found) = tiebeam_jobs::find_any(&job.record.name) else {
+    let indeterminate = |why: &str| Plan::unsuccessful(view.revision, Outcome::Indeterminate, why);
+    let Some(found) = tiebeam_jobs::find_job_or_internal(&job.record.name) else {
         return indeterminate("this version has no such job any more");
     };
     let (give_up, given_up) = watch::channel(false);
-    let facts = WorldFacts {
+    let facts = JobRunContext {
         nonce: job.record.nonce.clone().unwrap_or_else(|| fresh_nonce(engine)),
         live: Some(LiveJob { sequence: job.sequence, id: job.record.job.to_string(), given_up }),
     };
     let dry_run = job.record.mode == tiebeam_proto::record::Mode::DryRun;
     let user = &job.record.user;
     let function = async {
-        let Some(params) = open_inputs(&engine.keys.cluster, &job).await else {
+        let Some(params) = decrypt_params(&engine.keys.cluster, &job).await else {
             return indeterminate("the job's parameters cannot be opened with this node's keys");
         };
-        execute::once(engine, found, user, &params, view.clone(), facts, dry_run).await
+        execute::run_job_function(engine, found, user, &params, view.clone(), facts, dry_run).await
     };
     tokio::pin!(function);
     let mut due = engine.applied.follow_running();
     loop {
         let stopping = run.is_stopping(&engine.applied.state(), now_us(engine));
-        let last_word = if *give_up.borrow() { LAST_WORD } else { Duration::ZERO };
-        let patience = Duration::from_micros(run.patience_us()) + last_word;
+        let final_grace = if *give_up.borrow() { FINAL_GRACE } else { Duration::ZERO };
+        let deadline = Duration::from_micros(run.next_deadline_us()) + final_grace;
         tokio::select! {
             biased;
             plan = &mut function => {
@@ -154,16 +154,16 @@ async fn plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
                 // The function may have ended because of a cancel or deadline that this driver has
                 // not seen yet.
                 run.is_stopping(&state, now_us);
-                return run.ended(&state, now_us, plan);
+                return run.final_plan(&state, now_us, plan);
             }
             _ = due.changed(), if !stopping => {}
-            () = tokio::time::sleep_until((engine.started + patience).into()) => {
+            () = tokio::time::sleep_until((engine.started + deadline).into()) => {
                 if run.extend_grace(&engine.applied.state(), now_us(engine)) {
                     continue;
                 }
                 // Once more it is asked what it knows of its commands: that is the evidence.
                 if stopping && give_up.send_replace(true) {
-                    return run.abandoned(&engine.applied.state());
+                    return run.abandoned_plan(&engine.applied.state());
                 }
             }
         }
@@ -174,7 +174,7 @@ fn fresh_nonce(engine: &Engine) -> String {
     engine.keys.cluster.fresh_nonce().unwrap_or_default()
 }
 
-async fn open_inputs(keys: &ClusterKeys, job: &Job) -> Option<Params> {
+async fn decrypt_params(keys: &ClusterKeys, job: &Job) -> Option<Params> {
     let sealed = job.inputs.as_ref()?;
     wait_for_key(keys, sealed).await;
     let opened = keys.open(sealed).ok()?;
@@ -182,7 +182,12 @@ async fn open_inputs(keys: &ClusterKeys, job: &Job) -> Option<Params> {
 }
 
 /// Proposes the end, as often as it takes; true if the plan has to be made again.
-async fn finish(engine: &Engine, run: &mut JobDriver, mut plan: Plan, finished: Time) -> bool {
+async fn propose_finish(
+    engine: &Engine,
+    run: &mut JobDriver,
+    mut plan: Plan,
+    finished: Time,
+) -> bool {
     loop {
         let leadership = engine.role.borrow().leadership();
         let Some(finish) = run.finish(leadership, plan.clone(), finished) else { return false };
@@ -193,7 +198,7 @@ async fn finish(engine: &Engine, run: &mut JobDriver, mut plan: Plan, finished: 
             None => engine.proposer.propose(body).await,
         };
         if matches!(answer, Err(ProposeError::TooLong)) {
-            plan = run::too_long(plan);
+            plan = job_runner::replace_oversized_plan(plan);
             continue;
         }
         let leadership = engine.role.borrow().leadership();
@@ -202,8 +207,8 @@ async fn finish(engine: &Engine, run: &mut JobDriver, mut plan: Plan, finished: 
             leadership,
             &engine.applied.state(),
         ) {
-            RunAction::Plan => return true,
-            RunAction::Over => return false,
+            RunAction::Replan => return true,
+            RunAction::Done => return false,
             RunAction::ProposeIn(us) => tokio::time::sleep(Duration::from_micros(us)).await,
         }
     }
@@ -212,31 +217,32 @@ async fn finish(engine: &Engine, run: &mut JobDriver, mut plan: Plan, finished: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local::keys::Keys;
+    use crate::local::keys::NodeKeys;
     use tiebeam_core::fixture;
     use tiebeam_core::proposal::Submission;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     #[tokio::test]
     async fn a_new_master_waits_for_the_key_of_a_jobs_parameters() {
-        let data = Folder::new();
-        let keys = Keys::create(data.path()).unwrap();
+        let data = ScratchFolder::new();
+        let keys = NodeKeys::create(data.path()).unwrap();
         let newer = keys.cluster.rotated().unwrap();
         let mut state = fixture::state();
         let inputs = Some(newer.seal(br#"{"path": "app"}"#).unwrap());
         let call = Submission { inputs, ..fixture::submission(&state) };
         fixture::apply(&mut state, Body::Submit(Box::new(call)));
-        let comes = async { keys.keep_earlier(data.path(), &newer).unwrap() };
-        let (params, ()) = tokio::join!(open_inputs(&keys.cluster, &state.jobs[&1]), comes);
+        let key_arrives = async { keys.store_earlier_keys(data.path(), &newer).unwrap() };
+        let (params, ()) =
+            tokio::join!(decrypt_params(&keys.cluster, &state.jobs[&1]), key_arrives);
         assert_eq!(params.unwrap()["path"], "app");
     }
 
     #[test]
-    fn a_first_password_may_wait_for_its_lock() {
+    fn find_any_includes_unlisted_jobs() {
         assert!(
-            tiebeam_jobs::find_any("user_init").is_some()
-                && tiebeam_jobs::find_any("config_set").is_some()
+            tiebeam_jobs::find_job_or_internal("user_init").is_some()
+                && tiebeam_jobs::find_job_or_internal("config_set").is_some()
         );
-        assert!(tiebeam_jobs::find_any("no_such_job").is_none());
+        assert!(tiebeam_jobs::find_job_or_internal("no_such_job").is_none());
     }
 }

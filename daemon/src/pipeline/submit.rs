@@ -5,20 +5,20 @@
 //! the long path where not; what is decided on the way is in [`tiebeam_executor::submit`].
 //! Everything from here on runs in a task of its own: a client that goes away stops nothing.
 
-use super::{execute, limits};
+use super::{admission_limits, execute};
 use crate::engine::Engine;
-use crate::pipeline::world::WorldFacts;
+use crate::pipeline::job_world::JobRunContext;
 use crate::state::proposer::ProposeError;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::admit::Kwargs;
 use tiebeam_core::declaration::{Declaration, ExecutionMode, Params, Principal};
 use tiebeam_core::proposal::{Body, Submission};
+use tiebeam_core::validate_call::Kwargs;
 use tiebeam_executor::fault_injection::NoFaults;
-pub use tiebeam_executor::submit::Started;
+pub use tiebeam_executor::submit::StartedJob;
 use tiebeam_executor::submit::{
-    self, AdmissionError, Attempts, CallContext, RetryDecision, SubmitOutcome,
+    self, AdmissionError, CallContext, PlanAttempts, RetryDecision, SubmitOutcome,
 };
 use tiebeam_jobs::world::ChildOptions;
 use tiebeam_jobs::{Job, reserved};
@@ -26,26 +26,26 @@ use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::report;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
-use tiebeamd_front::service::{Call, Source};
+use tiebeamd_front::service::{Call, RequestSource};
 
 /// A call that passed its checks, and the job that it is for.
-struct Admitted {
+struct AdmittedJobCall {
     job: &'static Job,
-    call: submit::Admitted,
+    call: submit::AdmittedCall,
 }
 
 /// The job of this name at the cluster's feature level, or the error that there is none.
 pub fn find_job(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
-    tiebeam_jobs::find_at(name, engine.applied.state().feature_level).ok_or_else(|| {
+    tiebeam_jobs::find_at_level(name, engine.applied.state().feature_level).ok_or_else(|| {
         if reserved::is_reserved(name) {
-            return reserved::refusal(name);
+            return reserved::reserved_name_error(name);
         }
-        let shown: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
+        let sanitized: String = name.chars().filter(|c| !c.is_control()).take(64).collect();
         let names = tiebeam_jobs::JOBS.iter().map(|job| job.declaration.name);
-        let meant = nearest(&shown, names).map(|job| format!("did you mean `{job}`? "));
-        RpcError::new(ErrorCode::UnknownJob, format!("there is no job {shown:?}"))
+        let suggestion = nearest(&sanitized, names).map(|job| format!("did you mean `{job}`? "));
+        RpcError::new(ErrorCode::UnknownJob, format!("there is no job {sanitized:?}"))
             .field("name")
-            .hint(format!("{}job_list lists the jobs", meant.unwrap_or_default()))
+            .hint(format!("{}job_list lists the jobs", suggestion.unwrap_or_default()))
     })
 }
 
@@ -53,12 +53,12 @@ pub fn find_job(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
 ///
 /// # Errors
 /// Everything that makes no job.
-pub async fn start(
+pub async fn start_by_name(
     engine: &Arc<Engine>,
     call: &Call,
     name: &str,
     kwargs: Kwargs,
-) -> Result<Started, RpcError> {
+) -> Result<StartedJob, RpcError> {
     let key = kwargs.request_id.clone();
     let started = match find_job(engine, name) {
         Ok(job) => start_job(engine, call, job, kwargs).await,
@@ -67,40 +67,40 @@ pub async fn start(
     started.map_err(|error| RpcError { request_id: error.request_id.clone().or(key), ..error })
 }
 
-/// As [`start`], for a job that may be unlisted.
+/// As [`start_by_name`], for a job that may be unlisted.
 ///
 /// # Errors
-/// As [`start`].
+/// As [`start_by_name`].
 pub async fn start_job(
     engine: &Arc<Engine>,
     call: &Call,
     job: &'static Job,
     kwargs: Kwargs,
-) -> Result<Started, RpcError> {
-    start_admitted(engine, admit(engine, &Submitter::of(call)?, job, kwargs)?).await
+) -> Result<StartedJob, RpcError> {
+    start_admitted(engine, admit(engine, &Submitter::from_call(call)?, job, kwargs)?).await
 }
 
 /// Starts a child job of a job (see [`tiebeam_jobs::world::ChildJob`]) for the job's user.
 ///
 /// # Errors
-/// As [`start`].
+/// As [`start_by_name`].
 pub async fn start_child(
     engine: &Arc<Engine>,
-    whole: &JobRecord,
+    parent: &JobRecord,
     job: &'static Job,
     kwargs: Kwargs,
     child_options: &ChildOptions,
-) -> Result<Started, RpcError> {
-    let source = format!("job {}", whole.job);
-    let (protocol, peer) = ("internal".to_owned(), whole.request.peer.clone());
+) -> Result<StartedJob, RpcError> {
+    let source = format!("job {}", parent.job);
+    let (protocol, peer) = ("internal".to_owned(), parent.request.peer.clone());
     let facts = RequestFacts { protocol, peer, ..RequestFacts::default() };
-    let asker = Submitter {
-        user: whole.user.to_string(),
+    let submitter = Submitter {
+        user: parent.user.to_string(),
         source,
         facts: Arc::new(facts),
         child_options: child_options.clone(),
     };
-    start_admitted(engine, admit(engine, &asker, job, kwargs)?).await
+    start_admitted(engine, admit(engine, &submitter, job, kwargs)?).await
 }
 
 /// Starts a controller's job. Its user is root, whom nobody can delete.
@@ -112,53 +112,56 @@ pub async fn start_as_root(
     name: &str,
     params: Params,
     reason: &str,
-) -> Result<Started, RpcError> {
+) -> Result<StartedJob, RpcError> {
     let facts =
         Arc::new(RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() });
-    let asker = Submitter {
+    let submitter = Submitter {
         user: "root".to_owned(),
         source: "master".to_owned(),
         facts,
         child_options: ChildOptions::default(),
     };
     let kwargs = Kwargs { params, reason: Some(reason.to_owned()), ..Kwargs::default() };
-    start_admitted(engine, admit(engine, &asker, find_job(engine, name)?, kwargs)?).await
+    start_admitted(engine, admit(engine, &submitter, find_job(engine, name)?, kwargs)?).await
 }
 
-async fn start_admitted(engine: &Arc<Engine>, admitted: Admitted) -> Result<Started, RpcError> {
+async fn start_admitted(
+    engine: &Arc<Engine>,
+    admitted: AdmittedJobCall,
+) -> Result<StartedJob, RpcError> {
     let state = engine.applied.state();
-    if let Some(id) = admitted.call.made_before(&state) {
+    if let Some(id) = admitted.call.existing_job_id(&state) {
         if !engine.viewer(&admitted.call.user).owns(&admitted.call.user, &id) {
             let text = "a deleted user of your name has used this `request_id`";
             return Err(RpcError::invalid("request_id", text).hint("give another one"));
         }
-        return Ok(Started { id, record: None });
+        return Ok(StartedJob { id, record: None });
     }
     (admitted.job.declaration.state_check)(
         &state,
         principal(engine, &admitted.call.user),
         &admitted.call.params,
     )?;
-    limits::check(engine, &state, &admitted.call)?;
+    admission_limits::check_admission(engine, &state, &admitted.call)?;
     let engine = engine.clone();
-    let task = tokio::spawn(async move { run(&engine, admitted).await });
+    let task = tokio::spawn(async move { run_or_queue(&engine, admitted).await });
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
 }
 
 /// Runs a volatile read: no record. This node stores the result under its id
-/// ([`crate::engine::volatile`]).
+/// ([`crate::engine::run_volatile`]).
 ///
 /// # Errors
 /// Everything that gives no result.
-pub async fn volatile(
+pub async fn run_volatile(
     engine: &Arc<Engine>,
     call: &Call,
     name: &str,
     kwargs: Kwargs,
 ) -> Result<tiebeam_proto::ResultObject, RpcError> {
     let job = find_job(engine, name)?;
-    let admitted = admit(engine, &Submitter::of(call)?, job, kwargs)?;
-    if job.declaration.way == ExecutionMode::Long {
+    let admitted = admit(engine, &Submitter::from_call(call)?, job, kwargs)?;
+    if job.declaration.execution == ExecutionMode::Long {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
             .field("volatile"));
     }
@@ -168,10 +171,10 @@ pub async fn volatile(
         // client must not see them here and then miss them there.
         return Err(ProposeError::NotMaster.to_rpc(true));
     }
-    let submit::Admitted { user, params, nonce, .. } = admitted.call;
+    let submit::AdmittedCall { user, params, nonce, .. } = admitted.call;
     (job.declaration.state_check)(&state, principal(engine, &user), &params)?;
-    let facts = WorldFacts { nonce, live: None };
-    let plan = execute::once(engine, job, &user, &params, state, facts, false).await;
+    let facts = JobRunContext { nonce, live: None };
+    let plan = execute::run_job_function(engine, job, &user, &params, state, facts, false).await;
     let id = engine.volatile.next_id();
     let mut result =
         tiebeam_proto::ResultObject::finished(&id, plan.outcome, plan.error.as_deref());
@@ -190,12 +193,12 @@ struct Submitter {
 }
 
 impl Submitter {
-    fn of(call: &Call) -> Result<Submitter, RpcError> {
+    fn from_call(call: &Call) -> Result<Submitter, RpcError> {
         let caller = call.caller.as_ref().map(|caller| caller.user.clone());
         let user = caller.ok_or_else(|| RpcError::new(ErrorCode::Forbidden, "log in first"))?;
         Ok(Submitter {
             user,
-            source: source_text(call.source),
+            source: format_source(call.source),
             facts: call.facts.clone(),
             child_options: ChildOptions::default(),
         })
@@ -208,16 +211,16 @@ fn principal<'a>(engine: &Engine, user: &'a str) -> Principal<'a> {
 
 fn admit(
     engine: &Arc<Engine>,
-    asker: &Submitter,
+    submitter: &Submitter,
     job: &'static Job,
     kwargs: Kwargs,
-) -> Result<Admitted, RpcError> {
-    check_numbers(&kwargs.params)?;
+) -> Result<AdmittedJobCall, RpcError> {
+    check_integer_range(&kwargs.params)?;
     let declaration = &job.declaration;
-    let user = asker.user.clone();
+    let user = submitter.user.clone();
     let nonce = engine.keys.cluster.fresh_nonce();
-    let nonce = nonce.map_err(|error| internal("make a nonce", &error))?;
-    let (request, submitted) = (asker.facts.clone(), engine.proposer.wall());
+    let nonce = nonce.map_err(|error| internal_error("make a nonce", &error))?;
+    let (request, submitted) = (submitter.facts.clone(), engine.proposer.wall_now());
     let caller = CallContext { user: user.clone(), request, nonce, submitted };
     let state = engine.applied.state();
     let digest = |call: &Value| {
@@ -225,28 +228,28 @@ fn admit(
     };
     let needs = |declaration: &Declaration, params: &Params| {
         let mut needs =
-            tiebeam_jobs::needs_of(&state, principal(engine, &user), declaration, params);
-        let ChildOptions { permits, paid, .. } = &asker.child_options;
+            tiebeam_jobs::scoped_rights(&state, principal(engine, &user), declaration, params);
+        let ChildOptions { permits, charged_permit: paid, .. } = &submitter.child_options;
         if !permits.is_empty() || paid.is_some() {
             let scope = needs.scope.get_or_insert_default();
             (scope.permits, scope.paid) = (permits.clone(), *paid);
         }
         needs
     };
-    let others = (needs, digest, NoFaults);
-    let checked = submit::admit(&state, declaration, caller, kwargs, others);
-    match checked {
-        Ok(call) => Ok(Admitted { job, call }),
+    let callbacks = (needs, digest, NoFaults);
+    let admission = submit::admit(&state, declaration, caller, kwargs, callbacks);
+    match admission {
+        Ok(call) => Ok(AdmittedJobCall { job, call }),
         Err(AdmissionError::Malformed(error)) => Err(error),
         Err(AdmissionError::Denied(why)) => {
-            engine.auth.note_denied(&user, &asker.source, declaration.name);
+            engine.auth.audit_denial(&user, &submitter.source, declaration.name);
             Err(RpcError::new(ErrorCode::Forbidden, why).hint("right_check tells who may"))
         }
     }
 }
 
 /// Whole numbers are those of 64 bits with a sign: XML-RPC has no larger ones.
-fn check_numbers(params: &Params) -> Result<(), RpcError> {
+fn check_integer_range(params: &Params) -> Result<(), RpcError> {
     fn fits(value: &Value) -> bool {
         match value {
             Value::Number(number) => number.is_i64() || number.is_f64(),
@@ -263,41 +266,44 @@ fn check_numbers(params: &Params) -> Result<(), RpcError> {
 }
 
 /// A source as audit records show it.
-pub fn source_text(source: Source) -> String {
+pub fn format_source(source: RequestSource) -> String {
     match source {
-        Source::Address(address) => address.to_string(),
-        Source::Unix => "unix".to_owned(),
+        RequestSource::Address(address) => address.to_string(),
+        RequestSource::Unix => "unix".to_owned(),
     }
 }
 
-fn internal(what: &str, error: &dyn std::error::Error) -> RpcError {
+fn internal_error(what: &str, error: &dyn std::error::Error) -> RpcError {
     tracing::error!(error = %report::chain(error), "cannot {what}");
     RpcError::new(ErrorCode::Internal, format!("cannot {what}"))
 }
 
-async fn run(engine: &Arc<Engine>, admitted: Admitted) -> Result<Started, RpcError> {
+async fn run_or_queue(
+    engine: &Arc<Engine>,
+    admitted: AdmittedJobCall,
+) -> Result<StartedJob, RpcError> {
     let state = engine.applied.state();
     match engine.inflight_locks.reserve(&state, &admitted.call) {
-        Some(_reserved) => one_entry(engine, &admitted, state).await,
-        None => Box::pin(queue(engine, &admitted.call, &state)).await,
+        Some(_reserved) => run_in_one_entry(engine, &admitted, state).await,
+        None => Box::pin(queue_job(engine, &admitted.call, &state)).await,
     }
 }
 
 /// The long path: the job waits in State for its locks.
-async fn queue(
+async fn queue_job(
     engine: &Arc<Engine>,
-    call: &submit::Admitted,
+    call: &submit::AdmittedCall,
     state: &State,
-) -> Result<Started, RpcError> {
-    super::base_revision::check(
+) -> Result<StartedJob, RpcError> {
+    super::base_revision::check_unchanged(
         engine,
         call,
         state,
-        call.declaration.way == ExecutionMode::Once || state.has_conflict(&call.locks),
+        call.declaration.execution == ExecutionMode::Once || state.has_lock_conflict(&call.locks),
     )?;
-    limits::check_waiting_bytes(state, call)?;
+    admission_limits::check_waiting_bytes(state, call)?;
     let inputs = sealed_inputs(engine, &call.params)?;
-    let submission = submission(engine, call, state, Some(inputs))?;
+    let submission = build_submission(engine, call, state, Some(inputs))?;
     propose_call(engine, call, Body::Submit(Box::new(submission)))
         .await?
         .map_or_else(|| Err(RpcError::new(ErrorCode::Internal, "a submission is never stale")), Ok)
@@ -305,33 +311,42 @@ async fn queue(
 
 /// Plans against the newest State and proposes; again while what was read has changed. If another
 /// job's lock came first meanwhile, the plan is dropped and the job queues up.
-async fn one_entry(
+async fn run_in_one_entry(
     engine: &Arc<Engine>,
-    admitted: &Admitted,
+    admitted: &AdmittedJobCall,
     mut state: Arc<State>,
-) -> Result<Started, RpcError> {
-    let Admitted { job, call } = admitted;
-    let mut attempts = Attempts::default();
+) -> Result<StartedJob, RpcError> {
+    let AdmittedJobCall { job, call } = admitted;
+    let mut attempts = PlanAttempts::default();
     loop {
-        super::base_revision::check(engine, call, &state, false)?;
-        let scheduled = engine.proposer.wall();
-        let plan = match attempts.conflict(state.revision) {
+        super::base_revision::check_unchanged(engine, call, &state, false)?;
+        let scheduled = engine.proposer.wall_now();
+        let plan = match attempts.conflict_plan(state.revision) {
             Some(ended) => ended,
             None => {
-                let facts = WorldFacts { nonce: call.nonce.clone(), live: None };
+                let facts = JobRunContext { nonce: call.nonce.clone(), live: None };
                 let (view, dry_run) = (state.clone(), call.kwargs.dry_run);
-                execute::once(engine, job, &call.user, &call.params, view, facts, dry_run).await
+                execute::run_job_function(
+                    engine,
+                    job,
+                    &call.user,
+                    &call.params,
+                    view,
+                    facts,
+                    dry_run,
+                )
+                .await
             }
         };
-        let submission = submission(engine, call, &state, None)?;
-        let entry = call.run_once(submission, plan, (scheduled, engine.proposer.wall()));
+        let submission = build_submission(engine, call, &state, None)?;
+        let entry = call.run_once_entry(submission, plan, (scheduled, engine.proposer.wall_now()));
         if let Some(started) = propose_call(engine, call, Body::RunOnce(Box::new(entry))).await? {
             return Ok(started);
         }
         state = engine.applied.state();
-        match attempts.stale(&state, &call.locks) {
-            RetryDecision::Queue => return Box::pin(queue(engine, call, &state)).await,
-            RetryDecision::Plan => engine.metrics.replans.inc(),
+        match attempts.on_stale(&state, &call.locks) {
+            RetryDecision::Queue => return Box::pin(queue_job(engine, call, &state)).await,
+            RetryDecision::Replan => engine.metrics.replans.inc(),
         };
     }
 }
@@ -339,30 +354,31 @@ async fn one_entry(
 /// Proposes; `None` if the plan was stale.
 async fn propose_call(
     engine: &Engine,
-    call: &submit::Admitted,
+    call: &submit::AdmittedCall,
     body: Body,
-) -> Result<Option<Started>, RpcError> {
+) -> Result<Option<StartedJob>, RpcError> {
     let key = &call.kwargs.request_id;
     let with_key = |error: RpcError| RpcError { request_id: key.clone(), ..error };
     let answer = engine.proposer.propose(body).await;
     let answer = answer.map_err(|error| with_key(error.to_rpc(key.is_some())))?;
-    match submit::answered(answer) {
+    match submit::submit_outcome(answer) {
         SubmitOutcome::Started(started) => Ok(Some(started)),
         SubmitOutcome::Stale => Ok(None),
         SubmitOutcome::Refused(error) => Err(with_key(error)),
     }
 }
 
-fn submission(
+fn build_submission(
     engine: &Engine,
-    call: &submit::Admitted,
+    call: &submit::AdmittedCall,
     state: &State,
     inputs: Option<String>,
 ) -> Result<Submission, RpcError> {
     let keys = &engine.keys.cluster;
     let commit = |name: &str, bytes: &[u8]| keys.commitment(&call.nonce, name, bytes);
-    let shown =
-        call.shown(state, commit).map_err(|error| internal("commit to a secret", &error))?;
+    let shown = call
+        .redacted_params(state, commit)
+        .map_err(|error| internal_error("commit to a secret", &error))?;
     let master = (engine.identity.node_id, engine.role.borrow().term);
     Ok(call.submission(state, master, shown, inputs))
 }
@@ -370,7 +386,7 @@ fn submission(
 /// The parameters for the job function, sealed, for the log.
 fn sealed_inputs(engine: &Engine, params: &Params) -> Result<String, RpcError> {
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&Value::Object(params.clone())));
-    engine.keys.cluster.seal(&plain).map_err(|error| internal("seal the parameters", &error))
+    engine.keys.cluster.seal(&plain).map_err(|error| internal_error("seal the parameters", &error))
 }
 
 #[cfg(test)]
@@ -379,9 +395,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn whole_numbers_have_64_bits_and_a_sign() {
-        let check =
-            |value: Value| check_numbers(&[("value".to_owned(), value)].into_iter().collect());
+    fn integers_must_fit_into_i64() {
+        let check = |value: Value| {
+            check_integer_range(&[("value".to_owned(), value)].into_iter().collect())
+        };
         assert!(check(json!([i64::MAX, {"a": i64::MIN, "b": 1.5}])).is_ok());
         let error = check(json!({"a": [1, i64::MAX as u64 + 1]})).unwrap_err();
         assert_eq!(

@@ -3,7 +3,7 @@
 use crate::engine::Engine;
 use crate::local::keys::{ClusterKeys, KeyError};
 use std::time::Duration;
-use tiebeam_executor::run;
+use tiebeam_executor::job_runner;
 
 /// Longest wait for the cluster key that something is sealed with.
 const KEY_WAIT: Duration = Duration::from_secs(10);
@@ -20,11 +20,11 @@ pub async fn wait_for_key(keys: &ClusterKeys, sealed: &str) {
 }
 
 /// Resolves when what a job has begun is to be stopped.
-pub async fn asked_to_stop(engine: &Engine, sequence: u64) {
+pub async fn wait_for_stop(engine: &Engine, sequence: u64) {
     let mut due = engine.applied.follow_running();
     loop {
         let (state, clock_us) = (engine.applied.state(), engine.applied.clock_us());
-        if run::should_stop(&state, sequence, clock_us) {
+        if job_runner::should_stop(&state, sequence, clock_us) {
             return;
         }
         let deadline_us = state.jobs.get(&sequence).map_or(0, |job| job.deadline_us);

@@ -1,29 +1,31 @@
 //! `tiebeamd check`: verifies a stopped node's log, snapshots, history and chain, offline, and
 //! says in words what is wrong. It changes nothing.
 
-use crate::background::health::proven;
+use crate::background::health::expected_proof;
 use crate::local::ca;
-use crate::local::disk::DataDisk;
-use crate::local::hardening::{self, HygieneError};
+use crate::local::hardening::{self, HardeningError};
 use crate::local::identity::{Identity, IdentityError};
-use crate::local::keys::Keys;
-use crate::program::offline_state::{OfflineState, OfflineStateError, Replayed};
+use crate::local::keys::NodeKeys;
+use crate::local::raft_disk::DataDisk;
+use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
 use std::path::Path;
 use tiebeam_core::State;
-use tiebeam_core::state::Chain;
+use tiebeam_core::state::HistoryChain;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{canonical::hex, chain};
 use tiebeam_replica::env::Disk;
 use tiebeam_replica::log::{self, FindingKind, LogError};
 use tiebeam_replica::recovery::{LOG_FOLDER, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
-use tiebeamd_store::history::{HistoryError, Report, verify_behind, verify_segments};
+use tiebeamd_store::history::{
+    HistoryError, HistoryVerifyReport, verify_against_state, verify_segments,
+};
 
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// A daemon runs on it, or it is not the caller's.
     #[error("the folder cannot be checked now")]
-    Folder(#[source] HygieneError),
+    Folder(#[source] HardeningError),
     /// It is no node's.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
@@ -49,20 +51,20 @@ pub enum CheckError {
 ///
 /// # Errors
 /// The index is not kept, not known to be committed, or the folder is in use or damaged.
-pub fn digest(data: &Path, at: Option<u64>) -> Result<(), CheckError> {
+pub fn print_digest(data: &Path, at: Option<u64>) -> Result<(), CheckError> {
     let identity = Identity::read(data).map_err(CheckError::Identity)?;
-    let _lock = hardening::take_folder(data).map_err(CheckError::Folder)?;
+    let _lock = hardening::lock_data_dir(data).map_err(CheckError::Folder)?;
     let own = identity.raft_id();
-    let replayed = OfflineState::read(data).and_then(|kept| match at {
-        Some(index) => kept.committed_at(index, own),
-        None => kept.newest_committed(own),
+    let replayed = OfflineState::read(data).and_then(|offline| match at {
+        Some(index) => offline.committed_at(index, own),
+        None => offline.newest_committed(own),
     });
-    print!("{}", lines(&replayed.map_err(CheckError::Digest)?.state));
+    print!("{}", format_digest(&replayed.map_err(CheckError::Digest)?.state));
     Ok(())
 }
 
 /// One line for each item, without the node's name, so that several nodes' lines can be compared.
-fn lines(state: &State) -> String {
+fn format_digest(state: &State) -> String {
     format!(
         "applied {}\nstate {}\nrevision {} {}\nchain {} {}\n",
         state.applied,
@@ -80,16 +82,16 @@ fn lines(state: &State) -> String {
 /// Something cannot be read at all.
 pub fn check(data: &Path) -> Result<bool, CheckError> {
     let identity = Identity::read(data).map_err(CheckError::Identity)?;
-    let _lock = hardening::take_folder(data).map_err(CheckError::Folder)?;
+    let _lock = hardening::lock_data_dir(data).map_err(CheckError::Folder)?;
     println!("node {} ({}) of cluster {}", identity.node_id, identity.name, identity.cluster_id);
     let (snapshots, newest) = check_snapshots(data)?;
     let log = check_log(data)?;
-    let alone = newest.as_ref().is_none_or(|newest| newest.is_alone(&identity));
+    let alone = newest.as_ref().is_none_or(|newest| newest.is_only_voter(&identity));
     let chain = newest.as_ref().map(|newest| newest.chain);
     let (history, report) = check_history(data, chain, alone)?;
     let mut sound = check_keys(data) && snapshots && log && history;
     if sound {
-        sound = check_ends(data, &identity, newest.as_ref(), report.as_ref())?;
+        sound = check_truncation(data, &identity, newest.as_ref(), report.as_ref())?;
     }
     let gaps = report.is_some_and(|report| !report.gaps.is_empty());
     let verdict = match (sound, gaps) {
@@ -103,7 +105,7 @@ pub fn check(data: &Path) -> Result<bool, CheckError> {
 
 /// Whether the keys and certificates are there without which the node does not start.
 fn check_keys(data: &Path) -> bool {
-    let keys = Keys::load(data).map(drop).map_err(|error| tiebeam_proto::report::chain(&error));
+    let keys = NodeKeys::load(data).map(drop).map_err(|error| tiebeam_proto::report::chain(&error));
     let certificate = ca::read_certificate(data, ca::NODE_CERTIFICATE);
     let certificate = certificate.map(drop).map_err(|error| tiebeam_proto::report::chain(&error));
     let wrong = [keys, certificate].into_iter().find_map(Result::err);
@@ -114,35 +116,35 @@ fn check_keys(data: &Path) -> bool {
 }
 
 /// The newest whole snapshot.
-struct Newest {
+struct NewestSnapshot {
     meta: SnapshotMeta,
     /// The chain as it has it.
-    chain: Chain,
+    chain: HistoryChain,
 }
 
-impl Newest {
+impl NewestSnapshot {
     /// Whether this node is the only voter.
-    fn is_alone(&self, identity: &Identity) -> bool {
+    fn is_only_voter(&self, identity: &Identity) -> bool {
         self.meta.membership.is_only_voter(identity.raft_id())
     }
 }
 
 /// Whether the snapshots are sound, and the newest whole one.
-fn check_snapshots(data: &Path) -> Result<(bool, Option<Newest>), CheckError> {
+fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), CheckError> {
     let mut disk = DataDisk::new(data);
     let mut sound = true;
     let names = disk.list(SNAPSHOT_FOLDER).unwrap_or_default();
-    let mut newest: Option<Newest> = None;
+    let mut newest: Option<NewestSnapshot> = None;
     // A file that was still being written or fetched is not a snapshot.
     for name in names.iter().filter(|name| name.starts_with("snap-")) {
         let path = format!("{SNAPSHOT_FOLDER}/{name}");
         match snapshot::read(&mut disk, &path) {
             Ok(snapshot) => match tiebeam_core::snapshot::decode(&snapshot.body) {
                 Ok(state) => {
-                    let mark = snapshot.meta.mark;
+                    let position = snapshot.meta.position;
                     newest = newest
-                        .filter(|other| other.meta.mark.index > mark.index)
-                        .or(Some(Newest { meta: snapshot.meta, chain: state.chain }));
+                        .filter(|other| other.meta.position.index > position.index)
+                        .or(Some(NewestSnapshot { meta: snapshot.meta, chain: state.chain }));
                     println!(
                         "snapshot {path}: sound; index {}, revision {}, root sha256:{}, chain {} \
                          {}",
@@ -158,7 +160,7 @@ fn check_snapshots(data: &Path) -> Result<(bool, Option<Newest>), CheckError> {
                     println!("snapshot {path}: WRONG: {}", tiebeam_proto::report::chain(&error));
                 }
             },
-            Err(SnapshotError::Damaged { path, what }) => {
+            Err(SnapshotError::Damaged { path, reason: what }) => {
                 sound = false;
                 println!("snapshot {path}: WRONG: {what}");
             }
@@ -189,7 +191,10 @@ fn check_log(data: &Path) -> Result<bool, CheckError> {
         let harmless = finding.kind < FindingKind::SnapshotUnreadable;
         sound &= harmless;
         let word = if harmless { "note" } else { "WRONG" };
-        println!("log {} at byte {}: {word}: {}", finding.path, finding.offset, finding.what);
+        println!(
+            "log {} at byte {}: {word}: {}",
+            finding.path, finding.offset, finding.description
+        );
     }
     if sound {
         println!("log: sound");
@@ -202,24 +207,24 @@ fn check_log(data: &Path) -> Result<bool, CheckError> {
 /// have its records, and the hashes on both sides of it pin them.
 fn check_history(
     data: &Path,
-    chain: Option<Chain>,
+    chain: Option<HistoryChain>,
     alone: bool,
-) -> Result<(bool, Option<Report>), CheckError> {
+) -> Result<(bool, Option<HistoryVerifyReport>), CheckError> {
     let folder = data.join("history");
     if !folder.exists() && chain.is_some_and(|chain| chain.index == 0) {
         // `init` makes no history; the first start does.
         println!("history: no records yet");
         return Ok((true, None));
     }
-    let Chain { floor_index, floor_previous, index, .. } = chain.unwrap_or_default();
+    let HistoryChain { floor_index, floor_previous, index, .. } = chain.unwrap_or_default();
     let begin = Head { index: floor_index.max(1) - 1, hash: floor_previous };
     let report = match &chain {
-        Some(chain) => verify_behind(&folder, begin, proven(chain)),
+        Some(chain) => verify_against_state(&folder, begin, expected_proof(chain)),
         None => verify_segments(&folder, None),
     };
     let mut report = report.map_err(CheckError::History)?;
     if chain.is_some() {
-        report.require(floor_index, index.max(report.to));
+        report.require_range(floor_index, index.max(report.to));
     }
     for problem in &report.problems {
         println!("history {}: WRONG: {}", problem.path.display(), problem.what);
@@ -227,7 +232,7 @@ fn check_history(
     let sound = report.problem_count == 0 && (report.gaps.is_empty() || !alone);
     for (from, to) in &report.gaps {
         let word = if alone { "WRONG" } else { "gap" };
-        println!("history: {word}: {}", crate::background::health::missing(*from, *to, alone));
+        println!("history: {word}: {}", crate::background::health::describe_gap(*from, *to, alone));
     }
     if report.torn_bytes > 0 {
         println!(
@@ -257,27 +262,30 @@ fn check_history(
 
 /// Whether log and history, each sound in itself, reach as far as they must. A part that is gone as
 /// a whole leaves no wrong byte behind, so one is measured by the other.
-fn check_ends(
+fn check_truncation(
     data: &Path,
     identity: &Identity,
-    newest: Option<&Newest>,
-    history: Option<&Report>,
+    newest: Option<&NewestSnapshot>,
+    history: Option<&HistoryVerifyReport>,
 ) -> Result<bool, CheckError> {
     let (log, _) = log::read(&mut DataDisk::new(data), LOG_FOLDER).map_err(CheckError::Log)?;
-    let (last, mark) = (log.last().index, newest.map_or(0, |newest| newest.meta.mark.index));
-    let alone = newest.is_some_and(|newest| newest.is_alone(identity));
-    if last < mark && alone {
+    let (last, snapshot_index) =
+        (log.last().index, newest.map_or(0, |newest| newest.meta.position.index));
+    let alone = newest.is_some_and(|newest| newest.is_only_voter(identity));
+    if last < snapshot_index && alone {
         println!(
-            "log: WRONG: it ends at index {last}, before the snapshot at {mark}: its end is lost"
+            "log: WRONG: it ends at index {last}, before the snapshot at {snapshot_index}: its end is lost"
         );
         return Ok(false);
     }
-    if last < mark {
-        println!("log: note: it begins anew behind the snapshot at {mark}, which the master sent");
+    if last < snapshot_index {
+        println!(
+            "log: note: it begins anew behind the snapshot at {snapshot_index}, which the master sent"
+        );
     }
-    let replayed = OfflineState::read(data).and_then(|kept| kept.everything());
+    let replayed = OfflineState::read(data).and_then(|offline| offline.replay_all());
     let replayed = replayed.map_err(CheckError::Replay)?;
-    let wrong = history.and_then(|history| beyond(&replayed, history));
+    let wrong = history.and_then(|history| history_mismatch(&replayed, history));
     if let Some(what) = &wrong {
         println!("{what}");
     }
@@ -285,7 +293,7 @@ fn check_ends(
 }
 
 /// Reports records in the history that snapshot and log do not produce.
-fn beyond(replayed: &Replayed, history: &Report) -> Option<String> {
+fn history_mismatch(replayed: &ReplayedState, history: &HistoryVerifyReport) -> Option<String> {
     let chain = replayed.head().index;
     if history.to > chain {
         return Some(format!(
@@ -296,8 +304,9 @@ fn beyond(replayed: &Replayed, history: &Report) -> Option<String> {
     }
     let made = replayed.records.iter().find(|record| record.link.index == history.to);
     let made = made.map(|record| record.link.this.clone());
-    let kept = (history.to == replayed.from.index).then(|| chain::to_text(&replayed.from.head));
-    let expected = made.or(kept)?;
+    let snapshot_head =
+        (history.to == replayed.from.index).then(|| chain::to_text(&replayed.from.head));
+    let expected = made.or(snapshot_head)?;
     (expected != history.head).then(|| {
         format!(
             "history: WRONG: record {} is {}, snapshot and log make it {expected}",
@@ -309,13 +318,13 @@ fn beyond(replayed: &Replayed, history: &Report) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::init::{Init, init};
+    use crate::program::init::{InitOptions, init};
 
     #[tokio::test]
-    async fn a_log_that_is_gone_is_not_sound() {
+    async fn missing_log_fails_the_check() {
         let data = std::env::temp_dir().join(format!("tiebeam-check-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&data);
-        let asked = Init {
+        let options = InitOptions {
             data: data.clone(),
             node_id: 11,
             name: "n11".to_owned(),
@@ -324,7 +333,7 @@ mod tests {
             cluster: "check".to_owned(),
             admin_password_file: None,
         };
-        init(&asked).await.unwrap();
+        init(&options).await.unwrap();
         assert!(check(&data).unwrap());
         std::fs::remove_dir_all(data.join(LOG_FOLDER)).unwrap();
         std::fs::create_dir(data.join(LOG_FOLDER)).unwrap();
@@ -333,16 +342,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_without_its_keys_is_not_sound() {
-        let folder = crate::program::recover::fixture::node().await;
+    async fn missing_keys_fail_the_check() {
+        let folder = crate::program::recover::fixture::single_node_folder().await;
         assert!(check_keys(folder.path()));
         std::fs::remove_file(folder.path().join("keys/cluster.key")).unwrap();
         assert!(!check(folder.path()).unwrap());
     }
 
     #[tokio::test]
-    async fn what_a_stop_left_of_a_snapshot_is_not_wrong() {
-        let folder = crate::program::recover::fixture::node().await;
+    async fn partial_snapshot_files_are_ignored() {
+        let folder = crate::program::recover::fixture::single_node_folder().await;
         for left in ["fetched-00000000000000000009", "writing-00000000000000000009"] {
             std::fs::write(folder.path().join(SNAPSHOT_FOLDER).join(left), "half").unwrap();
         }
@@ -351,9 +360,9 @@ mod tests {
 
     #[test]
     fn a_gap_is_no_damage_where_another_voter_can_fill_it() {
-        use tiebeamd_store::history::fixture::{Folder, Maker};
+        use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
         use tiebeamd_store::history::{HistoryOptions, HistoryThread};
-        let (folder, mut maker) = (Folder::new(), Maker::new());
+        let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
         let records = maker.jobs(30);
         let write = |start: &HistoryOptions, of: std::ops::Range<usize>| {
             let thread = HistoryThread::spawn(start).unwrap();
@@ -365,13 +374,13 @@ mod tests {
             index: index as u64,
             hash: chain::from_text(&records[index - 1].link.this).unwrap(),
         };
-        write(&HistoryOptions::at(folder.path(), None), 0..10);
-        write(&HistoryOptions::behind(folder.path(), head(20)), 20..30);
-        let chain = Chain { index: 30, head: head(30).hash, ..Chain::default() };
-        let looked = |alone: bool| check_history(folder.path(), Some(chain), alone).unwrap();
-        let (sound, report) = looked(false);
+        write(&HistoryOptions::in_data_dir(folder.path(), None), 0..10);
+        write(&HistoryOptions::for_recovery(folder.path(), head(20)), 20..30);
+        let chain = HistoryChain { index: 30, head: head(30).hash, ..HistoryChain::default() };
+        let run_check = |alone: bool| check_history(folder.path(), Some(chain), alone).unwrap();
+        let (sound, report) = run_check(false);
         assert_eq!((sound, report.unwrap().gaps), (true, vec![(11, 20)]));
-        assert!(!looked(true).0, "nobody else has them");
+        assert!(!run_check(true).0, "nobody else has them");
         let segment = std::fs::read_dir(folder.path().join("history")).unwrap();
         let mut segments: Vec<_> = segment.map(|entry| entry.unwrap().path()).collect();
         segments.retain(|path| path.extension().is_some_and(|end| end == "seg"));
@@ -380,6 +389,6 @@ mod tests {
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         std::fs::write(&segments[0], bytes).unwrap();
-        assert!(!looked(false).0, "a wrong byte is wrong all the same");
+        assert!(!run_check(false).0, "a wrong byte is wrong all the same");
     }
 }

@@ -2,18 +2,18 @@
 //! it stops, by process id.
 //!
 //! The first node is made by `init`, each further one by a token and `join`, as an operator does
-//! it; `child` runs the processes, `calls` runs the jobs that this takes.
+//! it; `node_process` runs the processes, `setup_client` runs the jobs that this takes.
 
-mod calls;
-mod child;
+mod node_process;
+mod setup_client;
 
 use crate::local::ca;
 use crate::local::identity::{self, Identity};
 use crate::local::keys;
-use calls::{CallError, Calls};
-use child::{Running, Signals};
 use nix::sys::signal::Signal;
+use node_process::{NodeProcess, StopSignals};
 use serde_json::{Value, json};
+use setup_client::{AdminClient, CallError};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,14 +25,14 @@ use std::time::Duration;
 /// The first node's id; the others follow.
 const FIRST_ID: u32 = 11;
 /// Nodes of a new cluster, if nobody says how many.
-const NODES: u32 = 3;
+const DEFAULT_NODES: u32 = 3;
 /// Nodes at most: as many as may vote.
 const NODES_MAX: u32 = 7;
 /// Seconds until all nodes must be ready.
 const READY_S: u32 = 60;
 
 #[derive(Clone, Debug)]
-pub struct Dev {
+pub struct DevOptions {
     /// The number of nodes. The default is those that exist, or three.
     pub nodes: Option<u32>,
     /// The data directory. The default is a temporary one.
@@ -73,7 +73,7 @@ pub enum DevError {
     Join(u32),
     /// Another `dev`, or a person, has started it.
     #[error("a node runs already on {}: stop it first, or take another --data", .0.display())]
-    Runs(PathBuf),
+    AlreadyRunning(PathBuf),
     /// The node did not come up; its words are in the file.
     #[error("the node did not become ready: see {}", .0.display())]
     NotReady(PathBuf),
@@ -85,25 +85,25 @@ pub enum DevError {
     Stopped,
 }
 
-fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> DevError {
+fn io_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> DevError {
     let what = what.into();
     move |error| DevError::Io(what, error)
 }
 
 /// A folder that is removed when it is dropped, if it was made here.
-struct Folder {
+struct ClusterFolder {
     path: PathBuf,
     temporary: bool,
 }
 
-impl Folder {
+impl ClusterFolder {
     /// Keeps the directory if a node did not start, because the error points to its log.
-    fn keep_for(&mut self, error: &DevError) {
+    fn keep_if_not_ready(&mut self, error: &DevError) {
         self.temporary &= !matches!(error, DevError::NotReady(_));
     }
 }
 
-impl Drop for Folder {
+impl Drop for ClusterFolder {
     fn drop(&mut self) {
         if self.temporary {
             // A leftover is harmless in the system's temporary directory.
@@ -113,18 +113,18 @@ impl Drop for Folder {
 }
 
 /// The cluster: its folder and its nodes, stopped when it is dropped.
-struct Cluster {
+struct DevCluster {
     // Dropped first: a folder is removed when nobody writes to it.
-    nodes: Vec<Running>,
+    nodes: Vec<NodeProcess>,
     password: PathBuf,
-    folder: Folder,
-    signals: Signals,
+    folder: ClusterFolder,
+    signals: StopSignals,
 }
 
-impl Drop for Cluster {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         // All at once: one after the other they would wait for each other.
-        child::stop_all(&mut self.nodes);
+        node_process::stop_all(&mut self.nodes);
     }
 }
 
@@ -132,51 +132,51 @@ impl Drop for Cluster {
 ///
 /// # Errors
 /// See [`DevError`].
-pub fn dev(asked: &Dev) -> Result<ExitCode, DevError> {
-    if asked.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
+pub fn dev(options: &DevOptions) -> Result<ExitCode, DevError> {
+    if options.nodes.is_some_and(|nodes| !(1..=NODES_MAX).contains(&nodes)) {
         return Err(DevError::Nodes);
     }
-    let signals = Signals::follow()?;
-    let folder = folder(asked)?;
+    let signals = StopSignals::install()?;
+    let folder = create_folder(options)?;
     let password = folder.path.join("password");
-    let mut cluster = Cluster { nodes: Vec::new(), password, folder, signals };
+    let mut cluster = DevCluster { nodes: Vec::new(), password, folder, signals };
     if std::io::stderr().is_terminal() {
         eprintln!("starting a cluster in {}", cluster.folder.path.display());
     }
-    cluster.bring_up(asked).inspect_err(|error| cluster.folder.keep_for(error))?;
+    cluster.bring_up(options).inspect_err(|error| cluster.folder.keep_if_not_ready(error))?;
     let json_file = cluster.write_json()?;
-    cluster.print_hints(asked, &json_file);
-    match &asked.exec {
+    cluster.print_hints(options, &json_file);
+    match &options.exec {
         Some(command) => cluster.run_command(command, &json_file),
-        None => child::wait_for_end(&mut cluster.nodes, &mut cluster.signals),
+        None => node_process::wait_for_shutdown(&mut cluster.nodes, &mut cluster.signals),
     }
 }
 
-fn folder(asked: &Dev) -> Result<Folder, DevError> {
-    let (path, temporary) = match &asked.data {
+fn create_folder(options: &DevOptions) -> Result<ClusterFolder, DevError> {
+    let (path, temporary) = match &options.data {
         Some(path) => (path.clone(), false),
         None => {
             // Drawn: there is none of this name yet, neither an earlier cluster's nor a stranger's.
-            let drawn = keys::cluster::random::<8>().map_err(DevError::Password)?;
-            let name = format!("tiebeam-dev-{}", tiebeam_proto::canonical::hex(&drawn));
+            let suffix = keys::cluster_key::random_bytes::<8>().map_err(DevError::Password)?;
+            let name = format!("tiebeam-dev-{}", tiebeam_proto::canonical::hex(&suffix));
             (std::env::temp_dir().join(name), true)
         }
     };
     tiebeamd_store::durable::make_folder(&path, 0o700).map_err(DevError::Write)?;
-    let path = std::path::absolute(&path).map_err(io("find the folder"))?;
-    Ok(Folder { path, temporary })
+    let path = std::path::absolute(&path).map_err(io_error("find the folder"))?;
+    Ok(ClusterFolder { path, temporary })
 }
 
 /// The address of the node with this id, counted from the first node's.
-fn address_of(asked: &Dev, id: u32) -> Result<SocketAddr, DevError> {
-    let wrong = || DevError::Addresses(asked.listen);
+fn node_address(options: &DevOptions, id: u32) -> Result<SocketAddr, DevError> {
+    let wrong = || DevError::Addresses(options.listen);
     let offset = id - FIRST_ID;
-    match asked.listen.ip() {
-        _ if offset == 0 => Ok(asked.listen),
+    match options.listen.ip() {
+        _ if offset == 0 => Ok(options.listen),
         IpAddr::V4(first) => {
             let next = Ipv4Addr::from_bits(first.to_bits().checked_add(offset).ok_or_else(wrong)?);
             match first.is_loopback() == next.is_loopback() {
-                true => Ok(SocketAddr::from((next, asked.listen.port()))),
+                true => Ok(SocketAddr::from((next, options.listen.port()))),
                 false => Err(wrong()),
             }
         }
@@ -188,44 +188,44 @@ fn address_of(asked: &Dev, id: u32) -> Result<SocketAddr, DevError> {
 /// found.
 fn path_with_own_programs() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&path).chain(own_folder());
+    let folders = std::env::split_paths(&path).chain(executable_folder());
     std::env::join_paths(folders).unwrap_or(path)
 }
 
 /// The folder of this program, and so of `tiebeam`.
-fn own_folder() -> Option<PathBuf> {
+fn executable_folder() -> Option<PathBuf> {
     Some(std::env::current_exe().ok()?.parent()?.to_owned())
 }
 
-impl Cluster {
-    fn data_of(&self, id: u32) -> PathBuf {
+impl DevCluster {
+    fn data_folder(&self, id: u32) -> PathBuf {
         self.folder.path.join(format!("n{id}"))
     }
 
-    fn is_there(&self, id: u32) -> bool {
-        self.data_of(id).join(identity::FILE).exists()
+    fn node_exists(&self, id: u32) -> bool {
+        self.data_folder(id).join(identity::FILE).exists()
     }
 
     /// Starts the nodes that are there, makes those that are not, waits until all are ready.
-    fn bring_up(&mut self, asked: &Dev) -> Result<(), DevError> {
-        let there: Vec<u32> =
-            (FIRST_ID..FIRST_ID + NODES_MAX).filter(|id| self.is_there(*id)).collect();
-        let count = match (asked.nodes, there.len()) {
+    fn bring_up(&mut self, options: &DevOptions) -> Result<(), DevError> {
+        let existing: Vec<u32> =
+            (FIRST_ID..FIRST_ID + NODES_MAX).filter(|id| self.node_exists(*id)).collect();
+        let count = match (options.nodes, existing.len()) {
             (Some(count), _) => count,
-            (None, 0) => NODES,
+            (None, 0) => DEFAULT_NODES,
             (None, _) => 0,
         };
-        let is_new = there.is_empty();
-        let ids = if is_new { vec![self.init(asked)?] } else { there };
+        let is_new = existing.is_empty();
+        let ids = if is_new { vec![self.init(options)?] } else { existing };
         for id in &ids {
-            self.start(*id, asked)?;
+            self.start(*id, options)?;
         }
         self.wait_until_ready()?;
         let started = self.nodes.len();
         for id in FIRST_ID..FIRST_ID + count {
-            if !self.is_there(id) {
-                self.join(asked, id)?;
-                self.start(id, asked)?;
+            if !self.node_exists(id) {
+                self.join(options, id)?;
+                self.start(id, options)?;
                 self.wait_until_ready()?;
             }
         }
@@ -233,7 +233,7 @@ impl Cluster {
         // because its password or TLS settings may have changed.
         if self.nodes.len() > started {
             let request = json!({"nids": "all", "timeout": READY_S});
-            self.exec("node_wait_ready", request)?;
+            self.run_job("node_wait_ready", request)?;
         }
         Ok(())
     }
@@ -245,7 +245,7 @@ impl Cluster {
 
     /// Runs `init` or `join`: whether it succeeded. Half a node would be in the way of the next
     /// start, so who stops this process waits for it, and a terminal's Ctrl-C does not reach it.
-    fn make_node(&mut self, mut command: Command) -> Result<bool, DevError> {
+    fn run_setup_command(&mut self, mut command: Command) -> Result<bool, DevError> {
         command.process_group(0).stdout(Stdio::null());
         match self.signals.run(command, None)? {
             (_, true) => Err(DevError::Stopped),
@@ -254,52 +254,52 @@ impl Cluster {
     }
 
     /// Makes the first node and the password of admin.
-    fn init(&mut self, asked: &Dev) -> Result<u32, DevError> {
+    fn init(&mut self, options: &DevOptions) -> Result<u32, DevError> {
         if !self.password.exists() {
-            let made = keys::cluster::random::<12>().map_err(DevError::Password)?;
+            let made = keys::cluster_key::random_bytes::<12>().map_err(DevError::Password)?;
             let text = format!("{}\n", tiebeam_proto::canonical::hex(&made));
             tiebeamd_store::durable::write_new(&self.password, text.as_bytes(), 0o600)
                 .map_err(DevError::Write)?;
         }
-        let mut init = child::program()?;
+        let mut init = node_process::tiebeamd_command()?;
         init.args(["init", "--cluster", "dev", "--name", &format!("n{FIRST_ID}")])
-            .args(["--node-id", &FIRST_ID.to_string(), "--listen", &asked.listen.to_string()])
+            .args(["--node-id", &FIRST_ID.to_string(), "--listen", &options.listen.to_string()])
             .arg("--data")
-            .arg(self.data_of(FIRST_ID))
+            .arg(self.data_folder(FIRST_ID))
             .arg("--admin-password-file")
             .arg(&self.password);
-        if self.make_node(init)? { Ok(FIRST_ID) } else { Err(DevError::Init) }
+        if self.run_setup_command(init)? { Ok(FIRST_ID) } else { Err(DevError::Init) }
     }
 
     /// Makes another node: a token from the cluster, and `tiebeamd join` with it.
-    fn join(&mut self, asked: &Dev, id: u32) -> Result<(), DevError> {
+    fn join(&mut self, options: &DevOptions, id: u32) -> Result<(), DevError> {
         let request = json!({"nid": id, "role": "voter"});
-        let made = self.exec("node_token", request)?;
+        let made = self.run_job("node_token", request)?;
         let token = made["token"].as_str().unwrap_or_default();
         // The pipe's buffer holds a whole token, so the write does not block.
-        let (input, mut output) = std::io::pipe().map_err(io("make a pipe"))?;
-        writeln!(output, "{token}").map_err(io("hand the token over"))?;
+        let (input, mut output) = std::io::pipe().map_err(io_error("make a pipe"))?;
+        writeln!(output, "{token}").map_err(io_error("hand the token over"))?;
         let master = self.nodes.first().map(|node| node.address.clone()).unwrap_or_default();
-        let mut join = child::program()?;
+        let mut join = node_process::tiebeamd_command()?;
         join.args(["join", "--name", &format!("n{id}"), "--node-id", &id.to_string()])
-            .args(["--listen", &address_of(asked, id)?.to_string()])
+            .args(["--listen", &node_address(options, id)?.to_string()])
             .args(["--master", &master, "--token", "-"])
             .arg("--data")
-            .arg(self.data_of(id))
+            .arg(self.data_folder(id))
             .stdin(input);
-        if self.make_node(join)? { Ok(()) } else { Err(DevError::Join(id)) }
+        if self.run_setup_command(join)? { Ok(()) } else { Err(DevError::Join(id)) }
     }
 
-    fn start(&mut self, id: u32, asked: &Dev) -> Result<(), DevError> {
-        let data = self.data_of(id);
+    fn start(&mut self, id: u32, options: &DevOptions) -> Result<(), DevError> {
+        let data = self.data_folder(id);
         Identity::read(&data).map_err(DevError::Identity)?;
         let settings = crate::local::settings::Settings::load(&data, std::iter::empty(), &[]);
         let address = match settings {
-            Ok(settings) => settings.advertised(),
-            Err(_) => address_of(asked, id)?.to_string(),
+            Ok(settings) => settings.advertised_address(),
+            Err(_) => node_address(options, id)?.to_string(),
         };
         let log = self.folder.path.join(format!("n{id}.log"));
-        self.nodes.push(Running::start(id, data, address, log, asked.console.as_deref())?);
+        self.nodes.push(NodeProcess::start(id, data, address, log, options.console.as_deref())?);
         Ok(())
     }
 
@@ -310,18 +310,18 @@ impl Cluster {
 
     /// The address of a node, for those who need one.
     fn url(&self) -> String {
-        self.nodes.first().map(Running::url).unwrap_or_default()
+        self.nodes.first().map(NodeProcess::url).unwrap_or_default()
     }
 
     /// The addresses of all nodes, for when the first one is down.
     fn urls(&self) -> String {
-        self.nodes.iter().map(Running::url).collect::<Vec<_>>().join(",")
+        self.nodes.iter().map(NodeProcess::url).collect::<Vec<_>>().join(",")
     }
 
     /// Runs a job as admin to its end: its output.
-    fn exec(&mut self, job: &str, params: Value) -> Result<Value, DevError> {
+    fn run_job(&mut self, job: &str, params: Value) -> Result<Value, DevError> {
         let addresses = self.nodes.iter().map(|node| node.address.clone()).collect();
-        let calls = Calls::new(addresses, &self.ca_file(), &self.password);
+        let calls = AdminClient::new(addresses, &self.ca_file(), &self.password);
         let calls = calls.map_err(DevError::Call)?;
         self.signals.unless_stopped(calls.exec(job, params))?.map_err(DevError::Call)
     }
@@ -348,7 +348,7 @@ impl Cluster {
         Ok(path)
     }
 
-    fn print_hints(&self, asked: &Dev, json_file: &Path) {
+    fn print_hints(&self, options: &DevOptions, json_file: &Path) {
         for node in &self.nodes {
             println!("node {}: {}  (pid {})", node.id, node.url(), node.child.id());
         }
@@ -356,12 +356,14 @@ impl Cluster {
         let (ca, password) = (ca.display(), self.password.display());
         println!("user: admin   password file: {password}   CA: {ca}");
         println!("described in {}", json_file.display());
-        if asked.exec.is_some() {
+        if options.exec.is_some() {
             return;
         }
         println!("console: {url}/console/   (the browser will not know the certificate)");
         println!("try:");
-        own_folder().iter().for_each(|own| println!("  export PATH=\"$PATH:{}\"", own.display()));
+        executable_folder()
+            .iter()
+            .for_each(|own| println!("  export PATH=\"$PATH:{}\"", own.display()));
         print!("  export TIEBEAM_URL={url} TIEBEAM_MEMBERS={} TIEBEAM_CA={ca}", self.urls());
         print!(" TIEBEAM_USER=admin");
         println!(" TIEBEAM_PASSWORD_FILE={password}");
@@ -402,12 +404,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_an_error_names_is_there() {
+    fn folder_is_kept_if_the_error_names_a_log() {
         let path = std::env::temp_dir().join(format!("tiebeam-kept-{}", std::process::id()));
         let ends_with = |error: DevError| {
             std::fs::create_dir_all(&path).expect("a folder");
-            let mut folder = Folder { path: path.clone(), temporary: true };
-            folder.keep_for(&error);
+            let mut folder = ClusterFolder { path: path.clone(), temporary: true };
+            folder.keep_if_not_ready(&error);
             drop(folder);
             path.exists()
         };
@@ -416,8 +418,8 @@ mod tests {
         std::fs::remove_dir_all(&path).expect("removed");
     }
 
-    fn asked(listen: &str) -> Dev {
-        Dev {
+    fn options(listen: &str) -> DevOptions {
+        DevOptions {
             console: None,
             nodes: None,
             data: None,
@@ -428,17 +430,20 @@ mod tests {
 
     #[test]
     fn a_temporary_folder_is_a_new_one() {
-        let made = || folder(&asked("127.0.0.1:20003")).expect("a folder");
+        let made = || create_folder(&options("127.0.0.1:20003")).expect("a folder");
         let (first, second) = (made(), made());
         assert_ne!(first.path, second.path);
     }
 
     #[test]
-    fn nodes_have_the_addresses_behind_the_first_one() {
-        let second = address_of(&asked("127.0.0.11:20003"), 12).expect("the next one");
+    fn nodes_get_consecutive_addresses() {
+        let second = node_address(&options("127.0.0.11:20003"), 12).expect("the next one");
         assert_eq!(second.to_string(), "127.0.0.12:20003");
-        assert!(address_of(&asked("127.255.255.255:20003"), 12).is_err());
-        assert!(address_of(&asked("[::1]:20003"), 12).is_err());
-        assert_eq!(address_of(&asked("[::1]:20003"), 11).expect("one").to_string(), "[::1]:20003");
+        assert!(node_address(&options("127.255.255.255:20003"), 12).is_err());
+        assert!(node_address(&options("[::1]:20003"), 12).is_err());
+        assert_eq!(
+            node_address(&options("[::1]:20003"), 11).expect("one").to_string(),
+            "[::1]:20003"
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! The errors that keep a node from running.
 
 use crate::background::certificates::serving::CertificatesError;
-use crate::local::hardening::{self, HygieneError};
+use crate::local::hardening::{self, HardeningError};
 use crate::local::identity::IdentityError;
 use crate::local::keys::KeyError;
 use crate::local::settings::SettingsError;
@@ -19,7 +19,7 @@ use tiebeamd_store::history::HistoryError;
 pub enum NodeError {
     /// The process or the folder is not as it must be.
     #[error("this node cannot start")]
-    Hygiene(#[source] HygieneError),
+    Hygiene(#[source] HardeningError),
     /// There is no identity.
     #[error(
         "{} is no node's data folder. Is its disk mounted? A member that lost its data: \
@@ -112,7 +112,8 @@ impl NodeError {
             cause.downcast_ref::<io::Error>().map(io::Error::kind)
                 == Some(io::ErrorKind::PermissionDenied)
         });
-        let Some((file, owner)) = is_denied.then(|| hardening::foreign_file(data)).flatten() else {
+        let Some((file, owner)) = is_denied.then(|| hardening::find_foreign_file(data)).flatten()
+        else {
             return self;
         };
         let owner = user_name(Uid::from_raw(owner));
@@ -133,7 +134,7 @@ impl NodeError {
                     | RecoveryError::LogLost { .. }
                     | RecoveryError::SnapshotLost { .. }
             ),
-            NodeError::Replica(ReplicaError::State(error)) => !error.is_newer(),
+            NodeError::Replica(ReplicaError::State(error)) => !error.needs_newer_version(),
             _ => false,
         }
     }

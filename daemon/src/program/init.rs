@@ -1,14 +1,14 @@
 //! `tiebeamd init`: a one-node cluster in an empty data folder.
 
-use crate::auth::password::{PasswordError, Passwords};
-use crate::local::ca::{self, Authority, CaError};
+use crate::auth::password::{PasswordError, PasswordService};
+use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::clock::wall_now;
-use crate::local::disk::{DataDisk, SystemRng};
 use crate::local::disk_space::DiskSpace;
 use crate::local::hardening;
 use crate::local::identity::{self, Identity, IdentityError};
-use crate::local::keys::cluster::random;
-use crate::local::keys::{KeyError, Keys};
+use crate::local::keys::cluster_key::random_bytes;
+use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::secret::Secret;
 use crate::local::settings::{self, Settings};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use tiebeam_replica::recovery::{self, RecoveryError};
 use tiebeamd_store::durable::{self, DurableError};
 
 #[derive(Clone, Debug)]
-pub struct Init {
+pub struct InitOptions {
     /// The data folder.
     pub data: PathBuf,
     /// The node's id.
@@ -47,7 +47,7 @@ pub enum InitError {
     Folder(PathBuf, #[source] std::io::Error),
     /// A name does not fit.
     #[error("{0}")]
-    Name(String),
+    Argument(String),
     /// The password file cannot be read.
     #[error("cannot read the password file {}", .0.display())]
     PasswordFile(PathBuf, #[source] std::io::Error),
@@ -88,76 +88,76 @@ const SOCKET_BYTES_MAX: usize = 107;
 ///
 /// # Errors
 /// See [`InitError`]; what was begun is left in the folder, which a second `init` refuses.
-pub async fn init(asked: &Init) -> Result<InitReport, InitError> {
-    check_names(asked)?;
-    let (password, made) = password(asked)?;
-    let passwords = Passwords::new().map_err(InitError::Password)?;
+pub async fn init(options: &InitOptions) -> Result<InitReport, InitError> {
+    validate_options(options)?;
+    let (password, generated) = admin_password(options)?;
+    let passwords = PasswordService::new().map_err(InitError::Password)?;
     let hash = passwords.hash(Arc::new(password)).await.map_err(InitError::Password)?;
-    check_empty(&asked.data)?;
-    durable::make_folder(&asked.data, 0o700).map_err(InitError::Write)?;
+    check_empty(&options.data)?;
+    durable::make_folder(&options.data, 0o700).map_err(InitError::Write)?;
     let settings = Settings {
-        listen: asked.listen,
-        advertise: asked.advertise.clone(),
+        listen: options.listen,
+        advertise: options.advertise.clone(),
         ..Settings::default()
     };
-    let keys = Keys::create(&asked.data).map_err(InitError::Keys)?;
-    let cluster_id = hex(&random::<8>().map_err(InitError::Keys)?);
+    let keys = NodeKeys::create(&options.data).map_err(InitError::Keys)?;
+    let cluster_id = hex(&random_bytes::<8>().map_err(InitError::Keys)?);
     let identity = Identity {
         format: identity::FORMAT,
         cluster_id: cluster_id.clone(),
-        node_id: asked.node_id,
+        node_id: options.node_id,
         incarnation: 1,
-        name: asked.name.clone(),
+        name: options.name.clone(),
     };
-    certificates(asked, &keys, &identity, &settings)?;
+    create_certificates(options, &keys, &identity, &settings)?;
     let state = State::genesis(&Genesis {
         cluster_id,
-        cluster_name: asked.cluster.clone(),
-        node: (asked.node_id, asked.name.clone(), settings.advertised()),
+        cluster_name: options.cluster.clone(),
+        node: (options.node_id, options.name.clone(), settings.advertised_address()),
         raft_id: identity.raft_id(),
         key_hash: ca::key_hash(&keys.node_key).map_err(InitError::Certificates)?,
         admin_hash: hash,
         wall: wall_now(),
     })
     .map_err(InitError::Genesis)?;
-    write_snapshot(&asked.data, &identity, &state)?;
-    let text = settings::template::file_text(&settings);
-    durable::write_new(&asked.data.join(settings::FILE), text.as_bytes(), 0o600)
+    write_snapshot(&options.data, &identity, &state)?;
+    let text = settings::template::render_file(&settings);
+    durable::write_new(&options.data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(InitError::Write)?;
     // The room is not needed yet: if there is none, the node says so when it runs.
-    DiskSpace::new(&asked.data).measure(&settings.disk);
+    DiskSpace::new(&options.data).measure(&settings.disk);
     // The identity comes last: a folder without one is no node.
-    identity.write_once(&asked.data).map_err(InitError::Identity)?;
-    let ca_file = asked.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
-    Ok(InitReport { password: made, ca_file })
+    identity.write_once(&options.data).map_err(InitError::Identity)?;
+    let ca_file = options.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
+    Ok(InitReport { password: generated, ca_file })
 }
 
 /// Checks what names a new node.
-pub(crate) fn check_names(asked: &Init) -> Result<(), InitError> {
-    let name = |text: &str| Err(InitError::Name(text.to_owned()));
-    if asked.node_id == 0 || asked.node_id > 0xffff {
+pub(crate) fn validate_options(options: &InitOptions) -> Result<(), InitError> {
+    let name = |text: &str| Err(InitError::Argument(text.to_owned()));
+    if options.node_id == 0 || options.node_id > 0xffff {
         return name("--node-id must be from 1 to 65535");
     }
-    if !identity::is_node_name(&asked.name) {
+    if !identity::is_node_name(&options.name) {
         return name("--name must have 1 to 63 letters, digits, dots or dashes");
     }
-    let cluster = &asked.cluster;
+    let cluster = &options.cluster;
     if cluster.is_empty() || cluster.len() > 64 || cluster.chars().any(char::is_control) {
         return name("--cluster must be a name of 1 to 64 bytes");
     }
-    if asked.listen.ip().is_unspecified() && asked.advertise.is_none() {
+    if options.listen.ip().is_unspecified() && options.advertise.is_none() {
         return name("--advertise HOST:PORT is needed when --listen is every address");
     }
     // Validate the address now, because it goes into State and the certificate before the settings
     // are checked.
-    if asked.advertise.as_deref().is_some_and(|text| settings::host_and_port(text).is_none()) {
+    if options.advertise.as_deref().is_some_and(|text| settings::host_and_port(text).is_none()) {
         return name("--advertise must be HOST:PORT");
     }
-    let socket = std::path::absolute(&asked.data).unwrap_or_else(|_| asked.data.clone());
+    let socket = std::path::absolute(&options.data).unwrap_or_else(|_| options.data.clone());
     if socket.join(crate::program::run::SOCKET).as_os_str().len() > SOCKET_BYTES_MAX {
         return name("--data must be a shorter path: a socket in it has 107 bytes at most");
     }
-    if asked.listen.port() == 0 {
+    if options.listen.port() == 0 {
         return name("--listen must have a port");
     }
     Ok(())
@@ -165,7 +165,7 @@ pub(crate) fn check_names(asked: &Init) -> Result<(), InitError> {
 
 /// Checks that nothing is in a folder, or that there is none.
 pub(crate) fn check_empty(data: &Path) -> Result<(), InitError> {
-    match hardening::is_unused(data) {
+    match hardening::is_empty_dir(data) {
         Ok(true) => Ok(()),
         Ok(false) => Err(InitError::NotEmpty(data.to_owned())),
         Err(error) => Err(InitError::Folder(data.to_owned(), error)),
@@ -173,20 +173,22 @@ pub(crate) fn check_empty(data: &Path) -> Result<(), InitError> {
 }
 
 /// The password of admin, and the same again if it was made here.
-fn password(asked: &Init) -> Result<(Secret<String>, Option<Secret<String>>), InitError> {
-    if let Some(file) = &asked.admin_password_file {
+fn admin_password(
+    options: &InitOptions,
+) -> Result<(Secret<String>, Option<Secret<String>>), InitError> {
+    if let Some(file) = &options.admin_password_file {
         let text = std::fs::read_to_string(file)
             .map_err(|error| InitError::PasswordFile(file.clone(), error))?;
         let line = text.lines().next().unwrap_or_default().to_owned();
         return Ok((Secret::new(line), None));
     }
-    let made = hex(&random::<12>().map_err(InitError::Keys)?);
+    let made = hex(&random_bytes::<12>().map_err(InitError::Keys)?);
     Ok((Secret::new(made.clone()), Some(Secret::new(made))))
 }
 
-fn certificates(
-    asked: &Init,
-    keys: &Keys,
+fn create_certificates(
+    options: &InitOptions,
+    keys: &NodeKeys,
     identity: &Identity,
     settings: &Settings,
 ) -> Result<(), InitError> {
@@ -194,16 +196,20 @@ fn certificates(
     let failed = InitError::Certificates;
     let ca_key = keys.ca_key.as_ref().expect("a new cluster's keys have the authority's");
     let ca = ca::create_authority(&identity.cluster_id, ca_key, now).map_err(failed)?;
-    let authority = Authority::new(&ca, ca_key).map_err(failed)?;
+    let authority = CertificateAuthority::new(&ca, ca_key).map_err(failed)?;
     let public = ca::public_key(&keys.node_key).map_err(failed)?;
     let node = authority.issue_node(&public, identity, &settings.hosts(), now).map_err(failed)?;
-    ca::write_certificate(&asked.data, ca::CA_CERTIFICATE, &ca).map_err(failed)?;
-    ca::write_certificate(&asked.data, ca::NODE_CERTIFICATE, &node).map_err(failed)
+    ca::write_certificate(&options.data, ca::CA_CERTIFICATE, &ca).map_err(failed)?;
+    ca::write_certificate(&options.data, ca::NODE_CERTIFICATE, &node).map_err(failed)
 }
 
 fn write_snapshot(data: &Path, identity: &Identity, state: &State) -> Result<(), InitError> {
     let meta = recovery::first_snapshot(identity.raft_id());
-    assert_eq!((meta.mark.index, meta.mark.term), GENESIS, "State begins where the log does");
+    assert_eq!(
+        (meta.position.index, meta.position.term),
+        GENESIS,
+        "State begins where the log does"
+    );
     let body = tiebeam_core::snapshot::encode(state);
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, LogSettings::default(), rng, meta, &body).map_err(InitError::Replica)
@@ -214,8 +220,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_no_node_can_have_makes_no_cluster() {
-        let asked = |listen: &str, advertise: Option<&str>| Init {
+    fn invalid_addresses_are_rejected() {
+        let options = |listen: &str, advertise: Option<&str>| InitOptions {
             data: PathBuf::new(),
             node_id: 11,
             name: "n11".to_owned(),
@@ -224,7 +230,7 @@ mod tests {
             cluster: "prod".to_owned(),
             admin_password_file: None,
         };
-        let fits = |listen, advertise| check_names(&asked(listen, advertise)).is_ok();
+        let fits = |listen, advertise| validate_options(&options(listen, advertise)).is_ok();
         assert!(fits("127.0.0.1:20003", None));
         assert!(fits("0.0.0.0:20003", Some("db1:20003")));
         assert!(!fits("0.0.0.0:20003", None));

@@ -5,15 +5,15 @@
 //! not there, or not known to be committed is an error that says so. A running daemon may write to
 //! the folder meanwhile; then something may be gone between two looks, and the caller looks again.
 
-use crate::local::disk::DataDisk;
+use crate::local::raft_disk::DataDisk;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use tiebeam_core::State;
 use tiebeam_core::effect::Effect;
 use tiebeam_core::member::MemberRole;
 use tiebeam_core::proposal::{DecodeError, Proposal};
-use tiebeam_core::state::Chain;
 use tiebeam_core::state::FEATURE_LEVEL;
+use tiebeam_core::state::HistoryChain;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 use tiebeam_replica::log::{self, Damage, LogError, Recovered};
@@ -123,12 +123,12 @@ pub struct OfflineState {
 
 /// State at an index, and what led there.
 #[derive(Debug)]
-pub struct Replayed {
+pub struct ReplayedState {
     /// State.
     pub state: State,
     /// The history's head in the snapshot from which replay began. Records up to there were durable
     /// before that snapshot.
-    pub from: Chain,
+    pub from: HistoryChain,
     /// The records that came after that, in their order.
     pub records: Vec<Archived>,
 }
@@ -143,8 +143,8 @@ impl OfflineState {
         // The snapshots first: of a running node the log reaches back to those that were there.
         let loaded =
             snapshot::load(&mut disk, SNAPSHOT_FOLDER).map_err(OfflineStateError::Snapshots)?;
-        let snapshots =
-            snapshot::indices(&mut disk, SNAPSHOT_FOLDER).map_err(OfflineStateError::Snapshots)?;
+        let snapshots = snapshot::list_indices(&mut disk, SNAPSHOT_FOLDER)
+            .map_err(OfflineStateError::Snapshots)?;
         let (mut log, damage) = log::read(&mut disk, LOG_FOLDER).map_err(OfflineStateError::Log)?;
         if let Some(damage) = damage {
             return Err(OfflineStateError::Damaged(damage));
@@ -154,11 +154,11 @@ impl OfflineState {
         }
         let floor = log.floor.index;
         let newest = loaded.snapshot.ok_or(OfflineStateError::NoSnapshot { floor })?;
-        let mark = newest.meta.mark;
-        if mark.index >= floor && !has(&log, mark) {
+        let position = newest.meta.position;
+        if position.index >= floor && !has_position(&log, position) {
             // The snapshot came from a leader, and the next start resets the log to it.
-            log.hard_state.commit = mark.index;
-            log = Recovered { floor: mark, entries: Vec::new(), ..log };
+            log.hard_state.commit = position.index;
+            log = Recovered { floor: position, entries: Vec::new(), ..log };
         }
         Ok(OfflineState { disk, newest, snapshots, log })
     }
@@ -170,7 +170,7 @@ impl OfflineState {
 
     /// Index of the newest whole snapshot.
     pub fn newest_snapshot(&self) -> u64 {
-        self.newest.meta.mark.index
+        self.newest.meta.position.index
     }
 
     /// The cluster's name, as that snapshot has it.
@@ -178,18 +178,18 @@ impl OfflineState {
     /// # Errors
     /// The snapshot is no State.
     pub fn cluster_name(&self) -> Result<String, OfflineStateError> {
-        self.begin_with(&self.newest).map(|replayed| replayed.state.cluster.name)
+        self.decode_snapshot(&self.newest).map(|replayed| replayed.state.cluster.name)
     }
 
     /// Index of the last entry.
-    pub fn last(&self) -> u64 {
+    pub fn last_index(&self) -> u64 {
         self.log.last().index
     }
 
     /// The highest index that the files prove committed. A snapshot only ever covers committed
     /// entries.
     pub fn known_committed(&self) -> u64 {
-        self.newest.meta.mark.index.max(self.log.hard_state.commit)
+        self.newest.meta.position.index.max(self.log.hard_state.commit)
     }
 
     /// State at exactly this index, which must be known to be committed.
@@ -197,16 +197,16 @@ impl OfflineState {
     /// # Errors
     /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or what is wrong with
     /// the folder.
-    pub fn committed_at(&self, index: u64, own: u64) -> Result<Replayed, OfflineStateError> {
+    pub fn committed_at(&self, index: u64, own: u64) -> Result<ReplayedState, OfflineStateError> {
         if index <= self.known_committed() {
-            return self.at(index);
+            return self.replay_to(index);
         }
         let newest = self.newest_committed(own)?.state.applied;
         if index > newest {
-            let last = self.last();
+            let last = self.last_index();
             return Err(OfflineStateError::NotCommitted { wanted: index, known: newest, last });
         }
-        self.at(index)
+        self.replay_to(index)
     }
 
     /// State at the newest index that is certainly committed. `own` is this node's raft id: where
@@ -214,14 +214,14 @@ impl OfflineState {
     ///
     /// # Errors
     /// What is wrong with the folder.
-    pub fn newest_committed(&self, own: u64) -> Result<Replayed, OfflineStateError> {
-        let mut replayed = self.at(self.known_committed())?;
-        for entry in self.behind(replayed.state.applied) {
+    pub fn newest_committed(&self, own: u64) -> Result<ReplayedState, OfflineStateError> {
+        let mut replayed = self.replay_to(self.known_committed())?;
+        for entry in self.entries_after(replayed.state.applied) {
             let alone = replayed.state.voters().all(|(_, member)| member.raft_id == own);
             if !alone || replayed.state.voters().next().is_none() {
                 break;
             }
-            replayed.step(entry)?;
+            replayed.apply_entry(entry)?;
         }
         Ok(replayed)
     }
@@ -230,34 +230,34 @@ impl OfflineState {
     ///
     /// # Errors
     /// What is wrong with the folder.
-    pub fn everything(&self) -> Result<Replayed, OfflineStateError> {
-        self.at(self.last())
+    pub fn replay_all(&self) -> Result<ReplayedState, OfflineStateError> {
+        self.replay_to(self.last_index())
     }
 
-    fn at(&self, index: u64) -> Result<Replayed, OfflineStateError> {
+    fn replay_to(&self, index: u64) -> Result<ReplayedState, OfflineStateError> {
         let mut replayed = self.snapshot_below(index)?;
         let (oldest, floor) = (replayed.state.applied, self.log.floor.index);
         if oldest < index && oldest < floor {
             return Err(OfflineStateError::TooOld { wanted: index, oldest, floor });
         }
-        for entry in self.behind(oldest).iter().take_while(|entry| entry.index <= index) {
-            replayed.step(entry)?;
+        for entry in self.entries_after(oldest).iter().take_while(|entry| entry.index <= index) {
+            replayed.apply_entry(entry)?;
         }
         if replayed.state.applied < index {
-            let (known, last) = (replayed.state.applied, self.last());
+            let (known, last) = (replayed.state.applied, self.last_index());
             return Err(OfflineStateError::NotCommitted { wanted: index, known, last });
         }
         Ok(replayed)
     }
 
     /// The newest whole snapshot at or below an index, if the log reaches back to it.
-    fn snapshot_below(&self, index: u64) -> Result<Replayed, OfflineStateError> {
+    fn snapshot_below(&self, index: u64) -> Result<ReplayedState, OfflineStateError> {
         let mut disk = self.disk.clone();
         let floor = self.log.floor.index;
-        let newest = self.newest.meta.mark.index;
+        let newest = self.newest.meta.position.index;
         let mut oldest = newest;
         if oldest <= index {
-            return self.begin_with(&self.newest);
+            return self.decode_snapshot(&self.newest);
         }
         for at in self.snapshots.iter().rev().copied().filter(|at| *at < newest) {
             let found = match snapshot::read(&mut disk, &snapshot_path(SNAPSHOT_FOLDER, at)) {
@@ -267,41 +267,41 @@ impl OfflineState {
             };
             oldest = at;
             if at <= index {
-                return self.begin_with(&found);
+                return self.decode_snapshot(&found);
             }
         }
         Err(OfflineStateError::TooOld { wanted: index, oldest, floor })
     }
 
-    fn begin_with(&self, snapshot: &Snapshot) -> Result<Replayed, OfflineStateError> {
-        let index = snapshot.meta.mark.index;
+    fn decode_snapshot(&self, snapshot: &Snapshot) -> Result<ReplayedState, OfflineStateError> {
+        let index = snapshot.meta.position.index;
         let state = tiebeam_core::snapshot::decode(&snapshot.body)
             .map_err(|source| OfflineStateError::State { index, source })?;
-        Ok(Replayed { from: state.chain, state, records: Vec::new() })
+        Ok(ReplayedState { from: state.chain, state, records: Vec::new() })
     }
 
     /// The log's entries behind an index.
-    fn behind(&self, index: u64) -> &[Entry] {
+    fn entries_after(&self, index: u64) -> &[Entry] {
         let after = self.log.entries.partition_point(|entry| entry.index <= index);
         self.log.entries.get(after..).unwrap_or_default()
     }
 }
 
 /// Whether the log has this position.
-fn has(log: &Recovered, mark: LogPosition) -> bool {
-    match mark.index.checked_sub(log.floor.index) {
+fn has_position(log: &Recovered, position: LogPosition) -> bool {
+    match position.index.checked_sub(log.floor.index) {
         None => false,
-        Some(0) => mark == log.floor,
+        Some(0) => position == log.floor,
         Some(nth) => {
             let nth = usize::try_from(nth - 1).unwrap_or(usize::MAX);
-            log.entries.get(nth).is_some_and(|entry| entry.mark() == mark)
+            log.entries.get(nth).is_some_and(|entry| entry.position() == position)
         }
     }
 }
 
-impl Replayed {
+impl ReplayedState {
     /// Applies the next entry.
-    fn step(&mut self, entry: &Entry) -> Result<(), OfflineStateError> {
+    fn apply_entry(&mut self, entry: &Entry) -> Result<(), OfflineStateError> {
         let Entry { index, term, .. } = *entry;
         let decoded = |bytes: &[u8]| {
             Proposal::decode(bytes).map_err(|source| OfflineStateError::Entry { index, source })
@@ -312,13 +312,13 @@ impl Replayed {
             EntryKind::Conf => {
                 let (change, context) = decode_change(&entry.payload)
                     .map_err(|source| OfflineStateError::Change { index, source })?;
-                (Some(role(change)), Some(decoded(&context)?))
+                (Some(role_after(change)), Some(decoded(&context)?))
             }
         };
         let state = &mut self.state;
         // Apply asserts hard. Here that is a finding about the folder, and it has a name.
         let effects = catch_unwind(AssertUnwindSafe(|| match role {
-            Some(role) => state.apply_conf(index, term, role, proposal.as_ref()).1,
+            Some(role) => state.apply_conf_change(index, term, role, proposal.as_ref()).1,
             None => state.apply(index, term, proposal.as_ref()).1,
         }));
         let effects = effects.map_err(|_| OfflineStateError::Panicked { index })?;
@@ -340,30 +340,30 @@ impl Replayed {
 }
 
 /// The raft id and the role after a conf change.
-fn role(change: Change) -> (u64, MemberRole) {
+fn role_after(change: Change) -> (u64, MemberRole) {
     match change {
         Change::AddVoter(id) => (id, MemberRole::Voter),
         Change::AddLearner(id) => (id, MemberRole::Learner),
-        Change::Remove(id) => (id, MemberRole::Gone),
+        Change::Remove(id) => (id, MemberRole::Removed),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::recover::fixture::{append, node, proposal, take_snapshot};
+    use crate::program::recover::fixture::{append, proposal, single_node_folder, take_snapshot};
 
     #[tokio::test]
     async fn state_is_the_same_from_whichever_snapshot_it_is_replayed() {
-        let folder = node().await;
+        let folder = single_node_folder().await;
         let data = folder.path();
         let own = 11 << 16 | 1;
-        let first = OfflineState::read(data).unwrap().everything().unwrap().state;
+        let first = OfflineState::read(data).unwrap().replay_all().unwrap().state;
         let entries = |from: u64| (from..from + 4).map(|n| proposal(&first, n).encode()).collect();
         append(data, entries(100), 3);
         let before = OfflineState::read(data).unwrap();
         // It is the only voter: what is in its log is committed.
-        assert_eq!((before.known_committed(), before.last()), (3, 5));
+        assert_eq!((before.known_committed(), before.last_index()), (3, 5));
         let digests: Vec<_> =
             (1..=5).map(|at| before.committed_at(at, own).unwrap().state.digest()).collect();
         let beyond = before.committed_at(6, own).unwrap_err();

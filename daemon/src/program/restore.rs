@@ -8,14 +8,14 @@
 
 use crate::local::ca::{self, CaError};
 use crate::local::clock::wall_now;
-use crate::local::disk::{DataDisk, SystemRng};
 use crate::local::disk_space::DiskSpace;
 use crate::local::identity::{self, Identity, IdentityError};
-use crate::local::keys::{ClusterKeys, KeyError, Keys};
+use crate::local::keys::{ClusterKeys, KeyError, NodeKeys};
+use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::settings::{self, Settings};
-use crate::program::backup::file::{self, CheckedBackup, FileError};
-use crate::program::backup::sealed_keys::{self, OpenedKeys, SealedKeysError};
-use crate::program::init::{Init, InitError, check_empty, check_names};
+use crate::program::backup::file::{self, BackupFileError, VerifiedBackup};
+use crate::program::backup::sealed_keys::{self, DecryptedKeys, SealedKeysError};
+use crate::program::init::{InitError, InitOptions, check_empty, validate_options};
 use crate::program::recover::confirm::os_user;
 use crate::program::recover::write_certificates;
 use serde_json::{Map, json};
@@ -25,7 +25,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::incarnate::{Cause, Incarnation};
+use tiebeam_core::apply::incarnation::{Incarnation, IncarnationCause};
 use tiebeam_core::member::RaftId;
 use tiebeam_core::snapshot::SnapshotError as StateError;
 use tiebeam_core::tree::TreeError;
@@ -40,7 +40,7 @@ use tiebeamd_store::durable::{self, DurableError};
 use tiebeamd_store::history::{HistoryError, HistoryOptions, HistoryThread, verify_segments};
 
 #[derive(Clone, Debug)]
-pub struct Restore {
+pub struct RestoreOptions {
     /// The backup.
     pub from: PathBuf,
     /// The data folder; must be empty or not exist.
@@ -68,7 +68,7 @@ pub enum RestoreError {
     Node(#[source] InitError),
     /// The backup cannot be read.
     #[error("the backup cannot be used")]
-    File(#[source] FileError),
+    File(#[source] BackupFileError),
     /// The backup has no keys.
     #[error(
         "there are no keys in this backup: it was made without a passphrase. The secrets in its \
@@ -92,13 +92,13 @@ pub enum RestoreError {
     Certificates(#[source] CaError),
     /// A part that must be there is not.
     #[error("the backup has no part {0}")]
-    NoPart(&'static str),
+    MissingEntry(&'static str),
     /// State cannot be read.
     #[error("the State in the backup cannot be read")]
     State(#[source] StateError),
     /// The backup's entries belong to different log indexes.
     #[error("the parts of the backup do not fit each other: {0}")]
-    Unfit(&'static str),
+    Inconsistent(&'static str),
     /// The node id was used up.
     #[error("node id {0} has joined 65535 times: take another one")]
     UsedUp(u32),
@@ -125,15 +125,15 @@ pub enum RestoreError {
     Identity(#[source] IdentityError),
 }
 
-impl From<FileError> for RestoreError {
-    fn from(error: FileError) -> RestoreError {
+impl From<BackupFileError> for RestoreError {
+    fn from(error: BackupFileError) -> RestoreError {
         RestoreError::File(error)
     }
 }
 
 #[derive(Debug)]
-pub struct Restored {
-    pub manifest: file::Manifest,
+pub struct RestoreReport {
+    pub manifest: file::BackupManifest,
     /// Its digest.
     pub digest: String,
     /// The first State of the new incarnation.
@@ -148,66 +148,69 @@ pub struct Restored {
 ///
 /// # Errors
 /// See [`RestoreError`]; what was begun is left in the folder, which a second run refuses.
-pub fn restore(asked: &Restore) -> Result<Restored, RestoreError> {
-    let backup = CheckedBackup::open(&asked.from)?;
-    check_node(asked, &backup)?;
-    let opened = open_keys(asked, &backup)?;
-    let body = backup.part(file::STATE)?.ok_or(RestoreError::NoPart(file::STATE))?;
+pub fn restore(options: &RestoreOptions) -> Result<RestoreReport, RestoreError> {
+    let backup = VerifiedBackup::open(&options.from)?;
+    validate_restore_options(options, &backup)?;
+    let opened = open_keys(options, &backup)?;
+    let body = backup.read_entry(file::STATE)?.ok_or(RestoreError::MissingEntry(file::STATE))?;
     let mut state = tiebeam_core::snapshot::decode(&body).map_err(RestoreError::State)?;
     drop(body);
-    let records = check_parts(&backup, &state)?;
-    let raft_id = state.next_raft_id(asked.node_id);
+    let records = verify_tail_records(&backup, &state)?;
+    let raft_id = state.next_raft_id(options.node_id);
     if RaftId(raft_id).incarnation() == u16::MAX {
-        return Err(RestoreError::UsedUp(asked.node_id));
+        return Err(RestoreError::UsedUp(options.node_id));
     }
-    let data = &asked.data;
+    let data = &options.data;
     durable::make_folder(data, 0o700).map_err(RestoreError::Write)?;
     let identity = Identity {
         format: identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
-        node_id: asked.node_id,
+        node_id: options.node_id,
         incarnation: u32::from(RaftId(raft_id).incarnation()),
-        name: asked.name.clone(),
+        name: options.name.clone(),
     };
     let settings = Settings {
-        listen: asked.listen,
-        advertise: asked.advertise.clone(),
+        listen: options.listen,
+        advertise: options.advertise.clone(),
         ..Settings::default()
     };
     let (keys, new_ca) = make_keys(data, &backup, opened, (&identity, &settings))?;
     unpack(data, &backup)?;
-    let new = incarnation_of(asked, &backup, &state, (&keys, &settings))?;
-    let from = head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
-    let made = state.begin_incarnation(&new).map_err(RestoreError::Config)?;
-    write_history(data, from, records.into_iter().chain(made), &state)?;
-    let mark = LogPosition { index: state.applied, term: state.term };
-    let meta = SnapshotMeta { mark, membership: Membership::of_voters([identity.raft_id()]) };
+    let new = new_incarnation(options, &backup, &state, (&keys, &settings))?;
+    let from = parse_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
+    let new_records = state.begin_incarnation(&new).map_err(RestoreError::Config)?;
+    write_history(data, from, records.into_iter().chain(new_records), &state)?;
+    let position = LogPosition { index: state.applied, term: state.term };
+    let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::snapshot::encode(&state);
     let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
     recovery::bootstrap(disk, LogSettings::default(), rng, meta, &body)
         .map_err(RestoreError::Replica)?;
-    let text = settings::template::file_text(&settings);
+    let text = settings::template::render_file(&settings);
     durable::write_new(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(RestoreError::Write)?;
     // As with `init`: if there is no room to set aside, the node says so when it runs.
     DiskSpace::new(data).measure(&settings.disk);
     identity.write_once(data).map_err(RestoreError::Identity)?;
     let ca_file = data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
-    let CheckedBackup { manifest, digest, .. } = backup;
-    Ok(Restored { manifest, digest, state, new_ca, ca_file })
+    let VerifiedBackup { manifest, digest, .. } = backup;
+    Ok(RestoreReport { manifest, digest, state, new_ca, ca_file })
 }
 
-fn check_node(asked: &Restore, backup: &CheckedBackup) -> Result<(), RestoreError> {
-    let as_init = Init {
-        data: asked.data.clone(),
-        node_id: asked.node_id,
-        name: asked.name.clone(),
-        listen: asked.listen,
-        advertise: asked.advertise.clone(),
+fn validate_restore_options(
+    options: &RestoreOptions,
+    backup: &VerifiedBackup,
+) -> Result<(), RestoreError> {
+    let as_init = InitOptions {
+        data: options.data.clone(),
+        node_id: options.node_id,
+        name: options.name.clone(),
+        listen: options.listen,
+        advertise: options.advertise.clone(),
         cluster: backup.manifest.cluster.clone(),
         admin_password_file: None,
     };
-    let checked = check_names(&as_init).and_then(|()| check_empty(&asked.data));
+    let checked = validate_options(&as_init).and_then(|()| check_empty(&options.data));
     checked.map_err(|error| match error {
         InitError::NotEmpty(folder) => RestoreError::NotEmpty(folder),
         other => RestoreError::Node(other),
@@ -215,73 +218,82 @@ fn check_node(asked: &Restore, backup: &CheckedBackup) -> Result<(), RestoreErro
 }
 
 /// The cluster's keys; `None` if it goes on without.
-fn open_keys(asked: &Restore, backup: &CheckedBackup) -> Result<Option<OpenedKeys>, RestoreError> {
-    if asked.without_secrets {
+fn open_keys(
+    options: &RestoreOptions,
+    backup: &VerifiedBackup,
+) -> Result<Option<DecryptedKeys>, RestoreError> {
+    if options.without_secrets {
         return Ok(None);
     }
-    let sealed = backup.part(file::KEYS)?.ok_or(RestoreError::NoKeys)?;
-    let file = asked.passphrase_file.as_ref().ok_or(RestoreError::NoPassphrase)?;
-    let passphrase = sealed_keys::passphrase(file).map_err(RestoreError::Open)?;
+    let sealed = backup.read_entry(file::KEYS)?.ok_or(RestoreError::NoKeys)?;
+    let file = options.passphrase_file.as_ref().ok_or(RestoreError::NoPassphrase)?;
+    let passphrase = sealed_keys::read_passphrase(file).map_err(RestoreError::Open)?;
     sealed_keys::open(&sealed, &passphrase).map(Some).map_err(RestoreError::Open)
 }
 
 /// Compares State with the manifest, and gives the records behind the segments, linked to the
 /// newest one there: they lead to State's own head, or the backup is not of one index.
-fn check_parts(backup: &CheckedBackup, state: &State) -> Result<Vec<Archived>, RestoreError> {
+fn verify_tail_records(
+    backup: &VerifiedBackup,
+    state: &State,
+) -> Result<Vec<Archived>, RestoreError> {
     let manifest = &backup.manifest;
-    let says = (manifest.index, manifest.revision, manifest.chain_index);
-    if says != (state.applied, state.revision, state.chain.index) {
-        return Err(RestoreError::Unfit("State is of another index than the manifest"));
+    let expected = (manifest.index, manifest.revision, manifest.chain_index);
+    if expected != (state.applied, state.revision, state.chain.index) {
+        return Err(RestoreError::Inconsistent("State is of another index than the manifest"));
     }
-    let mut at = head(&manifest.segments_head, manifest.segments_to)?;
-    let lines = backup.part(file::RECORDS)?.ok_or(RestoreError::NoPart(file::RECORDS))?;
+    let mut at = parse_head(&manifest.segments_head, manifest.segments_to)?;
+    let lines =
+        backup.read_entry(file::RECORDS)?.ok_or(RestoreError::MissingEntry(file::RECORDS))?;
     let records: Vec<Archived> = lines
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
         .map(|line| Archived { link: at.extend(line), canonical: line.into() })
         .collect();
     if at != (Head { index: state.chain.index, hash: state.chain.head }) {
-        return Err(RestoreError::Unfit("the history does not lead to State's newest record"));
+        return Err(RestoreError::Inconsistent(
+            "the history does not lead to State's newest record",
+        ));
     }
     Ok(records)
 }
 
-fn head(hash: &str, index: u64) -> Result<Head, RestoreError> {
-    let hash = chain::from_text(hash).ok_or(RestoreError::Unfit("a hash is none"))?;
+fn parse_head(hash: &str, index: u64) -> Result<Head, RestoreError> {
+    let hash = chain::from_text(hash).ok_or(RestoreError::Inconsistent("a hash is none"))?;
     Ok(Head { index, hash })
 }
 
 /// Writes keys and certificates; says whether the CA is a new one.
 fn make_keys(
     data: &Path,
-    backup: &CheckedBackup,
-    opened: Option<OpenedKeys>,
+    backup: &VerifiedBackup,
+    opened: Option<DecryptedKeys>,
     node: (&Identity, &Settings),
-) -> Result<(Keys, bool), RestoreError> {
+) -> Result<(NodeKeys, bool), RestoreError> {
     let (cluster, ca_key) = match opened {
         Some(opened) => (opened.cluster, opened.ca_key),
         None => (ClusterKeys::generate().map_err(RestoreError::Keys)?, None),
     };
-    let certificate = backup.part(file::CA)?.ok_or(RestoreError::NoPart(file::CA))?;
+    let certificate = backup.read_entry(file::CA)?.ok_or(RestoreError::MissingEntry(file::CA))?;
     let certificate = String::from_utf8_lossy(&certificate).into_owned();
-    let ca_key = ca_key.filter(|key| ca::is_key_of(key, &certificate));
+    let ca_key = ca_key.filter(|key| ca::key_matches_cert(key, &certificate));
     let new_ca = ca_key.is_none();
-    let keys = Keys::adopt(data, cluster, ca_key).map_err(RestoreError::Keys)?;
+    let keys = NodeKeys::create_with(data, cluster, ca_key).map_err(RestoreError::Keys)?;
     if !new_ca {
         ca::write_certificate(data, ca::CA_CERTIFICATE, &certificate)
             .map_err(RestoreError::Certificates)?;
     }
-    let ca_key = keys.authority_key().ok_or(RestoreError::NoKeys)?;
+    let ca_key = keys.ca_private_key().ok_or(RestoreError::NoKeys)?;
     write_certificates(data, &keys, ca_key, node, new_ca).map_err(RestoreError::Certificates)?;
     Ok((keys, new_ca))
 }
 
 /// Puts the files of the history and the outputs of commands into their places.
-fn unpack(data: &Path, backup: &CheckedBackup) -> Result<(), RestoreError> {
+fn unpack(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
     for folder in ["history", "blobs"] {
         durable::make_folder(&data.join(folder), 0o700).map_err(RestoreError::Write)?;
     }
-    backup.each(&mut |name, reader| {
+    backup.for_each_entry(&mut |name, reader| {
         if !name.starts_with(file::HISTORY) && !name.starts_with(file::BLOBS) {
             return Ok(());
         }
@@ -302,11 +314,11 @@ fn write_file(path: &Path, reader: &mut dyn Read) -> io::Result<()> {
     file.sync_all()
 }
 
-fn incarnation_of(
-    asked: &Restore,
-    backup: &CheckedBackup,
+fn new_incarnation(
+    options: &RestoreOptions,
+    backup: &VerifiedBackup,
     state: &State,
-    (keys, settings): (&Keys, &Settings),
+    (keys, settings): (&NodeKeys, &Settings),
 ) -> Result<Incarnation, RestoreError> {
     let manifest = &backup.manifest;
     let made = manifest.made.to_rfc3339();
@@ -315,20 +327,20 @@ fn incarnation_of(
     facts.insert("backup_index".into(), json!(manifest.index));
     facts.insert("backup_made".into(), json!(made));
     facts.insert("backup_node".into(), json!(manifest.node));
-    facts.insert("without_secrets".into(), json!(asked.without_secrets));
+    facts.insert("without_secrets".into(), json!(options.without_secrets));
     Ok(Incarnation {
-        cause: Cause::Restored,
+        cause: IncarnationCause::Restored,
         term: state.term + 1,
-        node: asked.node_id,
-        name: asked.name.clone(),
-        address: settings.advertised(),
+        node: options.node_id,
+        name: options.name.clone(),
+        address: settings.advertised_address(),
         key_hash: ca::key_hash(&keys.node_key).map_err(RestoreError::Certificates)?,
         by: os_user(),
         wall: wall_now(),
         reason: format!("restored from the backup of {made}"),
         facts,
         floor: None,
-        forget_secrets: asked.without_secrets,
+        drop_secrets: options.without_secrets,
     })
 }
 
@@ -341,7 +353,8 @@ fn write_history(
     state: &State,
 ) -> Result<(), RestoreError> {
     let failed = RestoreError::History;
-    let thread = HistoryThread::spawn(&HistoryOptions::at(data, Some(from))).map_err(failed)?;
+    let thread =
+        HistoryThread::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
     let missing = thread.opened.missing;
     let written = (|| {
         for record in records {
@@ -356,7 +369,7 @@ fn write_history(
         return Err(RestoreError::Broken(format!("records {from} to {to} are missing")));
     }
     let mut report = verify_segments(&data.join("history"), None).map_err(failed)?;
-    report.require(state.chain.floor_index, state.chain.index);
+    report.require_range(state.chain.floor_index, state.chain.index);
     if let Some(problem) = report.problems.first() {
         let what = format!("{}: {}", problem.path.display(), problem.what);
         return Err(RestoreError::Broken(what));

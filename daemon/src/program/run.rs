@@ -7,19 +7,19 @@
 use crate::background::certificates::serving;
 use crate::background::members::reconcile;
 use crate::background::observations;
-use crate::cluster::voters;
+use crate::cluster::succession;
 use crate::engine::Engine;
 use crate::local::clock::wall_now;
 use crate::local::hardening;
 use crate::local::identity::Identity;
-use crate::local::keys::Keys;
+use crate::local::keys::NodeKeys;
 use crate::local::last_run;
 use crate::local::settings::Settings;
-use crate::pipeline::world;
-use crate::program::damaged::Damaged;
+use crate::pipeline::job_world;
+use crate::program::damaged_mode::DamagedService;
 use crate::program::error::NodeError;
 use crate::program::startup;
-use crate::program::startup::{RunningNode, assemble};
+use crate::program::startup::{RunningNode, assemble_node};
 use crate::program::tasks;
 use crate::service::clients::ClientService;
 use crate::state::supervisor;
@@ -32,7 +32,7 @@ use tiebeam_core::member::RaftId;
 use tiebeam_core::observation::ObservedEvent;
 use tiebeam_proto::report;
 use tiebeamd_front::tls::TlsState;
-use tiebeamd_front::{Front, Listening};
+use tiebeamd_front::{Front, ListenerHandle};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -42,9 +42,9 @@ pub const SOCKET: &str = "tiebeam.sock";
 /// Longest wait for a first leader at the start, and then for one more entry to be applied.
 const FIRST_LEADER_WAIT: Duration = Duration::from_secs(10);
 /// Time for blocking work that is under way when all else has stopped.
-const LAST_WORK_WAIT: Duration = Duration::from_secs(2);
+const BLOCKING_GRACE: Duration = Duration::from_secs(2);
 /// Time for answers that were given to members at the very end to leave this node.
-const LAST_ANSWERS_WAIT: Duration = Duration::from_millis(100);
+const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 
 /// Runs a node until SIGTERM or Ctrl-C.
 ///
@@ -55,13 +55,13 @@ pub fn run(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
 }
 
 fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
-    hardening::harden().map_err(NodeError::Hygiene)?;
+    hardening::harden_process().map_err(NodeError::Hygiene)?;
     // Before the front counts them.
-    tiebeamd_host::open_files::raise();
+    tiebeamd_host::open_files::raise_limit();
     let data = std::path::absolute(data).map_err(NodeError::Runtime)?;
     let identity =
         Identity::read(&data).map_err(|error| NodeError::Identity(data.clone(), error))?;
-    let _lock = hardening::take_folder(&data).map_err(NodeError::Hygiene)?;
+    let _lock = hardening::lock_data_dir(&data).map_err(NodeError::Hygiene)?;
     let flags: Vec<(&str, String)> =
         flags.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
     let settings =
@@ -77,7 +77,7 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
     let ended = runtime.block_on(serve(data, identity, settings, flags));
     // All that counts is durable by now. What only reads, as a check of the whole history, would
     // hold up the stop for minutes.
-    runtime.shutdown_timeout(LAST_WORK_WAIT);
+    runtime.shutdown_timeout(BLOCKING_GRACE);
     ended
 }
 
@@ -87,19 +87,19 @@ async fn serve(
     settings: Settings,
     flags: Vec<(&str, String)>,
 ) -> Result<(), NodeError> {
-    let parts = match assemble(data.clone(), identity.clone(), settings.clone()) {
+    let node = match assemble_node(data.clone(), identity.clone(), settings.clone()) {
         Err(error) if error.is_damage() => {
-            return stay_up(&data, &identity, settings, &error).await;
+            return serve_damaged(&data, &identity, settings, &error).await;
         }
-        parts => parts?,
+        node => node?,
     };
-    let engine = parts.engine.clone();
-    if parts.alone {
+    let engine = node.engine.clone();
+    if node.alone {
         wait_for_leader(&engine).await?;
-        if let Err(error) = compare_history(&engine).await {
-            stop(parts).await;
+        if let Err(error) = check_log_truncation(&engine).await {
+            stop_node(node).await;
             return match error.is_damage() {
-                true => stay_up(&data, &identity, settings, &error).await,
+                true => serve_damaged(&data, &identity, settings, &error).await,
                 false => Err(error),
             };
         }
@@ -108,7 +108,7 @@ async fn serve(
     let service = Arc::new(ClientService(engine.clone()));
     let front = Front::new(service).map_err(NodeError::Front)?;
     if let Some(peers) = engine.cluster.peers() {
-        front.open_to_peers(peers.acceptor());
+        front.set_peer_acceptor(peers.acceptor());
     }
     let ssl_revision = serving::catch_up(&engine).map_err(NodeError::Certificates)?;
     // Handle signals before reporting readiness, because one may come at once.
@@ -117,8 +117,8 @@ async fn serve(
     serve_images(&engine).await?;
     let listening = listen(&engine.data, &settings, &engine.tls, &front).await?;
     report_start(&engine);
-    tasks::spawn_all(&engine, &parts.raft, ssl_revision);
-    notify("READY=1");
+    tasks::spawn_all(&engine, &node.raft, ssl_revision);
+    notify_systemd("READY=1");
     tasks::spawn(&engine, "systemd-status", report_status(engine.clone()));
     tracing::info!(
         // Scripts wait for this line: the name in it stays, wherever the code is.
@@ -129,9 +129,12 @@ async fn serve(
         "ready"
     );
     signals.wait(|| reload(&engine, &flags)).await;
-    notify("STOPPING=1");
+    notify_systemd("STOPPING=1");
     last_run::note_stopped();
-    observations::event(&engine, seen(&engine, "stopped", "stopped", "it was stopped".to_owned()));
+    observations::spool_event(
+        &engine,
+        node_event(&engine, "stopped", "stopped", "it was stopped".to_owned()),
+    );
     // The next master is to know why there is one.
     engine.cluster.broadcast_stop_reason("");
     for one in &listening {
@@ -139,17 +142,17 @@ async fn serve(
     }
     // Transfer leadership while the peers are still connected. Open calls need them to learn their
     // results from the log.
-    hand_over(&engine).await;
+    transfer_leadership(&engine).await;
     engine.stop.cancel();
     // From now on it reports nothing any more: nobody is to wait for that.
-    engine.cluster.leave(reconcile::report_now(&engine));
+    engine.cluster.announce_shutdown(reconcile::current_report(&engine));
     front.drain().await;
-    stop(parts).await;
+    stop_node(node).await;
     Ok(())
 }
 
 /// An event about this node, now.
-fn seen(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEvent {
+fn node_event(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEvent {
     let node = Some(engine.identity.node_id);
     let (event, reason) = (event.to_owned(), Some(reason.to_owned()));
     ObservedEvent {
@@ -164,30 +167,31 @@ fn seen(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEve
 
 /// Keeps that this node started, and how its last run ended; and has it say why, should it fail.
 fn report_start(engine: &Arc<Engine>) {
-    let (last, there) = last_run::begin(&engine.data);
-    let there = there.map(|there| format!(", last there at {there}")).unwrap_or_default();
+    let (last, last_alive) = last_run::record_start(&engine.data);
+    let last_alive =
+        last_alive.map(|last_alive| format!(", last there at {last_alive}")).unwrap_or_default();
     // Versions before feature level 3 left no note.
     let is_upgrade = engine.applied.state().feature_level < tiebeam_core::level::RECORDED;
     let how = match last {
         last_run::LastRun::None if is_upgrade => "for the first time with this version".to_owned(),
-        _ => last.text(),
+        _ => last.description(),
     };
-    let text = format!("version {}, {how}{there}", env!("CARGO_PKG_VERSION"));
-    observations::event(engine, seen(engine, "started", last.word(), text));
+    let text = format!("version {}, {how}{last_alive}", env!("CARGO_PKG_VERSION"));
+    observations::spool_event(engine, node_event(engine, "started", last.as_str(), text));
     let cluster = Arc::downgrade(&engine.cluster);
-    crate::state::before_a_stop(move |why| {
+    crate::state::set_fatal_hook(move |why| {
         cluster.upgrade().map_or(Duration::ZERO, |cluster| cluster.broadcast_fatal_error(why))
     });
 }
 
 /// Gives leadership to another voter, if there is one that takes it.
-async fn hand_over(engine: &Engine) {
-    let successors = voters::successors(&engine.cluster, &engine.applied.state());
+async fn transfer_leadership(engine: &Engine) {
+    let successors = succession::ranked_successors(&engine.cluster, &engine.applied.state());
     if !engine.role.borrow().leads || successors.is_empty() {
         return;
     }
     let begun = Instant::now();
-    let given = world::hand_over(engine, &[]).await.is_ok();
+    let given = job_world::transfer_leadership(engine, &[]).await.is_ok();
     tracing::info!(given, took_ms = begun.elapsed().as_millis(), "leadership handed over");
 }
 
@@ -198,14 +202,15 @@ async fn report_status(engine: Arc<Engine>) {
         let now = *role.borrow_and_update();
         let state = engine.applied.state();
         let voters = state.voters().count();
-        let seen = state.voters().filter(|(_, one)| engine.cluster.is_online(one.raft_id)).count();
+        let online =
+            state.voters().filter(|(_, one)| engine.cluster.is_online(one.raft_id)).count();
         let status = match (now.leads, now.leader) {
             (true, _) if voters == 1 => format!("STATUS=master of one voter, term {}", now.term),
             (true, _) => format!("STATUS=master of {voters} voters, term {}", now.term),
             (false, Some(leader)) => format!("STATUS=follows node {}", RaftId(leader).node()),
-            (false, None) => format!("STATUS=waiting for a master ({seen} of {voters} seen)"),
+            (false, None) => format!("STATUS=waiting for a master ({online} of {voters} seen)"),
         };
-        notify(&status);
+        notify_systemd(&status);
         tokio::select! {
             changed = role.changed() => if changed.is_err() { return },
             () = engine.stop.cancelled() => return,
@@ -213,7 +218,7 @@ async fn report_status(engine: Arc<Engine>) {
     }
 }
 
-fn notify(state: &str) {
+fn notify_systemd(state: &str) {
     for line in state.lines() {
         let state = match line.split_once('=') {
             Some(("READY", _)) => sd_notify::NotifyState::Ready,
@@ -232,7 +237,7 @@ async fn wait_for_leader(engine: &Arc<Engine>) -> Result<(), NodeError> {
     let led = matches!(tokio::time::timeout(FIRST_LEADER_WAIT, led).await, Ok(Ok(_)));
     // The first entry of the own term: whatever was committed before is applied with it.
     let applied = engine.applied.follow_applied();
-    match led && reached(applied, || engine.is_master(), FIRST_LEADER_WAIT).await {
+    match led && wait_while_applying(applied, || engine.is_master(), FIRST_LEADER_WAIT).await {
         true => Ok(()),
         false => Err(NodeError::NoLeader),
     }
@@ -240,13 +245,13 @@ async fn wait_for_leader(engine: &Arc<Engine>) -> Result<(), NodeError> {
 
 /// Waits until something is reached, for as long as it takes while entries are applied; false if
 /// none is for the time of `patience`.
-async fn reached(
+async fn wait_while_applying(
     mut applied: watch::Receiver<u64>,
     is_reached: impl Fn() -> bool,
-    patience: Duration,
+    idle_timeout: Duration,
 ) -> bool {
     while !is_reached() {
-        let more = tokio::time::timeout(patience, applied.changed()).await;
+        let more = tokio::time::timeout(idle_timeout, applied.changed()).await;
         if !matches!(more, Ok(Ok(()))) {
             return is_reached();
         }
@@ -257,7 +262,7 @@ async fn reached(
 /// Refuses a history that is ahead of the log. An entry is applied only when the own log has it
 /// durably, so there is one way to get there: a part of the log was lost as a whole, which leaves
 /// no damaged byte behind.
-async fn compare_history(engine: &Arc<Engine>) -> Result<(), NodeError> {
+async fn check_log_truncation(engine: &Arc<Engine>) -> Result<(), NodeError> {
     // The history first: State is confirmed to be newer than what was looked at.
     let history = engine.history.newest();
     let Ok(state) = engine.confirmed_state().await else { return Err(NodeError::NoLeader) };
@@ -269,7 +274,7 @@ async fn compare_history(engine: &Arc<Engine>) -> Result<(), NodeError> {
 }
 
 /// A node that found damage serves `/health`, `/metrics` and one status call until it is stopped.
-async fn stay_up(
+async fn serve_damaged(
     data: &Path,
     identity: &Identity,
     settings: Settings,
@@ -277,18 +282,18 @@ async fn stay_up(
 ) -> Result<(), NodeError> {
     let found = report::chain(error);
     tracing::error!(found, "this node found damage: it serves nothing but its health");
-    let keys = Keys::load(data).map_err(NodeError::Keys)?;
+    let keys = NodeKeys::load(data).map_err(NodeError::Keys)?;
     // Without a State that can be trusted it shows its own certificate.
     let own = tiebeam_core::State::default();
-    let tls = serving::tls(data, &keys, &own).map_err(NodeError::Certificates)?;
+    let tls = serving::build_tls(data, &keys, &own).map_err(NodeError::Certificates)?;
     let status = format!("READY=1\nSTATUS=damaged: {found}");
-    let front = Front::new(Arc::new(Damaged { node_id: identity.node_id, found }))
+    let front = Front::new(Arc::new(DamagedService { node_id: identity.node_id, damage: found }))
         .map_err(NodeError::Front)?;
     let signals = Signals::follow()?;
     let listening = listen(data, &settings, &tls, &front).await?;
-    notify(&status);
+    notify_systemd(&status);
     signals.wait(|| {}).await;
-    notify("STOPPING=1");
+    notify_systemd("STOPPING=1");
     for one in &listening {
         one.close();
     }
@@ -301,7 +306,7 @@ async fn listen(
     settings: &Settings,
     tls: &Arc<TlsState>,
     front: &Front,
-) -> Result<Vec<Listening>, NodeError> {
+) -> Result<Vec<ListenerHandle>, NodeError> {
     let address = settings.listen;
     let bound = TcpListener::bind(address).await;
     let listener = bound.map_err(|error| NodeError::Listen(address, error))?;
@@ -315,7 +320,7 @@ async fn listen(
     listening.push(front.serve_unix(&socket).map_err(NodeError::Front)?);
     share_socket(&settings.unix_socket.group, data, &socket);
     for listener in &listening {
-        tokio::spawn(supervisor::run_until("listener", listener.closing(), listener.ended()));
+        tokio::spawn(supervisor::run_until("listener", listener.close_token(), listener.ended()));
     }
     Ok(listening)
 }
@@ -372,19 +377,19 @@ fn reload(engine: &Engine, flags: &[(&str, String)]) {
         }
     };
     let change = crate::local::settings::reload::reload(&engine.settings.load(), &new);
-    engine.host.set_policy(startup::policy(&change.settings));
-    crate::local::logging::follow(&change.settings);
+    engine.host.set_policy(startup::exec_policy(&change.settings));
+    crate::local::logging::reload_level(&change.settings);
     engine.settings.store(Arc::new(change.settings));
     tracing::info!(applied = ?change.applied, needs_restart = ?change.restart, "settings");
 }
 
 /// The way down, after the front has drained.
-async fn stop(parts: RunningNode) {
-    let RunningNode { engine, replica, history, job_files, peers_end, .. } = parts;
+async fn stop_node(node: RunningNode) {
+    let RunningNode { engine, replica, history, job_files, peers_end, .. } = node;
     observations::flush(&engine).await;
-    if !engine.cluster.others().is_empty() {
+    if !engine.cluster.other_members().is_empty() {
         // Calls that other nodes passed on were answered when the drain began.
-        tokio::time::sleep(LAST_ANSWERS_WAIT).await;
+        tokio::time::sleep(RESPONSE_GRACE).await;
     }
     peers_end.cancel();
     let ended = tokio::task::spawn_blocking(move || {
@@ -426,7 +431,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_start_is_waited_for_as_long_as_it_goes_on() {
+    async fn startup_wait_continues_while_entries_are_applied() {
         let (applied, seen) = watch::channel(0);
         let last = 6;
         let replay = tokio::spawn(async move {
@@ -438,8 +443,12 @@ mod tests {
         });
         let index = seen.clone();
         // It takes longer than the patience.
-        assert!(reached(seen, || *index.borrow() == last, Duration::from_secs(1)).await);
+        assert!(
+            wait_while_applying(seen, || *index.borrow() == last, Duration::from_secs(1)).await
+        );
         let applied = replay.await.expect("it ends");
-        assert!(!reached(applied.subscribe(), || false, Duration::from_millis(10)).await);
+        assert!(
+            !wait_while_applying(applied.subscribe(), || false, Duration::from_millis(10)).await
+        );
     }
 }

@@ -8,11 +8,11 @@ use crate::background::outputs::replicate;
 use crate::cluster::peer::{PeerTls, Peers};
 use crate::cluster::{Cluster, ClusterOutbox};
 use crate::engine::Engine;
-use crate::engine::users::StateUsers;
-use crate::engine::volatile::VolatileResults;
+use crate::engine::user_directory::StateUsers;
+use crate::engine::volatile_results::VolatileResults;
 use crate::local::ca;
 use crate::local::identity::Identity;
-use crate::local::keys::Keys;
+use crate::local::keys::NodeKeys;
 use crate::local::observation_spool::ObservationSpool;
 use crate::local::settings::Settings;
 use crate::program::error::NodeError;
@@ -20,10 +20,10 @@ use crate::program::tasks;
 use crate::service::peers::PeerHandler;
 use crate::state::applied::AppliedState;
 use crate::state::metrics::Metrics;
-use crate::state::proposer::{Proposer, Stamp};
+use crate::state::proposer::{ElapsedCounter, Proposer};
 use crate::state::raft::ToRaft;
-use crate::state::role::Role;
-use crate::state::start::{Recovered, Replica, Wiring};
+use crate::state::role::RaftRole;
+use crate::state::start::{RecoveredReplica, ReplicaThreads, ReplicaWiring};
 use crate::state::supervisor;
 use arc_swap::ArcSwap;
 use std::path::{Path, PathBuf};
@@ -33,24 +33,24 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::chain::Head;
-use tiebeamd_host::{ExecPolicy, Host, RecoveredCommand, RecoveredState};
+use tiebeamd_host::{CommandHost, ExecPolicy, RecoveredCommand, RecoveredState};
 use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 use tiebeamd_store::jobfile;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Pause between two looks whether this node has caught up.
-const POLL_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The parts of a node that shutdown stops in order.
 pub struct RunningNode {
     pub engine: Arc<Engine>,
     /// The threads around the replica.
-    pub replica: Replica,
+    pub replica: ReplicaThreads,
     /// The history.
     pub history: HistoryThread,
     /// The job files.
-    pub job_files: jobfile::Projection,
+    pub job_files: jobfile::JobFileProjection,
     /// The raft thread's queue.
     pub raft: Sender<ToRaft>,
     /// Whether this node is certainly the only voter.
@@ -67,82 +67,87 @@ pub struct RunningNode {
 ///
 /// # Errors
 /// See [`NodeError`].
-pub fn assemble(
+pub fn assemble_node(
     data: PathBuf,
     identity: Identity,
     settings: Settings,
 ) -> Result<RunningNode, NodeError> {
-    let own = StartupState { data, identity, settings };
-    let (stored, host, found) = own.open()?;
+    let startup = NodeBuilder { data, identity, settings };
+    let (stored, host, commands) = startup.open()?;
     let applied = Arc::new(AppliedState::new(stored.recovered.state().clone()));
-    let members = own.meet(&stored.keys, &applied)?;
-    let parts = own.start(stored, host, applied, members)?;
-    let cleanup = stop_forgotten(parts.engine.clone(), found);
+    let members = startup.connect_peers(&stored.keys, &applied)?;
+    let node = startup.start(stored, host, applied, members)?;
+    let cleanup = stop_orphaned_commands(node.engine.clone(), commands);
     tokio::spawn(supervisor::stop_on_panic("command-cleanup", cleanup));
-    Ok(parts)
+    Ok(node)
 }
 
-struct StartupState {
+struct NodeBuilder {
     data: PathBuf,
     identity: Identity,
     settings: Settings,
 }
 
 /// The way to the other members, and what comes from them.
-struct Members {
+struct PeerNetwork {
     cluster: Arc<Cluster>,
     peer_handler: Arc<PeerHandler>,
     tls: Arc<PeerTls>,
     end: CancellationToken,
-    role: watch::Sender<Role>,
+    role: watch::Sender<RaftRole>,
     queue: (Sender<ToRaft>, Receiver<ToRaft>),
 }
 
-impl StartupState {
-    fn open(&self) -> Result<(Stored, Host, Vec<RecoveredCommand>), NodeError> {
+impl NodeBuilder {
+    fn open(&self) -> Result<(NodeStorage, CommandHost, Vec<RecoveredCommand>), NodeError> {
         let (stored, host) = std::thread::scope(|scope| {
             // Thousands of small files, beside a few large ones.
             let host = scope.spawn(|| open_host(&self.data, &self.settings));
-            (Stored::open(&self.data, &self.identity), host.join())
+            (NodeStorage::open(&self.data, &self.identity), host.join())
         });
         let stored = stored?;
         let (host, found) = host.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         Ok((stored, host, found))
     }
 
-    fn meet(&self, keys: &Keys, applied: &Arc<AppliedState>) -> Result<Members, NodeError> {
+    fn connect_peers(
+        &self,
+        keys: &NodeKeys,
+        applied: &Arc<AppliedState>,
+    ) -> Result<PeerNetwork, NodeError> {
         let queue = channel();
-        let (role, role_seen) = watch::channel(Role::default());
+        let (role, role_receiver) = watch::channel(RaftRole::default());
         let cluster = Arc::new(Cluster::new(
             self.identity.raft_id(),
             self.identity.cluster_id.clone(),
             applied.clone(),
-            role_seen,
+            role_receiver,
             election_timeout(&self.settings),
             self.settings.peer.addresses_by_node().unwrap_or_default(),
         ));
         let peer_handler = Arc::new(PeerHandler::new(cluster.clone(), queue.0.clone()));
         let end = CancellationToken::new();
         let tls = Arc::new(peer_tls(&self.data, keys)?);
-        cluster.connect(Peers::start(
+        cluster.set_peers(Peers::start(
             tls.clone(),
             cluster.clone(),
             peer_handler.clone(),
             end.clone(),
         ));
-        Ok(Members { cluster, peer_handler, tls, end, role, queue })
+        Ok(PeerNetwork { cluster, peer_handler, tls, end, role, queue })
     }
 
     fn start(
         self,
-        stored: Stored,
-        host: Host,
+        stored: NodeStorage,
+        host: CommandHost,
         applied: Arc<AppliedState>,
-        members: Members,
+        members: PeerNetwork,
     ) -> Result<RunningNode, NodeError> {
-        let StartupState { data, identity, settings } = self;
-        let Stored { keys, recovered, alone, history } = stored;
-        let tls = serving::tls(&data, &keys, recovered.state()).map_err(NodeError::Certificates)?;
+        let NodeBuilder { data, identity, settings } = self;
+        let NodeStorage { keys, recovered, alone, history } = stored;
+        let tls =
+            serving::build_tls(&data, &keys, recovered.state()).map_err(NodeError::Certificates)?;
         let cluster_id = identity.cluster_id.clone();
         let users = Arc::new(StateUsers::new(applied.clone(), members.cluster.clone(), cluster_id));
         let observations = Arc::new(ObservationSpool::open(&data));
@@ -150,8 +155,8 @@ impl StartupState {
         let auth = auth.map_err(NodeError::Keys)?;
         let jobs_waiting = Arc::new(AtomicU64::new(0));
         let job_files = start_job_files(&data, &history, &jobs_waiting)?;
-        let (raft, stamp) = (members.queue.0.clone(), Arc::new(Stamp::default()));
-        let wiring = Wiring {
+        let (raft, stamp) = (members.queue.0.clone(), Arc::new(ElapsedCounter::default()));
+        let wiring = ReplicaWiring {
             applied: applied.clone(),
             history: history.handle.clone(),
             metrics: Arc::new(Metrics::default()),
@@ -169,7 +174,10 @@ impl StartupState {
             image_store: Arc::new(tiebeamd_store::images::ImageStore::new(&data)),
             codes: Default::default(),
             retry_errors: Default::default(),
-            probe: crate::engine::probe::Probe::new(host.own_program().to_owned(), &data),
+            probe: crate::engine::probe_process::ProbeHandle::new(
+                host.own_program().to_owned(),
+                &data,
+            ),
             data,
             settings: ArcSwap::from_pointee(settings),
             keys,
@@ -187,7 +195,7 @@ impl StartupState {
             inflight_locks: Default::default(),
             volatile,
             subscriptions: Default::default(),
-            waiting: Default::default(),
+            wait_limits: Default::default(),
             first_jobs: Default::default(),
             read_parameters: Default::default(),
             logouts: Default::default(),
@@ -199,54 +207,60 @@ impl StartupState {
             started: std::time::Instant::now(),
             identity,
         });
-        members.peer_handler.open(&engine);
+        members.peer_handler.attach_engine(&engine);
         start_reports(&engine, jobs_waiting);
         Ok(RunningNode { engine, replica, history, job_files, raft, alone, peers_end: members.end })
     }
 }
 
-struct Stored {
-    keys: Arc<Keys>,
-    recovered: Recovered,
+struct NodeStorage {
+    keys: Arc<NodeKeys>,
+    recovered: RecoveredReplica,
     alone: bool,
     history: HistoryThread,
 }
 
-impl Stored {
-    fn open(data: &Path, identity: &Identity) -> Result<Stored, NodeError> {
-        let keys = Arc::new(Keys::load(data).map_err(NodeError::Keys)?);
-        let recovered = Recovered::load(data, identity).map_err(NodeError::Replica)?;
+impl NodeStorage {
+    fn open(data: &Path, identity: &Identity) -> Result<NodeStorage, NodeError> {
+        let keys = Arc::new(NodeKeys::load(data).map_err(NodeError::Keys)?);
+        let recovered = RecoveredReplica::load(data, identity).map_err(NodeError::Replica)?;
         let alone = recovered.is_alone();
         let chain = recovered.state().chain;
         // A node alone never jumps: a history that ends before its State is damage.
         let start = match alone {
-            true => HistoryOptions::at(data, None),
-            false => HistoryOptions::behind(data, Head { index: chain.index, hash: chain.head }),
+            true => HistoryOptions::in_data_dir(data, None),
+            false => {
+                HistoryOptions::for_recovery(data, Head { index: chain.index, hash: chain.head })
+            }
         };
         let history = HistoryThread::spawn(&start).map_err(NodeError::History)?;
-        report_opening(&history);
-        Ok(Stored { keys, recovered, alone, history })
+        log_history_opened(&history);
+        Ok(NodeStorage { keys, recovered, alone, history })
     }
 }
 
-fn open_host(data: &Path, settings: &Settings) -> Result<(Host, Vec<RecoveredCommand>), NodeError> {
+fn open_host(
+    data: &Path,
+    settings: &Settings,
+) -> Result<(CommandHost, Vec<RecoveredCommand>), NodeError> {
     let program = std::env::current_exe().map_err(NodeError::Runtime)?;
-    let (host, found) = Host::open(data, program, policy(settings)).map_err(NodeError::Host)?;
+    let (host, found) =
+        CommandHost::open(data, program, exec_policy(settings)).map_err(NodeError::Host)?;
     tracing::info!(commands = found.len(), "command journal opened");
     Ok((host, found))
 }
 
 /// Stops commands that still run for jobs that have ended. Nothing else tracks them, and their
 /// locks may belong to another job by now.
-async fn stop_forgotten(engine: Arc<Engine>, found: Vec<RecoveredCommand>) {
+async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredCommand>) {
     while !engine.cluster.is_caught_up() {
         tokio::select! {
-            () = tokio::time::sleep(POLL_AGAIN) => {}
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = engine.stop.cancelled() => return,
         }
     }
-    let forgotten = forgotten(&engine.applied.state(), found);
-    for RecoveredCommand { job, key, .. } in forgotten {
+    let orphaned = orphaned_commands(&engine.applied.state(), commands);
+    for RecoveredCommand { job, key, .. } in orphaned {
         tracing::warn!(job, key, "a command still runs, and its job is over: it is stopped");
         if let Err(error) = engine.host.stop(&job, &key).await {
             tracing::warn!(job, key, error = %error.chain(), "it cannot be stopped");
@@ -255,13 +269,15 @@ async fn stop_forgotten(engine: Arc<Engine>, found: Vec<RecoveredCommand>) {
 }
 
 /// The commands that run for jobs which have left State, and of which no end is in doubt.
-fn forgotten(state: &State, mut found: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
-    found.retain(|one| one.state == RecoveredState::Running && replicate::is_past(state, &one.job));
-    found
+fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
+    commands.retain(|one| {
+        one.state == RecoveredState::Running && replicate::has_left_state(state, &one.job)
+    });
+    commands
 }
 
 fn start_reports(engine: &Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
-    tasks::spawn(engine, "load", reconcile::note_load(engine.clone(), jobs_waiting));
+    tasks::spawn(engine, "load", reconcile::track_apply_load(engine.clone(), jobs_waiting));
     reconcile::report_each_batch(engine);
 }
 
@@ -269,13 +285,13 @@ fn start_job_files(
     data: &Path,
     history: &HistoryThread,
     jobs_waiting: &Arc<AtomicU64>,
-) -> Result<jobfile::Projection, NodeError> {
-    jobfile::Projection::spawn(jobfile::ProjectionOptions {
+) -> Result<jobfile::JobFileProjection, NodeError> {
+    jobfile::JobFileProjection::spawn(jobfile::ProjectionOptions {
         folder: data.join("jobs"),
         history: history.history.clone(),
         handle: history.handle.clone(),
         jobs_waiting: jobs_waiting.clone(),
-        limits: jobfile::Limits::default(),
+        limits: jobfile::JobFileLimits::default(),
     })
     .map_err(NodeError::JobFiles)
 }
@@ -286,7 +302,7 @@ fn election_timeout(settings: &Settings) -> Duration {
     Duration::from_millis(u64::from(raft.tick_ms) * u64::from(raft.election_ticks))
 }
 
-fn peer_tls(data: &Path, keys: &Keys) -> Result<PeerTls, NodeError> {
+fn peer_tls(data: &Path, keys: &NodeKeys) -> Result<PeerTls, NodeError> {
     let own = |name: &str| {
         let read = ca::read_certificate(data, name);
         read.map_err(|error| NodeError::Certificates(serving::CertificatesError::Read(error)))
@@ -295,7 +311,7 @@ fn peer_tls(data: &Path, keys: &Keys) -> Result<PeerTls, NodeError> {
     PeerTls::new(&node, &keys.node_key, &authority).map_err(NodeError::Peers)
 }
 
-fn report_opening(history: &HistoryThread) {
+fn log_history_opened(history: &HistoryThread) {
     let opened = &history.opened;
     tracing::info!(
         newest = opened.last,
@@ -307,7 +323,7 @@ fn report_opening(history: &HistoryThread) {
 }
 
 /// The settings' part about commands.
-pub fn policy(settings: &Settings) -> ExecPolicy {
+pub fn exec_policy(settings: &Settings) -> ExecPolicy {
     ExecPolicy {
         enabled: settings.exec.enabled,
         allow: settings.exec.allow.iter().map(PathBuf::from).collect(),
@@ -323,7 +339,7 @@ mod tests {
     use tiebeam_core::proposal::Body;
 
     #[test]
-    fn what_runs_for_a_job_that_is_over_is_stopped() {
+    fn running_command_of_an_ended_job_is_orphaned() {
         let mut state = fixture::state();
         let call = fixture::submission(&state);
         fixture::apply(&mut state, Body::Submit(Box::new(call)));
@@ -333,8 +349,8 @@ mod tests {
             RecoveredCommand { state: RecoveredState::Ended, ..running.clone() },
             running.clone(),
         ];
-        assert!(forgotten(&state, found.clone()).is_empty(), "it is live");
+        assert!(orphaned_commands(&state, found.clone()).is_empty(), "it is live");
         state.jobs.remove(&1);
-        assert_eq!(forgotten(&state, found), [running]);
+        assert_eq!(orphaned_commands(&state, found), [running]);
     }
 }

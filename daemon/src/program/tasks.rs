@@ -31,27 +31,27 @@ pub fn spawn_all(engine: &Arc<Engine>, raft: &Sender<ToRaft>, ssl_revision: Opti
     );
     let loops = [
         ("scheduler", scheduler::run(engine.clone()).boxed()),
-        ("controllers", controllers::reconcile(engine.clone()).boxed()),
+        ("controllers", controllers::run_controllers(engine.clone()).boxed()),
         ("agent", agent::run(engine.clone()).boxed()),
-        ("journal-cleanup", agent::sweep(engine.clone()).boxed()),
+        ("journal-cleanup", agent::sweep_journals(engine.clone()).boxed()),
         ("membership", reconcile::run(engine.clone(), raft.clone()).boxed()),
         ("member-facts", reconcile::poll_member_facts(engine.clone()).boxed()),
         (
             "history-progress",
             reconcile::broadcast_durable_ranges(engine.clone(), raft.clone()).boxed(),
         ),
-        ("history-backfill", history_backfill::from_members(engine.clone()).boxed()),
+        ("history-backfill", history_backfill::run_backfill(engine.clone()).boxed()),
         ("snapshot-download", snapshots.boxed()),
         ("output-repair", outputs::repair::run(engine.clone()).boxed()),
         ("image-repair", images::run(engine.clone()).boxed()),
         ("certificate-renewal", renewal::run(engine.clone()).boxed()),
-        ("certificate-reload", serving::follow(engine.clone(), ssl_revision).boxed()),
+        ("certificate-reload", serving::watch_ssl_section(engine.clone(), ssl_revision).boxed()),
         ("config-file", publish::publish(engine.clone()).boxed()),
         ("observations", observations::run(engine.clone()).boxed()),
         ("events", events::watch(engine.clone()).boxed()),
         ("disk-space", disk_space::watch(engine.clone()).boxed()),
-        ("retention", retention::watch(engine.clone()).boxed()),
-        ("feeds", feeds::send(engine.clone()).boxed()),
+        ("retention", retention::enforce_retention(engine.clone()).boxed()),
+        ("feeds", feeds::run_feeds(engine.clone()).boxed()),
     ];
     for (name, task) in loops {
         spawn(engine, name, task);

@@ -1,11 +1,11 @@
 //! Implements the front's `Service` for clients: authentication, routing and methods.
 
 use crate::auth;
-use crate::cluster::voters;
+use crate::cluster::succession;
 use crate::engine::Engine;
-use crate::engine::logins::{self, store_rehash};
+use crate::engine::login_validity::{self, store_rehash};
 use crate::local::settings::OnFollower;
-use crate::pipeline::submit::source_text;
+use crate::pipeline::submit::format_source;
 use crate::service::joining::handler;
 use crate::service::methods;
 use futures_util::future::BoxFuture;
@@ -17,8 +17,8 @@ use tiebeam_core::State;
 use tiebeam_core::member::RaftId;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service::{
-    Call, Caller, Credentials, Events, FACADE, JoinCall, LoginError, LoginStatus, Master,
-    MethodClass, Routing, Service, SessionCredential, Source,
+    API_V1_PROTOCOL, Call, Caller, Credentials, Events, JoinCall, LoginError, LoginStatus,
+    MasterInfo, MethodClass, RequestSource, Routing, Service, SessionCredential,
 };
 use zeroize::Zeroizing;
 
@@ -37,9 +37,9 @@ impl ClientService {
 pub(super) async fn log_in(
     engine: Arc<Engine>,
     credentials: Credentials,
-    source: Source,
+    source: RequestSource,
 ) -> Result<Arc<Caller>, LoginError> {
-    match engine.auth.login(credentials, &source_text(source)).await {
+    match engine.auth.login(credentials, &format_source(source)).await {
         Ok(login) => {
             store_rehash(&engine, &login).await;
             Ok(Arc::new(login.caller))
@@ -51,7 +51,7 @@ pub(super) async fn log_in(
 
 /// Runs a call here if this node is the master, else there; again when the master moved before
 /// anything was proposed.
-pub(super) async fn call_anywhere(
+pub(super) async fn run_or_forward(
     engine: &Arc<Engine>,
     call: Call,
     method: &str,
@@ -66,15 +66,15 @@ pub(super) async fn call_anywhere(
             false => crate::service::forward::call_master(engine, &call, method, given).await,
         };
         moves += 1;
-        let nowhere = matches!(&answer, Err(error) if error.code == ErrorCode::NoMaster);
-        if !nowhere {
+        let is_no_master = matches!(&answer, Err(error) if error.code == ErrorCode::NoMaster);
+        if !is_no_master {
             return answer;
         }
         if engine.is_master() == here || moves > MOVES_MAX {
-            let alone = crate::service::no_master::answer(engine, &call, method, params).await;
+            let alone = crate::service::no_master::run_locally(engine, &call, method, params).await;
             return alone.unwrap_or(answer);
         }
-        crate::service::forward::note_waited(method, &mut params, begun.elapsed());
+        crate::service::forward::reduce_timeout(method, &mut params, begun.elapsed());
     }
 }
 
@@ -83,7 +83,7 @@ impl Service for ClientService {
         self.engine().identity.node_id
     }
 
-    fn place(&self) -> Routing {
+    fn routing(&self) -> Routing {
         let engine = self.engine();
         if engine.is_master() {
             return Routing::Here;
@@ -96,16 +96,17 @@ impl Service for ClientService {
         }
     }
 
-    fn forwards(&self) -> bool {
+    fn forwards_to_master(&self) -> bool {
         self.engine().settings.load().rpc.on_follower == OnFollower::Forward
     }
 
-    fn finds_master(&self) -> bool {
+    fn waits_for_master(&self) -> bool {
         true
     }
 
-    fn answers_alone(&self, method: &str, params: &Params) -> bool {
-        crate::service::no_master::is_asked(method, params) && self.place() == Routing::NoMaster
+    fn can_answer_locally(&self, method: &str, params: &Params) -> bool {
+        crate::service::no_master::is_what_happened(method, params)
+            && self.routing() == Routing::NoMaster
     }
 
     fn is_read_only(&self, method: &str, params: &Params) -> bool {
@@ -120,7 +121,8 @@ impl Service for ClientService {
             Params::Named(map) => map.get("name"),
         };
         let level = self.engine().applied.state().feature_level;
-        let job = name.and_then(Value::as_str).and_then(|name| tiebeam_jobs::find_at(name, level));
+        let job =
+            name.and_then(Value::as_str).and_then(|name| tiebeam_jobs::find_at_level(name, level));
         job.is_some_and(|job| job.declaration.kind == tiebeam_proto::Kind::Read)
     }
 
@@ -146,25 +148,25 @@ impl Service for ClientService {
 
     fn is_job(&self, name: &str) -> bool {
         // A reserved one has its own refusal, which the call itself gives.
-        tiebeam_jobs::find_at(name, self.engine().applied.state().feature_level).is_some()
+        tiebeam_jobs::find_at_level(name, self.engine().applied.state().feature_level).is_some()
             || tiebeam_jobs::reserved::is_reserved(name)
     }
 
     fn login(
         &self,
         credentials: Credentials,
-        source: Source,
+        source: RequestSource,
     ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>> {
         Box::pin(log_in(self.0.clone(), credentials, source))
     }
 
-    fn status(&self, caller: &Caller) -> LoginStatus {
-        logins::login_status(self.engine(), caller)
+    fn login_status(&self, caller: &Caller) -> LoginStatus {
+        login_validity::login_status(self.engine(), caller)
     }
 
     fn revoked(&self, caller: Arc<Caller>) -> BoxFuture<'static, ()> {
         let engine = self.0.clone();
-        Box::pin(async move { logins::until_revoked(&engine, &caller).await })
+        Box::pin(async move { login_validity::until_revoked(&engine, &caller).await })
     }
 
     fn call(
@@ -175,16 +177,16 @@ impl Service for ClientService {
     ) -> BoxFuture<'static, Result<Value, RpcError>> {
         let engine = self.0.clone();
         let class = self.method_class(&method);
-        let passes = self.forwards()
-            || call.source == Source::Unix
-            || call.facts.protocol == FACADE
+        let may_forward = self.forwards_to_master()
+            || call.source == RequestSource::Unix
+            || call.facts.protocol == API_V1_PROTOCOL
             || call.facts.path == tiebeamd_front::console::RPC
-            || self.answers_alone(&method, &params);
+            || self.can_answer_locally(&method, &params);
         Box::pin(async move {
-            if class != MethodClass::Master || !passes {
+            if class != MethodClass::Master || !may_forward {
                 return methods::run(engine, call, &method, params).await;
             }
-            Box::pin(call_anywhere(&engine, call, &method, params)).await
+            Box::pin(run_or_forward(&engine, call, &method, params)).await
         })
     }
 
@@ -194,21 +196,21 @@ impl Service for ClientService {
         filter: Value,
     ) -> BoxFuture<'static, Result<Events, RpcError>> {
         let engine = self.0.clone();
-        Box::pin(async move { methods::subscribed(engine, caller.user.clone(), &filter) })
+        Box::pin(async move { methods::open_subscription(engine, caller.user.clone(), &filter) })
     }
 
     fn join(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
-        Box::pin(handler::answer(self.0.clone(), call))
+        Box::pin(handler::handle_join(self.0.clone(), call))
     }
 
-    fn master(&self) -> Option<Master> {
+    fn master(&self) -> Option<MasterInfo> {
         let engine = self.engine();
         let leader = engine.cluster.leader()?;
         let node = RaftId(leader).node();
         let entry = engine.applied.state().config.value(&State::node_path(node))?;
         let address = entry["address"].as_str()?;
         let (host, _) = crate::local::settings::host_and_port(address)?;
-        Some(Master { host: host.to_owned(), name: entry["name"].as_str()?.to_owned() })
+        Some(MasterInfo { host: host.to_owned(), name: entry["name"].as_str()?.to_owned() })
     }
 
     fn confirm_master(&self) -> BoxFuture<'static, bool> {
@@ -216,30 +218,30 @@ impl Service for ClientService {
         Box::pin(async move {
             // Only what a quorum says within one election timeout counts.
             let confirmed = engine.confirmed_state();
-            let told = tokio::time::timeout(engine.cluster.election_timeout(), confirmed);
-            engine.is_master() && matches!(told.await, Ok(Ok(_))) && engine.is_master()
+            let in_time = tokio::time::timeout(engine.cluster.election_timeout(), confirmed);
+            engine.is_master() && matches!(in_time.await, Ok(Ok(_))) && engine.is_master()
         })
     }
 
-    fn live(&self) -> (bool, Value) {
+    fn liveness(&self) -> (bool, Value) {
         (true, json!({"live": true, "version": env!("CARGO_PKG_VERSION")}))
     }
 
-    fn ready(&self) -> (bool, Value) {
+    fn readiness(&self) -> (bool, Value) {
         let engine = self.engine();
         let state = engine.applied.state();
         let led = engine.cluster.leader().is_some();
-        let whole = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
+        let is_complete = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let caught_up = engine.cluster.is_caught_up();
         // The only voter cannot fill a gap from anybody, so it reports a problem and serves.
-        let alone = voters::is_only_voter(&state, engine.identity.node_id);
-        let ready = led && (whole || alone) && caught_up && !engine.stop.is_cancelled();
-        let health = crate::background::health::verdict(engine);
+        let alone = succession::is_only_voter(&state, engine.identity.node_id);
+        let ready = led && (is_complete || alone) && caught_up && !engine.stop.is_cancelled();
+        let health = crate::background::health::health_report(engine);
         let about = json!({
             "ready": ready,
             "master": engine.is_master(),
             "caught_up": caught_up,
-            "history_whole": whole,
+            "history_whole": is_complete,
             "applied": state.applied,
             "revision": state.revision,
             "problems": health["problems"],
@@ -247,17 +249,17 @@ impl Service for ClientService {
         (ready, about)
     }
 
-    fn applied(&self) -> u64 {
+    fn applied_index(&self) -> u64 {
         self.engine().applied.state().applied
     }
 
     fn may_read_metrics(&self, caller: &Caller) -> bool {
         let state = self.engine().applied.state();
-        caller.user == "root" || state.is_in_any(&caller.user, &["monitor", "root", "exaadm"])
+        caller.user == "root" || state.is_in_any_group(&caller.user, &["monitor", "root", "exaadm"])
     }
 
     fn metrics_text(&self) -> String {
-        crate::background::health::metrics::text(self.engine())
+        crate::background::health::metrics::render_metrics(self.engine())
     }
 
     /// All ports of a host share their cookies, so the name has the cluster's id.
@@ -274,7 +276,7 @@ impl Service for ClientService {
         &self,
         proof: SessionCredential,
         key: Zeroizing<String>,
-        source: Source,
+        source: RequestSource,
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
         Box::pin(super::console::open_session(self.0.clone(), proof, key, source))
     }
@@ -297,8 +299,9 @@ impl Service for ClientService {
         let nodes = state.config.at(&["nodes"]).and_then(|nodes| nodes.as_map());
         let mut nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
         let is_member = nodes.any(|(_, node)| {
-            let address = node.text("address").and_then(crate::local::settings::host_and_port);
-            node.text("name").is_some_and(|name| name.eq_ignore_ascii_case(host))
+            let address =
+                node.string_field("address").and_then(crate::local::settings::host_and_port);
+            node.string_field("name").is_some_and(|name| name.eq_ignore_ascii_case(host))
                 || address.is_some_and(|(address, _)| address.eq_ignore_ascii_case(host))
         });
         let metrics = settings.metrics.listen.map(|address| address.ip().to_string());

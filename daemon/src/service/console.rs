@@ -1,10 +1,10 @@
 //! The daemon's side of the console: sessions, and downloads.
 
-use super::clients::{call_anywhere, log_in};
+use super::clients::{log_in, run_or_forward};
 use crate::auth::token;
-use crate::engine::login_codes::Grant;
-use crate::engine::{Engine, logins};
-use crate::pipeline::submit::source_text;
+use crate::engine::login_codes::LoginCodeGrant;
+use crate::engine::{Engine, login_validity};
+use crate::pipeline::submit::format_source;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use tiebeam_core::State;
 use tiebeam_proto::Params;
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeamd_front::service::{
-    AuthMethod, Caller, Credentials, LoginError, LoginStatus, SessionCredential, Source,
+    AuthMethod, Caller, Credentials, LoginError, LoginStatus, RequestSource, SessionCredential,
 };
 use zeroize::Zeroizing;
 
@@ -21,8 +21,9 @@ use zeroize::Zeroizing;
 const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
 
 /// The grant of a code whose maker is still logged in.
-fn redeem(engine: &Engine, code: &str) -> Option<Grant> {
-    let is_good = |caller: &Arc<Caller>| logins::login_status(engine, caller) == LoginStatus::Good;
+fn redeem(engine: &Engine, code: &str) -> Option<LoginCodeGrant> {
+    let is_good =
+        |caller: &Arc<Caller>| login_validity::login_status(engine, caller) == LoginStatus::Valid;
     engine.codes.redeem(code).filter(|grant| grant.call.caller.as_ref().is_some_and(is_good))
 }
 
@@ -30,12 +31,12 @@ fn redeem(engine: &Engine, code: &str) -> Option<Grant> {
 async fn log_in_by_code(
     engine: &Engine,
     code: &str,
-    source: Source,
+    source: RequestSource,
 ) -> Result<Arc<Caller>, LoginError> {
     let grant = redeem(engine, code).filter(|grant| grant.output.is_none());
     let caller = grant.and_then(|grant| grant.call.caller);
     let user = caller.as_ref().map(|caller| caller.user.as_str());
-    engine.auth.note_code(user, &source_text(source)).await;
+    engine.auth.audit_code_login(user, &format_source(source)).await;
     caller.ok_or(LoginError::Wrong)
 }
 
@@ -44,7 +45,7 @@ pub async fn open_session(
     engine: Arc<Engine>,
     proof: SessionCredential,
     key: Zeroizing<String>,
-    source: Source,
+    source: RequestSource,
 ) -> Result<(Zeroizing<String>, Value), LoginError> {
     let is_renewal = matches!(proof, SessionCredential::Login(Credentials::Session { .. }));
     let caller = match proof {
@@ -68,14 +69,15 @@ pub async fn open_session(
         state.feature_level,
     )
     .map_err(|_| LoginError::NoMaster)?;
-    claims.bound = Some(token::Bound::new(&key, now_us + idle_s * 1_000_000));
+    claims.bound = Some(token::BrowserBinding::new(&key, now_us + idle_s * 1_000_000));
     match &caller.via {
         // With one id, a logout also ends the tokens from before a renewal.
         AuthMethod::Bearer { token_id } if is_renewal => claims.id.clone_from(token_id),
-        AuthMethod::Bearer { token_id } => claims.tie_to(token_id),
+        AuthMethod::Bearer { token_id } => claims.link_to_parent(token_id),
         _ => {}
     }
-    let token = token::write(&engine.keys.cluster, &claims).map_err(|_| LoginError::NoMaster)?;
+    let token =
+        token::encode_token(&engine.keys.cluster, &claims).map_err(|_| LoginError::NoMaster)?;
     let members = state.members.keys().filter_map(|node| {
         let entry = state.config.value(&State::node_path(*node))?;
         Some((entry["name"].as_str()?.to_owned(), entry["address"].clone()))
@@ -92,13 +94,13 @@ pub async fn open_session(
 
 /// The output that a code stands for, read with the rights that its maker has now.
 pub async fn download(engine: Arc<Engine>, code: String) -> Result<Vec<u8>, String> {
-    let Some(Grant { call, output: Some((job, command)) }) = redeem(&engine, &code) else {
+    let Some(LoginCodeGrant { call, output: Some((job, command)) }) = redeem(&engine, &code) else {
         return Err("this link is used up or too old".to_owned());
     };
     let mut bytes = Vec::new();
     while bytes.len() <= DOWNLOAD_BYTES_MAX {
         let params = Params::Positional(vec![json!(job), json!(command), json!(bytes.len())]);
-        let answer = call_anywhere(&engine, call.clone(), "job_output", params)
+        let answer = run_or_forward(&engine, call.clone(), "job_output", params)
             .await
             .map_err(|error| error.message)?;
         let piece = answer["piece"][BASE64_KEY].as_str().unwrap_or_default();

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::service::{AuthMethod, Call, Caller, Source};
+use tiebeamd_front::service::{AuthMethod, Call, Caller, RequestSource};
 use tokio::time::Instant;
 
 /// Timeout for a forwarded call to find a master.
 const MASTER_WAIT: Duration = Duration::from_secs(6);
 
 /// Pause between two looks.
-const POLL_AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Longest time that a call which waits for nothing may take on the master.
 const CALL_WAIT: Duration = Duration::from_secs(12);
@@ -29,11 +29,11 @@ const CALL_WAIT: Duration = Duration::from_secs(12);
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
 /// The interval at which the stopping node reminds the master of that response.
-const STOP_AGAIN: Duration = Duration::from_millis(300);
+const STOP_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A call that another node took.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Forwarded {
+pub struct ForwardedCall {
     /// The method.
     pub method: String,
     /// Its arguments.
@@ -67,7 +67,7 @@ pub struct ForwardedCaller {
 }
 
 impl ForwardedCaller {
-    fn of(caller: &Caller) -> ForwardedCaller {
+    fn from_caller(caller: &Caller) -> ForwardedCaller {
         let detail = match &caller.via {
             AuthMethod::Basic => String::new(),
             AuthMethod::Bearer { token_id } => token_id.clone(),
@@ -84,7 +84,7 @@ impl ForwardedCaller {
     }
 
     /// The caller that is meant; `None` if the statement cannot be read.
-    pub fn caller(self) -> Option<Caller> {
+    pub fn into_caller(self) -> Option<Caller> {
         let via = match self.via.as_str() {
             "basic" => AuthMethod::Basic,
             "bearer" => AuthMethod::Bearer { token_id: self.detail },
@@ -98,7 +98,7 @@ impl ForwardedCaller {
 }
 
 /// Whether a call may be made twice without doing anything twice.
-fn may_repeat(method: &str, params: &Params) -> bool {
+fn is_idempotent(method: &str, params: &Params) -> bool {
     let kwargs = match params {
         Params::Positional(list) => list.get(1),
         Params::Named(map) => map.get("kwargs"),
@@ -115,7 +115,7 @@ fn may_repeat(method: &str, params: &Params) -> bool {
 
 /// Takes the time that a call has waited from what it is to wait at most: it is made again, and its
 /// caller counts on.
-pub fn note_waited(method: &str, params: &mut Params, waited: Duration) {
+pub fn reduce_timeout(method: &str, params: &mut Params, waited: Duration) {
     let name = if method == "job_exec" { "kwargs" } else { "timeout_s" };
     let second = match params {
         Params::Positional(list) => list.get_mut(1),
@@ -144,29 +144,29 @@ pub async fn call_master(
     method: &str,
     params: Params,
 ) -> Result<Value, RpcError> {
-    let repeat = may_repeat(method, &params);
-    let mut forwarded = Forwarded {
+    let repeat = is_idempotent(method, &params);
+    let mut forwarded = ForwardedCall {
         method: method.to_owned(),
         params,
-        caller: call.caller.as_deref().map(ForwardedCaller::of),
+        caller: call.caller.as_deref().map(ForwardedCaller::from_caller),
         facts: (*call.facts).clone(),
         source: match call.source {
-            Source::Address(address) => Some(address),
-            Source::Unix => None,
+            RequestSource::Address(address) => Some(address),
+            RequestSource::Unix => None,
         },
         number: 0,
     };
     let mut until = Instant::now() + MASTER_WAIT;
     loop {
         let begun = Instant::now();
-        let asked = ask_master(engine, call, &mut forwarded).await;
-        if method == "job_exec" && matches!(asked, Try::Lost) {
+        let attempt = forward_once(engine, call, &mut forwarded).await;
+        if method == "job_exec" && matches!(attempt, ForwardOutcome::Lost) {
             // So long it waited on the master that was lost; it did not look for one.
             until += begun.elapsed();
         }
-        match asked {
-            Try::Answered(Ok(value)) => return Ok(value),
-            Try::Answered(Err(error))
+        match attempt {
+            ForwardOutcome::Answered(Ok(value)) => return Ok(value),
+            ForwardOutcome::Answered(Err(error))
                 if error.code != ErrorCode::NoMaster
                     || engine.is_master()
                     || Instant::now() >= until =>
@@ -174,21 +174,23 @@ pub async fn call_master(
                 return Err(error);
             }
             // This node drains: another one answers what is asked again.
-            Try::Lost if !repeat || Instant::now() >= until || call.stop.is_cancelled() => {
-                return lost(method, repeat);
+            ForwardOutcome::Lost
+                if !repeat || Instant::now() >= until || call.stop.is_cancelled() =>
+            {
+                return lost_call_response(method, repeat);
             }
-            Try::Unsent if Instant::now() >= until => {
+            ForwardOutcome::Unsent if Instant::now() >= until => {
                 let text = "there is no master to take this call";
                 return Err(RpcError::new(ErrorCode::NoMaster, text));
             }
-            _ => tokio::time::sleep(POLL_AGAIN).await,
+            _ => tokio::time::sleep(RETRY_DELAY).await,
         }
-        note_waited(method, &mut forwarded.params, begun.elapsed());
+        reduce_timeout(method, &mut forwarded.params, begun.elapsed());
     }
 }
 
 /// The response for a call that was lost with the master, and is not repeated.
-fn lost(method: &str, repeat: bool) -> Result<Value, RpcError> {
+fn lost_call_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
     if method == "job_wait" {
         // As in a shutdown, a client that waits for a job asks again.
         return Ok(json!(false));
@@ -198,7 +200,7 @@ fn lost(method: &str, repeat: bool) -> Result<Value, RpcError> {
     Err(error.hint("look for the job with job_history before you call again"))
 }
 
-enum Try {
+enum ForwardOutcome {
     /// It answered.
     Answered(Result<Value, RpcError>),
     /// It certainly saw nothing of the call.
@@ -208,18 +210,23 @@ enum Try {
 }
 
 /// Asks the master once.
-async fn ask_master(engine: &Arc<Engine>, call: &Call, forwarded: &mut Forwarded) -> Try {
+async fn forward_once(
+    engine: &Arc<Engine>,
+    call: &Call,
+    forwarded: &mut ForwardedCall,
+) -> ForwardOutcome {
     let cluster = &engine.cluster;
     if engine.is_master() {
         // This node became the master meanwhile, so the service runs the call here.
         let text = "the master moved to this node";
-        return Try::Answered(Err(RpcError::new(ErrorCode::NoMaster, text)));
+        return ForwardOutcome::Answered(Err(RpcError::new(ErrorCode::NoMaster, text)));
     }
-    let (Some(master), Some(peers)) = (cluster.master_elsewhere(), cluster.peers()) else {
-        return Try::Unsent;
+    let (Some(master), Some(peers)) = (cluster.remote_master(), cluster.peers()) else {
+        return ForwardOutcome::Unsent;
     };
     // Drawn, not counted: the master may still run a call from before this node was restarted.
-    forwarded.number = crate::local::keys::cluster::random().map_or(0, u64::from_le_bytes);
+    forwarded.number =
+        crate::local::keys::cluster_key::random_bytes().map_or(0, u64::from_le_bytes);
     let body = serde_json::to_vec(forwarded).unwrap_or_default();
     let sent = rpc::post("/call".to_owned(), body);
     // Calls that wait take as long as they take; the channel notices a master that is gone.
@@ -234,39 +241,44 @@ async fn ask_master(engine: &Arc<Engine>, call: &Call, forwarded: &mut Forwarded
     let answered = async {
         let answer = match peers.request(master, sent).await {
             Ok(answer) => answer,
-            Err(error) if error.is_unsent() => return Try::Unsent,
-            Err(_) => return Try::Lost,
+            Err(error) if error.is_unsent() => return ForwardOutcome::Unsent,
+            Err(_) => return ForwardOutcome::Lost,
         };
-        let read = rpc::read(answer.into_body(), rpc::ANSWER_BYTES_MAX).await;
-        let answer = read.ok().and_then(|bytes| answer_of(&bytes));
-        answer.map_or(Try::Lost, Try::Answered)
+        let read = rpc::read_body(answer.into_body(), rpc::RESPONSE_BYTES_MAX).await;
+        let answer = read.ok().and_then(|bytes| decode_response(&bytes));
+        answer.map_or(ForwardOutcome::Lost, ForwardOutcome::Answered)
     };
     tokio::select! {
         answered = answered => answered,
-        () = limit => Try::Lost,
-        given_up = drained(cluster, call, master, forwarded) => given_up,
+        () = limit => ForwardOutcome::Lost,
+        given_up = end_on_shutdown(cluster, call, master, forwarded) => given_up,
     }
 }
 
 /// Ends a forwarded call when this node shuts down. The master is notified, and responds as in its
 /// own shutdown.
-async fn drained(cluster: &Cluster, call: &Call, master: u64, forwarded: &Forwarded) -> Try {
+async fn end_on_shutdown(
+    cluster: &Cluster,
+    call: &Call,
+    master: u64,
+    forwarded: &ForwardedCall,
+) -> ForwardOutcome {
     call.stop.cancelled().await;
     if forwarded.method == "job_wait" {
-        return Try::Answered(Ok(json!(false)));
+        return ForwardOutcome::Answered(Ok(json!(false)));
     }
     let until = Instant::now() + DRAIN_WAIT;
     while Instant::now() < until {
         let stop = rpc::post(format!("/call-stop/{}", forwarded.number), Bytes::new());
         // Said again, whatever the master says: it may have come before the call.
-        let _ = cluster.request_peer(master, stop, STOP_AGAIN).await;
-        tokio::time::sleep(STOP_AGAIN).await;
+        let _ = cluster.request_peer(master, stop, STOP_INTERVAL).await;
+        tokio::time::sleep(STOP_INTERVAL).await;
     }
-    Try::Lost
+    ForwardOutcome::Lost
 }
 
 /// The answer of a forwarded call as it travels.
-pub fn answer_text(answer: Result<Value, RpcError>) -> Vec<u8> {
+pub fn encode_response(answer: Result<Value, RpcError>) -> Vec<u8> {
     let answer = match answer {
         Ok(value) => json!({"ok": value}),
         Err(error) => json!({"error": error.to_json()}),
@@ -274,8 +286,8 @@ pub fn answer_text(answer: Result<Value, RpcError>) -> Vec<u8> {
     answer.to_string().into_bytes()
 }
 
-/// Parses the output of [`answer_text`]; `None` for anything else.
-fn answer_of(text: &[u8]) -> Option<Result<Value, RpcError>> {
+/// Parses the output of [`encode_response`]; `None` for anything else.
+fn decode_response(text: &[u8]) -> Option<Result<Value, RpcError>> {
     let answer: Value = serde_json::from_slice(text).ok()?;
     match answer.get("error") {
         Some(error) => Some(Err(RpcError::from_json(error)?)),
@@ -294,10 +306,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_that_is_made_again_waits_no_longer_in_all() {
+    fn retry_does_not_extend_the_total_wait() {
         let left = |method: &str, params: Value| {
             let mut params: Params = serde_json::from_value(params).unwrap();
-            note_waited(method, &mut params, Duration::from_secs(20));
+            reduce_timeout(method, &mut params, Duration::from_secs(20));
             json!(params)
         };
         let exec = |wait_s: Value| json!(["x", {"params": {"wait_s": 60}, "wait_s": wait_s}]);
@@ -311,9 +323,9 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_job_is_not_told_that_its_outcome_is_unknown() {
-        assert_eq!(lost("job_wait", true).ok(), Some(json!(false)));
-        let error = lost("job_exec", true).expect_err("it may have begun");
+    fn lost_job_wait_returns_false() {
+        assert_eq!(lost_call_response("job_wait", true).ok(), Some(json!(false)));
+        let error = lost_call_response("job_exec", true).expect_err("it may have begun");
         assert!(error.code == ErrorCode::OutcomeUnknown && error.retryable);
     }
 }

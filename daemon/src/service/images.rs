@@ -2,7 +2,7 @@
 
 use crate::background::images::with_image_store;
 use crate::engine::Engine;
-use crate::pipeline::image_requests::mark_name;
+use crate::pipeline::image_requests::transfer_mark_name;
 use bytes::Bytes;
 use futures_util::stream;
 use http::header::{ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, RANGE};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tiebeam_devices::firmware::image::ImageFile;
-use tiebeam_devices::firmware::image_requests::{Attempt, ImageOffer, LOAD_S};
+use tiebeam_devices::firmware::image_requests::{ImageOffer, LOAD_S, TransferAttempt};
 use tiebeam_proto::limits::HEAD_READ;
 use tiebeamd_store::images::TransferMark;
 use tokio::net::TcpListener;
@@ -28,35 +28,36 @@ use tokio::sync::Semaphore;
 static TRANSFERS: Semaphore = Semaphore::const_new(64);
 /// The port has no login, and must not use up the daemon's files.
 static CONNECTIONS: Semaphore = Semaphore::const_new(512);
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 /// Time for which a member that lags waits for the entry that opens an attempt.
-const LAG: Duration = Duration::from_secs(3);
+const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// Serves until the node stops.
 pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
     let accept = || async { (CONNECTIONS.acquire().await, listener.accept().await) };
-    while let Some((place, accepted)) = engine.stop.run_until_cancelled(accept()).await {
+    while let Some((permit, accepted)) = engine.stop.run_until_cancelled(accept()).await {
         let Ok((stream, _)) = accepted else {
             engine.sleep_unless_stopped(Duration::from_millis(100)).await;
             continue;
         };
         let engine = engine.clone();
         tokio::spawn(async move {
-            let service = hyper::service::service_fn(|request| answer(engine.clone(), request));
+            let service =
+                hyper::service::service_fn(|request| handle_request(engine.clone(), request));
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(HEAD_READ).title_case_headers(true);
             let served = http.serve_connection(TokioIo::new(stream), service);
             // The job learns of a broken transfer from the marks.
             let _ = tokio::time::timeout(Duration::from_secs(LOAD_S), served).await;
-            drop(place);
+            drop(permit);
         });
     }
 }
 
 /// The offer of an attempt that is open in the State of this member.
-fn offer(engine: &Engine, attempt: Attempt) -> Option<ImageOffer> {
+fn open_offer(engine: &Engine, attempt: TransferAttempt) -> Option<ImageOffer> {
     let state = engine.applied.state();
     let job = state
         .jobs
@@ -66,18 +67,18 @@ fn offer(engine: &Engine, attempt: Attempt) -> Option<ImageOffer> {
     (offer.node == engine.identity.node_id && engine.cluster.is_caught_up()).then_some(offer)
 }
 
-async fn find(engine: &Engine, path: &str) -> Option<(String, ImageFile)> {
-    let (attempt, code) = Attempt::parse(path)?;
-    if offer(engine, attempt).is_none() {
-        let _ = tokio::time::timeout(LAG, engine.confirmed_state()).await;
+async fn find_image(engine: &Engine, path: &str) -> Option<(String, ImageFile)> {
+    let (attempt, code) = TransferAttempt::parse(path)?;
+    if open_offer(engine, attempt).is_none() {
+        let _ = tokio::time::timeout(CATCH_UP_WAIT, engine.confirmed_state()).await;
     }
-    let offer = offer(engine, attempt)
+    let offer = open_offer(engine, attempt)
         .filter(|offer| offer.code.as_bytes().ct_eq(code.as_bytes()).into())?;
-    Some((mark_name(engine, attempt), offer.file))
+    Some((transfer_mark_name(engine, attempt), offer.file))
 }
 
 /// The one range of a header. Any other header is ignored, as HTTP allows.
-fn range_of(header: &str, bytes: u64) -> Option<Range<u64>> {
+fn parse_range(header: &str, bytes: u64) -> Option<Range<u64>> {
     Some(match header.strip_prefix("bytes=")?.split_once('-')? {
         ("", last) => bytes.saturating_sub(last.parse().ok()?)..bytes,
         (first, "") => first.parse().ok()?..bytes,
@@ -87,34 +88,38 @@ fn range_of(header: &str, bytes: u64) -> Option<Range<u64>> {
     })
 }
 
-async fn answer(engine: Arc<Engine>, request: Request<Incoming>) -> http::Result<Response<Body>> {
+async fn handle_request(
+    engine: Arc<Engine>,
+    request: Request<Incoming>,
+) -> http::Result<Response<Body>> {
     let head = Response::builder();
     if ![Method::GET, Method::HEAD].contains(request.method()) {
         return head.status(StatusCode::METHOD_NOT_ALLOWED).body(Body::default());
     }
-    let Some((attempt, file)) = find(&engine, request.uri().path()).await else {
+    let Some((attempt, file)) = find_image(&engine, request.uri().path()).await else {
         return head.status(StatusCode::NOT_FOUND).body(Body::default());
     };
     let (bytes, wanted) = (file.bytes, request.headers().get(RANGE));
-    let (head, range) = match wanted.and_then(|header| range_of(header.to_str().ok()?, bytes)) {
+    let (head, range) = match wanted.and_then(|header| parse_range(header.to_str().ok()?, bytes)) {
         None => (head, 0..bytes),
         Some(range) if range.is_empty() => {
             let head = head.status(StatusCode::RANGE_NOT_SATISFIABLE);
             return head.header(CONTENT_RANGE, format!("bytes */{bytes}")).body(Body::default());
         }
         Some(range) => {
-            let told = format!("bytes {}-{}/{bytes}", range.start, range.end - 1);
-            (head.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, told), range)
+            let content_range = format!("bytes {}-{}/{bytes}", range.start, range.end - 1);
+            (head.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, content_range), range)
         }
     };
     let head = head.header(CONTENT_LENGTH, range.end - range.start).header(ACCEPT_RANGES, "bytes");
     let is_head = request.method() == Method::HEAD;
-    let body = if is_head { Body::default() } else { transfer(engine, attempt, file, range).await };
+    let body =
+        if is_head { Body::default() } else { stream_image(engine, attempt, file, range).await };
     head.header(CONTENT_TYPE, "application/octet-stream").body(body)
 }
 
 /// A transfer that has begun outlives its job, since a cancel tears nothing from a BMC.
-async fn transfer(
+async fn stream_image(
     engine: Arc<Engine>,
     attempt: String,
     file: ImageFile,
@@ -123,17 +128,17 @@ async fn transfer(
     let Range { start, end } = range;
     let pieces = stream::try_unfold((start, TRANSFERS.acquire().await), move |(at, turn)| {
         let (engine, attempt, file) = (engine.clone(), attempt.clone(), file.clone());
-        let next = end.min(at + PIECE_BYTES);
+        let next = end.min(at + CHUNK_BYTES);
         async move {
             if at == end {
                 return Ok(None);
             }
             let piece = with_image_store(&engine, move |image_store| {
-                let piece = image_store.piece(&file.sha256, at, next - at)?;
+                let piece = image_store.read_chunk(&file.sha256, at, next - at)?;
                 let mark = (next == file.bytes)
                     .then_some(TransferMark::Whole)
                     .or((at == start).then_some(TransferMark::Asked));
-                mark.map_or(Ok(()), |mark| image_store.mark(&attempt, mark))?;
+                mark.map_or(Ok(()), |mark| image_store.write_mark(&attempt, mark))?;
                 if image_store.is_marked(&attempt, TransferMark::Closed)? {
                     Err(io::Error::other("closed"))
                 } else {

@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 /// The newest State and everything that hangs on it.
 pub struct AppliedState {
     state: ArcSwap<State>,
-    shown: Mutex<Instant>,
+    published_at: Mutex<Instant>,
     applied: watch::Sender<u64>,
     due: watch::Sender<u64>,
     /// Counts changes of what the cluster is made of.
@@ -25,11 +25,11 @@ pub struct AppliedState {
     /// Counts what may concern jobs that run or are in doubt.
     running: watch::Sender<u64>,
     /// Whether there were any when that was counted last.
-    ran: AtomicBool,
+    had_running: AtomicBool,
     listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
     job_waiters: Mutex<HashMap<u64, Vec<oneshot::Sender<()>>>>,
     command_waiters: Mutex<CommandWaiters>,
-    events: Mutex<Retained>,
+    events: Mutex<EventBuffer>,
     newest_event: watch::Sender<(u64, u32)>,
 }
 
@@ -37,10 +37,10 @@ type CommandWaiters = BTreeMap<(u64, String), Vec<oneshot::Sender<()>>>;
 
 /// The newest events.
 #[derive(Default)]
-struct Retained {
+struct EventBuffer {
     list: VecDeque<Event>,
     /// Up to this cursor events are gone, or were never made here.
-    gone: (u64, u32),
+    dropped_to: (u64, u32),
 }
 
 /// A piece of the retained events.
@@ -53,7 +53,7 @@ pub struct EventPage {
 }
 
 /// Sections of the configuration that the daemon itself lives by.
-const OWN_SECTIONS: [&str; 6] = ["cluster", "groups", "nodes", "settings", "ssl", "users"];
+const SYSTEM_SECTIONS: [&str; 6] = ["cluster", "groups", "nodes", "settings", "ssl", "users"];
 
 /// Whether two States are equal in the fields that [`AppliedState::follow_cluster`] watches.
 /// Sections are compared by pointer, because unchanged ones are shared.
@@ -68,7 +68,7 @@ fn is_same_cluster(one: &State, other: &State) -> bool {
         && one.credentials.ptr_eq(&other.credentials)
         && one.feature_level == other.feature_level
         && one.shared_key == other.shared_key
-        && OWN_SECTIONS.iter().all(same_section)
+        && SYSTEM_SECTIONS.iter().all(same_section)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -81,16 +81,16 @@ impl AppliedState {
         let applied = state.applied;
         AppliedState {
             state: ArcSwap::from_pointee(state),
-            shown: Mutex::new(Instant::now()),
+            published_at: Mutex::new(Instant::now()),
             applied: watch::Sender::new(applied),
             due: watch::Sender::new(0),
             cluster: watch::Sender::new(0),
             running: watch::Sender::new(0),
-            ran: AtomicBool::new(true),
+            had_running: AtomicBool::new(true),
             listener: OnceLock::new(),
             job_waiters: Mutex::default(),
             command_waiters: Mutex::default(),
-            events: Mutex::new(Retained { gone: (applied, 0), ..Retained::default() }),
+            events: Mutex::new(EventBuffer { dropped_to: (applied, 0), ..EventBuffer::default() }),
             newest_event: watch::Sender::new((applied, 0)),
         }
     }
@@ -104,8 +104,8 @@ impl AppliedState {
     /// the next entry will carry. In an idle cluster no entry carries the time on.
     pub fn clock_us(&self) -> u64 {
         // Read both under one lock, or the elapsed time would count twice or not at all.
-        let shown = lock(&self.shown);
-        let passed = shown.elapsed().as_micros();
+        let published_at = lock(&self.published_at);
+        let passed = published_at.elapsed().as_micros();
         self.state().clock_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
     }
 
@@ -113,8 +113,8 @@ impl AppliedState {
     pub fn publish(&self, state: State) {
         let applied = state.applied;
         let before = {
-            let mut shown = lock(&self.shown);
-            *shown = Instant::now();
+            let mut published_at = lock(&self.published_at);
+            *published_at = Instant::now();
             self.state.swap(Arc::new(state))
         };
         self.applied.send_replace(applied);
@@ -123,21 +123,21 @@ impl AppliedState {
         }
     }
 
-    /// Signals that [`State::due`] may have changed.
+    /// Signals that [`State::follow_due`] may have changed.
     pub fn notify_due(&self) {
         self.due.send_modify(|count| *count += 1);
         let runs = {
             let state = self.state.load();
             !state.running.is_empty() || !state.doubts.is_empty()
         };
-        if self.ran.swap(runs, Ordering::Relaxed) || runs {
+        if self.had_running.swap(runs, Ordering::Relaxed) || runs {
             self.running.send_modify(|count| *count += 1);
         }
     }
 
     /// Has `listener` called on the apply thread after each batch, once all who wait are answered.
     /// It must not block. Only the first one is kept.
-    pub fn listen(&self, listener: Box<dyn Fn() + Send + Sync>) {
+    pub fn set_listener(&self, listener: Box<dyn Fn() + Send + Sync>) {
         let _ = self.listener.set(listener);
     }
 
@@ -155,13 +155,13 @@ impl AppliedState {
         self.cluster.subscribe()
     }
 
-    /// As [`AppliedState::due`], for who looks after jobs that run, or are in doubt.
+    /// As [`AppliedState::follow_due`], for who looks after jobs that run, or are in doubt.
     pub fn follow_running(&self) -> watch::Receiver<u64> {
         self.running.subscribe()
     }
 
     /// Follows [`AppliedState::notify_due`].
-    pub fn due(&self) -> watch::Receiver<u64> {
+    pub fn follow_due(&self) -> watch::Receiver<u64> {
         self.due.subscribe()
     }
 
@@ -171,48 +171,48 @@ impl AppliedState {
     }
 
     /// Waits until the entry at `index` is applied here.
-    pub async fn applied(&self, index: u64) {
+    pub async fn wait_for_index(&self, index: u64) {
         let mut applied = self.applied.subscribe();
         // The sender lives as long as `self`: this cannot fail while somebody waits on it.
         let _ = applied.wait_for(|at| *at >= index).await;
     }
 
     /// Resolves when the job reaches its last stage; at once if it is not live any more.
-    pub fn job_end(&self, sequence: u64) -> oneshot::Receiver<()> {
-        let (tell, told) = oneshot::channel();
+    pub fn wait_for_job_end(&self, sequence: u64) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
         let mut waiters = lock(&self.job_waiters);
         let live = self.state().jobs.get(&sequence).is_some_and(|job| !job.has_ended());
         if live {
             let list = waiters.entry(sequence).or_default();
             list.retain(|waiter| !waiter.is_closed());
-            list.push(tell);
+            list.push(sender);
         } else {
-            let _ = tell.send(());
+            let _ = sender.send(());
         }
-        told
+        receiver
     }
 
     /// Waits until the job has left State: from then on the history has its record, with its place
     /// in the chain. One that changed the configuration is signalled twice, at its end and when it
     /// is committed.
-    pub async fn job_archived(&self, sequence: u64) {
-        while let Some(told) = self.next_word_of(sequence) {
+    pub async fn wait_until_archived(&self, sequence: u64) {
+        while let Some(receiver) = self.next_notification(sequence) {
             // The sender outlives its waiters. If it were dropped, the loop would check again.
-            let _ = told.await;
+            let _ = receiver.await;
         }
     }
 
     /// Resolves at the job's next notification; `None` if it is no longer live.
-    fn next_word_of(&self, sequence: u64) -> Option<oneshot::Receiver<()>> {
+    fn next_notification(&self, sequence: u64) -> Option<oneshot::Receiver<()>> {
         let mut waiters = lock(&self.job_waiters);
         if !self.state().jobs.contains_key(&sequence) {
             return None;
         }
-        let (tell, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let list = waiters.entry(sequence).or_default();
         list.retain(|waiter| !waiter.is_closed());
-        list.push(tell);
-        Some(told)
+        list.push(sender);
+        Some(receiver)
     }
 
     /// Wakes who waits for these jobs. Called after the State in which they ended, or were
@@ -231,17 +231,17 @@ impl AppliedState {
 
     /// Resolves when the command's end is in State; at once if it is there already or the job does
     /// not run.
-    pub fn command_end(&self, sequence: u64, key: &str) -> oneshot::Receiver<()> {
-        let (tell, told) = oneshot::channel();
+    pub fn wait_for_command_end(&self, sequence: u64, key: &str) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
         let mut waiters = lock(&self.command_waiters);
         let state = self.state();
         let job = state.jobs.get(&sequence).filter(|job| !job.has_ended());
         if job.is_some_and(|job| job.command(key).is_none_or(|command| !command.ended)) {
-            waiters.entry((sequence, key.to_owned())).or_default().push(tell);
+            waiters.entry((sequence, key.to_owned())).or_default().push(sender);
         } else {
-            let _ = tell.send(());
+            let _ = sender.send(());
         }
-        told
+        receiver
     }
 
     /// Wakes who waits for these commands, or for any command of jobs that ended.
@@ -270,15 +270,15 @@ impl AppliedState {
         let over = events.list.len().saturating_sub(EVENTS_MAX);
         let last = events.list.drain(..over).next_back();
         if let Some(last) = last {
-            events.gone = last.cursor;
+            events.dropped_to = last.cursor;
         }
         drop(events);
         self.newest_event.send_replace(newest);
     }
 
     /// Notes that State went on from a snapshot at `applied`: events before it were not made here.
-    pub fn pass_over_events(&self, applied: u64) {
-        *lock(&self.events) = Retained { gone: (applied, 0), ..Retained::default() };
+    pub fn reset_events(&self, applied: u64) {
+        *lock(&self.events) = EventBuffer { dropped_to: (applied, 0), ..EventBuffer::default() };
         self.newest_event.send_replace((applied, 0));
     }
 
@@ -293,12 +293,12 @@ impl AppliedState {
     }
 
     /// At most `most` events after `cursor`.
-    pub fn events_after(&self, cursor: (u64, u32), most: usize) -> EventPage {
+    pub fn events_after(&self, cursor: (u64, u32), limit: usize) -> EventPage {
         let events = lock(&self.events);
         let at = events.list.partition_point(|event| event.cursor <= cursor);
-        let page = events.list.iter().skip(at).take(most).cloned().collect();
-        let oldest = events.list.front().map_or(events.gone, |event| event.cursor);
-        let gap = (cursor < events.gone).then_some((cursor, oldest));
+        let page = events.list.iter().skip(at).take(limit).cloned().collect();
+        let oldest = events.list.front().map_or(events.dropped_to, |event| event.cursor);
+        let gap = (cursor < events.dropped_to).then_some((cursor, oldest));
         EventPage { gap, events: page }
     }
 }
@@ -314,12 +314,12 @@ mod tests {
     fn event(index: u64, number: u32) -> Event {
         let what =
             EventBody::Config { revision: index, job: Arc::from("11.1"), user: Arc::from("admin") };
-        Event { cursor: (index, number), what }
+        Event { cursor: (index, number), body: what }
     }
 
     /// A job that made a revision and is not committed.
     fn uncommitted(sequence: u64) -> Job {
-        let record = tiebeamd_store::history::fixture::job(3 * sequence);
+        let record = tiebeamd_store::history::fixture::job_record(3 * sequence);
         Job {
             start: None,
             is_account_deleted: false,
@@ -339,14 +339,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_archived_job_is_told_of_after_its_end() {
+    async fn archive_wait_outlasts_the_job_end() {
         let mut state = State::default();
         state.jobs.insert(7, Arc::new(uncommitted(7)));
         let applied = Arc::new(AppliedState::new(state.clone()));
-        applied.job_end(7).await.unwrap();
+        applied.wait_for_job_end(7).await.unwrap();
         let waits = tokio::spawn({
             let applied = applied.clone();
-            async move { applied.job_archived(7).await }
+            async move { applied.wait_until_archived(7).await }
         });
         eventually_async("the task waits", async || !lock(&applied.job_waiters).is_empty()).await;
         applied.notify_job_ends(&[7]);
@@ -357,12 +357,12 @@ mod tests {
         applied.publish(state);
         applied.notify_job_ends(&[7]);
         waits.await.unwrap();
-        applied.job_archived(7).await;
+        applied.wait_until_archived(7).await;
         assert!(lock(&applied.job_waiters).is_empty());
     }
 
     #[test]
-    fn a_change_of_the_users_own_section_wakes_nobody_who_need_not_act() {
+    fn watchers_wake_only_for_relevant_changes() {
         let set = |state: &State, names: &[&str]| {
             let at = tiebeam_core::path::path(names);
             let config = state.config.set(&at, &serde_json::json!(1), 2).unwrap();
@@ -407,7 +407,7 @@ mod tests {
         assert_eq!(applied.events_after((5, 1), 1).gap, None);
         assert_eq!(applied.events_after((5, 0), 1).gap, Some(((5, 0), (7, 0))));
         // State jumps: what came before it is no better than what lies between.
-        applied.pass_over_events(90);
+        applied.reset_events(90);
         let page = applied.events_after((8, 3), 10);
         assert_eq!((page.gap, page.events.len()), (Some(((8, 3), (90, 0))), 0));
         assert_eq!(applied.events_after((90, 0), 10).gap, None);

@@ -8,11 +8,11 @@
 use super::raft::ToRaft;
 use super::snapshot::Snapshotter;
 use super::start::ReplicaError;
-use super::{Batch, ToApply, Waiter, or_stop, stop_the_node};
+use super::{ApplyBatch, ProposalWaiter, ToApply, exit_fatally, exit_on_panic};
 use crate::state::applied::AppliedState;
 use crate::state::metrics::{Metrics, OutcomeLabel};
-use crate::state::proposer::{ProposalResult, ProposeError, Stamp};
-use crate::state::role::Role;
+use crate::state::proposer::{ElapsedCounter, ProposalResult, ProposeError};
+use crate::state::role::RaftRole;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,15 +41,15 @@ pub struct Applier {
     /// Counters.
     pub metrics: Arc<Metrics>,
     /// The counter of cluster time.
-    pub stamp: Arc<Stamp>,
+    pub elapsed: Arc<ElapsedCounter>,
     pub snapshotter: Snapshotter,
     /// The current leader, as this node knows it.
-    pub role: watch::Receiver<Role>,
+    pub role: watch::Receiver<RaftRole>,
 }
 
 #[derive(Default)]
-struct Gathered {
-    answers: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
+struct BatchEffects {
+    responses: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
     events: Vec<Event>,
     ended_jobs: Vec<u64>,
     ended_commands: Vec<(u64, String)>,
@@ -91,19 +91,19 @@ impl Applier {
     fn install(&mut self, state: State) {
         let head = Head { index: state.chain.index, hash: state.chain.head };
         if let Err(error) = self.history.skip_to(head) {
-            stop_the_node("the history cannot go on behind a snapshot", &error);
+            exit_fatally("the history cannot go on behind a snapshot", &error);
         }
         self.history.set_floor(state.chain.floor_index);
         self.history.set_reads_below(state.chain.reads_below);
-        self.history.set_proof(state.chain.proof.first, state.chain.proof.begin);
+        self.history.set_second_chain(state.chain.proof.first, state.chain.proof.begin);
         // The entries that are passed over have counted the time that has passed.
-        self.stamp.take_us();
+        self.elapsed.take_us();
         let before: Vec<u64> = self.state.jobs.keys().copied().collect();
         let ended: Vec<u64> =
             before.iter().filter(|id| !state.jobs.contains_key(*id)).copied().collect();
         self.state = state;
         self.applied.publish(self.state.clone());
-        self.applied.pass_over_events(self.state.applied);
+        self.applied.reset_events(self.state.applied);
         self.applied.notify_job_ends(&ended);
         // Commands of running jobs may have ended too, so their waiters check again.
         self.applied.notify_command_ends(&[], &before);
@@ -113,65 +113,70 @@ impl Applier {
     }
 
     /// Applies a batch; says what became of changes of membership in it.
-    fn apply(&mut self, batch: Batch) -> Vec<(u64, bool)> {
-        let mut gathered = Gathered::default();
-        let mut waiters: VecDeque<Waiter> = batch.waiters.into();
+    fn apply(&mut self, batch: ApplyBatch) -> Vec<(u64, bool)> {
+        let mut batch_out = BatchEffects::default();
+        let mut waiters: VecDeque<ProposalWaiter> = batch.waiters.into();
         for entry in &batch.entries {
-            let waiter = take_waiter(&mut waiters, entry, &mut gathered);
+            let waiter = take_waiter(&mut waiters, entry, &mut batch_out);
             // `tiebeamd recover --skip-entry` asks for the number.
-            or_stop(
+            exit_on_panic(
                 || format!("entry {} cannot be applied", entry.index),
-                || self.apply_entry(entry, waiter, &mut gathered),
+                || self.apply_entry(entry, waiter, &mut batch_out),
             );
         }
         for waiter in waiters {
-            gathered.answers.push((waiter.reply, Err(ProposeError::Unknown)));
+            batch_out.responses.push((waiter.reply, Err(ProposeError::Unknown)));
         }
         self.history.set_floor(self.state.chain.floor_index);
         self.history.set_reads_below(self.state.chain.reads_below);
         self.applied.publish(self.state.clone());
-        self.applied.push_events(std::mem::take(&mut gathered.events));
-        self.applied.notify_job_ends(&gathered.ended_jobs);
-        self.applied.notify_command_ends(&gathered.ended_commands, &gathered.ended_jobs);
-        for (reply, answer) in gathered.answers {
+        self.applied.push_events(std::mem::take(&mut batch_out.events));
+        self.applied.notify_job_ends(&batch_out.ended_jobs);
+        self.applied.notify_command_ends(&batch_out.ended_commands, &batch_out.ended_jobs);
+        for (reply, answer) in batch_out.responses {
             // The proposer may have stopped waiting.
             let _ = reply.send(answer);
         }
-        if gathered.due {
+        if batch_out.due {
             self.applied.notify_due();
         }
         self.applied.notify_applied();
         let bytes: u64 = batch.entries.iter().map(|entry| entry.payload.len() as u64).sum();
-        self.snapshotter.note(&self.state, batch.entries.len() as u64, bytes);
-        gathered.conf
+        self.snapshotter.on_applied(&self.state, batch.entries.len() as u64, bytes);
+        batch_out.conf
     }
 
-    fn apply_entry(&mut self, entry: &Entry, waiter: Option<Waiter>, gathered: &mut Gathered) {
+    fn apply_entry(
+        &mut self,
+        entry: &Entry,
+        waiter: Option<ProposalWaiter>,
+        batch_out: &mut BatchEffects,
+    ) {
         let decoded;
         let proposal: Option<&Proposal> = match (&waiter, entry.kind) {
             // Raft empties a change that it does not take after all.
             (_, EntryKind::Empty) => None,
             (Some(waiter), _) => Some(&waiter.proposal),
             (None, EntryKind::Normal) => {
-                decoded = decode(entry.index, &entry.payload);
+                decoded = decode_proposal(entry.index, &entry.payload);
                 Some(&decoded)
             }
             (None, EntryKind::Conf) => {
                 let context = decode_change(&entry.payload).map(|(_, context)| context);
-                decoded = decode(entry.index, &context.unwrap_or_default());
+                decoded = decode_proposal(entry.index, &context.unwrap_or_default());
                 Some(&decoded)
             }
         };
-        gathered.events.extend(self.new_master(entry));
+        batch_out.events.extend(self.new_master_event(entry));
         if proposal.is_some_and(|proposal| proposal.header.proposer != self.own) {
             // Another master's entry has counted the time that has passed.
-            self.stamp.take_us();
+            self.elapsed.take_us();
         }
-        let (answer, effects) = match role_of(entry) {
+        let (answer, effects) = match role_change(entry) {
             Some(role) => {
                 let (answer, effects, accepted) =
-                    self.state.apply_conf(entry.index, entry.term, role, proposal);
-                gathered.conf.push((entry.index, accepted));
+                    self.state.apply_conf_change(entry.index, entry.term, role, proposal);
+                batch_out.conf.push((entry.index, accepted));
                 (answer, effects)
             }
             None if entry.kind == EntryKind::Empty && waiter.is_some() => {
@@ -182,33 +187,33 @@ impl Applier {
         };
         if self.state.feature_level > FEATURE_LEVEL {
             let error = ReplicaError::Level(self.state.feature_level);
-            stop_the_node("this version is too old for its cluster", &error);
+            exit_fatally("this version is too old for its cluster", &error);
         }
         for effect in effects {
-            self.carry_out(effect, gathered);
+            self.handle_effect(effect, batch_out);
         }
         if let ApplyResult::Job { id, record: Some(_) } = &answer
             && let Some((_, sequence)) = job::parse_job_id(id)
         {
-            gathered.ended_jobs.push(sequence);
+            batch_out.ended_jobs.push(sequence);
         }
         if let Some(waiter) = waiter {
-            gathered.answers.push((waiter.reply, Ok(answer)));
+            batch_out.responses.push((waiter.reply, Ok(answer)));
         }
     }
 
     /// The event of a new master, at the entry with which every term begins. The entry does not say
     /// who wrote it; a node that reads it in an old log does not know, and tells nothing.
-    fn new_master(&self, entry: &Entry) -> Option<Event> {
+    fn new_master_event(&self, entry: &Entry) -> Option<Event> {
         let role = *self.role.borrow();
         let is_first = entry.kind == EntryKind::Empty && entry.term > self.state.term;
         let leader = role.leader.filter(|_| is_first && role.term == entry.term)?;
         let node = RaftId(leader).node();
-        Some(Event { cursor: (entry.index, 0), what: EventBody::Master { node, term: entry.term } })
+        Some(Event { cursor: (entry.index, 0), body: EventBody::Master { node, term: entry.term } })
     }
 
     /// Counts a job by its record. One that the history had before is replayed after a start.
-    fn count(&self, record: u64, outcome: Option<Outcome>) {
+    fn count_outcome(&self, record: u64, outcome: Option<Outcome>) {
         let is_new = record > self.history.metrics().written.load(Ordering::Relaxed);
         if let Some(outcome) = outcome.filter(|_| is_new) {
             let label = OutcomeLabel { outcome: outcome.name() };
@@ -216,60 +221,60 @@ impl Applier {
         }
     }
 
-    fn carry_out(&mut self, effect: Effect, gathered: &mut Gathered) {
+    fn handle_effect(&mut self, effect: Effect, batch_out: &mut BatchEffects) {
         match effect {
             Effect::Archive(archived, record) => {
                 // Publish the start of the second chain before its first record becomes visible.
                 let proof = self.state.chain.proof;
-                self.history.set_proof(proof.first, proof.begin);
+                self.history.set_second_chain(proof.first, proof.begin);
                 let taken = match record {
                     Some(record) => {
-                        self.count(archived.link.index, record.outcome);
+                        self.count_outcome(archived.link.index, record.outcome);
                         self.history.archive_job(archived, &record)
                     }
                     None => self.history.archive(archived),
                 };
                 if let Err(error) = taken {
-                    stop_the_node("the history takes no more records", &error);
+                    exit_fatally("the history takes no more records", &error);
                 }
             }
-            Effect::Revision(_) | Effect::Due => gathered.due = true,
+            Effect::Revision(_) | Effect::Due => batch_out.due = true,
             Effect::Event(event) => {
-                note_ends(&event, gathered);
-                gathered.events.push(event);
+                collect_ended(&event, batch_out);
+                batch_out.events.push(event);
             }
         }
     }
 }
 
 /// The proposal in an entry's payload.
-fn decode(index: u64, payload: &[u8]) -> Proposal {
+fn decode_proposal(index: u64, payload: &[u8]) -> Proposal {
     Proposal::decode(payload)
-        .unwrap_or_else(|error| stop_the_node(&format!("entry {index} cannot be read"), &error))
+        .unwrap_or_else(|error| exit_fatally(&format!("entry {index} cannot be read"), &error))
 }
 
 /// The membership change that raft makes at this entry.
-fn role_of(entry: &Entry) -> Option<(u64, MemberRole)> {
+fn role_change(entry: &Entry) -> Option<(u64, MemberRole)> {
     if entry.kind != EntryKind::Conf {
         return None;
     }
     Some(match decode_change(&entry.payload) {
         Ok((Change::AddVoter(id), _)) => (id, MemberRole::Voter),
         Ok((Change::AddLearner(id), _)) => (id, MemberRole::Learner),
-        Ok((Change::Remove(id), _)) => (id, MemberRole::Gone),
-        Err(error) => stop_the_node(&format!("entry {} is no change", entry.index), &error),
+        Ok((Change::Remove(id), _)) => (id, MemberRole::Removed),
+        Err(error) => exit_fatally(&format!("entry {} is no change", entry.index), &error),
     })
 }
 
 /// Notes whom to wake for what the event tells.
-fn note_ends(event: &Event, gathered: &mut Gathered) {
-    match &event.what {
+fn collect_ended(event: &Event, batch_out: &mut BatchEffects) {
+    match &event.body {
         EventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
-            gathered.ended_jobs.extend(job::parse_job_id(job).map(|(_, sequence)| sequence));
+            batch_out.ended_jobs.extend(job::parse_job_id(job).map(|(_, sequence)| sequence));
         }
         EventBody::Command { job, command, result, .. } if &**result != "open" => {
             let sequence = job::parse_job_id(job).map(|(_, sequence)| sequence);
-            gathered.ended_commands.extend(sequence.map(|s| (s, command.to_string())));
+            batch_out.ended_commands.extend(sequence.map(|s| (s, command.to_string())));
         }
         EventBody::Stage { .. }
         | EventBody::Command { .. }
@@ -283,16 +288,16 @@ fn note_ends(event: &Event, gathered: &mut Gathered) {
 /// Takes this entry's waiter. A waiter whose proposal was overwritten in another term learns that
 /// it never took effect.
 fn take_waiter(
-    waiters: &mut VecDeque<Waiter>,
+    waiters: &mut VecDeque<ProposalWaiter>,
     entry: &Entry,
-    gathered: &mut Gathered,
-) -> Option<Waiter> {
+    batch_out: &mut BatchEffects,
+) -> Option<ProposalWaiter> {
     while waiters.front().is_some_and(|waiter| waiter.index <= entry.index) {
         let waiter = waiters.pop_front()?;
         if waiter.index == entry.index && waiter.term == entry.term {
             return Some(waiter);
         }
-        gathered.answers.push((waiter.reply, Err(ProposeError::NotMaster)));
+        batch_out.responses.push((waiter.reply, Err(ProposeError::NotMaster)));
     }
     None
 }
@@ -305,11 +310,11 @@ mod tests {
     use tiebeam_core::proposal::{Body, Schedule};
     use tiebeam_proto::time::Time;
     use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
-    use tiebeam_replica::snapshot::{indices, snapshot_path};
-    use tiebeamd_store::history::fixture::Folder;
+    use tiebeam_replica::snapshot::{list_indices, snapshot_path};
+    use tiebeamd_store::history::fixture::ScratchFolder;
     use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
-    fn applier(folder: &Folder, history: HistoryHandle, state: State) -> Applier {
+    fn applier(folder: &ScratchFolder, history: HistoryHandle, state: State) -> Applier {
         let (data, metrics) = (folder.path().to_owned(), Arc::<Metrics>::default());
         let (raft, _) = std::sync::mpsc::channel();
         let chain = (state.chain, 0);
@@ -320,22 +325,26 @@ mod tests {
             snapshotter: Snapshotter::new(data, history.clone(), metrics.clone(), raft, chain),
             history,
             metrics,
-            stamp: Arc::default(),
-            role: watch::channel(Role::default()).1,
+            elapsed: Arc::default(),
+            role: watch::channel(RaftRole::default()).1,
         }
     }
 
     #[test]
     fn snapshots_of_leaders_do_not_pile_up() {
-        let (folder, state) = (Folder::new(), fixture::state());
+        let (folder, state) = (ScratchFolder::new(), fixture::state());
         std::fs::create_dir(folder.path().join(SNAPSHOT_FOLDER)).unwrap();
         for index in 1..=4 {
             let path = folder.path().join(snapshot_path(SNAPSHOT_FOLDER, index));
             std::fs::write(path, "fetched").unwrap();
         }
-        let history = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
+        let history =
+            HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
         applier(&folder, history.handle.clone(), state.clone()).install(state);
-        let left = indices(&mut crate::local::disk::DataDisk::new(folder.path()), SNAPSHOT_FOLDER);
+        let left = list_indices(
+            &mut crate::local::raft_disk::DataDisk::new(folder.path()),
+            SNAPSHOT_FOLDER,
+        );
         assert_eq!(left.unwrap(), [3, 4]);
         history.stop().unwrap();
     }
@@ -343,8 +352,8 @@ mod tests {
     /// Each start would look like a burst of jobs.
     #[test]
     fn jobs_that_are_replayed_are_not_counted_again() {
-        let (folder, state) = (Folder::new(), fixture::state());
-        let payloads = crate::program::recover::fixture::changes(&state, 1, 3).into_iter();
+        let (folder, state) = (ScratchFolder::new(), fixture::state());
+        let payloads = crate::program::recover::fixture::encoded_changes(&state, 1, 3).into_iter();
         let entry = |(payload, index): (Vec<u8>, u64)| Entry {
             index,
             term: 3,
@@ -353,9 +362,10 @@ mod tests {
         };
         let entries: Vec<Entry> = payloads.zip(state.applied + 1..).map(entry).collect();
         let counted = || {
-            let history = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
+            let history =
+                HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
             let mut applier = applier(&folder, history.handle.clone(), state.clone());
-            applier.apply(Batch { entries: entries.clone(), waiters: Vec::new() });
+            applier.apply(ApplyBatch { entries: entries.clone(), waiters: Vec::new() });
             history.stop().unwrap();
             let label = OutcomeLabel { outcome: Outcome::Ok.name() };
             applier.metrics.jobs.get_or_create(&label).get()
@@ -365,27 +375,28 @@ mod tests {
 
     /// The job of this node runs on under another master, and this one is to lead again later.
     #[test]
-    fn a_state_that_jumps_wakes_who_waits_and_counts_no_time_twice() {
+    fn install_wakes_waiters_and_resets_elapsed_time() {
         let mut state = fixture::state();
         let mut call = fixture::submission(&state);
         call.inputs = Some("sealed".into());
         fixture::apply(&mut state, Body::Submit(Box::new(call)));
         fixture::apply(&mut state, Body::Schedule(Schedule { job: 1, time: Time(1) }));
         fixture::apply(&mut state, fixture::intent(11));
-        let folder = Folder::new();
-        let history = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
+        let folder = ScratchFolder::new();
+        let history =
+            HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
         let mut applier = applier(&folder, history.handle.clone(), state.clone());
-        let mut told = applier.applied.command_end(1, "run-n11");
-        assert!(told.try_recv().is_err(), "it runs");
+        let mut waiter = applier.applied.wait_for_command_end(1, "run-n11");
+        assert!(waiter.try_recv().is_err(), "it runs");
         fixture::apply(&mut state, fixture::command_ended("ok"));
         assert!(state.jobs.contains_key(&1), "only its command has ended");
 
         std::thread::sleep(Duration::from_millis(5));
         let begun = Instant::now();
         applier.install(state);
-        let counted = applier.stamp.take_us();
+        let counted = applier.elapsed.take_us();
         assert!(u128::from(counted) <= begun.elapsed().as_micros(), "{counted}");
-        assert!(told.try_recv().is_ok());
+        assert!(waiter.try_recv().is_ok());
         history.stop().unwrap();
     }
 }

@@ -8,14 +8,14 @@ use tiebeam_replica::Entry;
 use tiebeam_replica::membership::Membership;
 
 /// Applied entries that stay in memory of the only member: nobody else ever needs one.
-const ALONE: u64 = 512;
+const RETAINED_ALONE: u64 = 512;
 /// Applied entries that stay in memory while there are other members.
-const TOGETHER: u64 = 10_000;
+const RETAINED_SHARED: u64 = 10_000;
 /// Bytes of payload that stay in memory.
 const BYTES_MAX: u64 = 16 << 20;
 /// This many times more entries stay while a member fetches a snapshot. The entries after it must
 /// still be here, or under load the member would need one snapshot after another.
-const AWAITED: u64 = 8;
+const SNAPSHOT_FACTOR: u64 = 8;
 
 /// Whether nobody else is a member: a learner needs entries, too.
 pub fn is_alone(members: &Membership, own: u64) -> bool {
@@ -35,18 +35,19 @@ pub struct EntryCache {
 impl EntryCache {
     /// Memory that begins behind `floor`; `alone` for the only member.
     pub fn new(floor: u64, alone: bool) -> EntryCache {
-        let mut memory = EntryCache { batches: VecDeque::new(), bytes: 0, floor, keep: ALONE };
+        let mut memory =
+            EntryCache { batches: VecDeque::new(), bytes: 0, floor, keep: RETAINED_ALONE };
         memory.set_alone(alone);
         memory
     }
 
     /// Whether this node is the only member now.
     pub fn set_alone(&mut self, alone: bool) {
-        self.keep = if alone { ALONE } else { TOGETHER };
+        self.keep = if alone { RETAINED_ALONE } else { RETAINED_SHARED };
     }
 
     /// These entries are in memory.
-    pub fn committed(&mut self, entries: &[Entry]) {
+    pub fn add_committed(&mut self, entries: &[Entry]) {
         let Some(last) = entries.last() else { return };
         let bytes = entries.iter().map(|entry| entry.payload.len() as u64).sum();
         self.bytes += bytes;
@@ -56,18 +57,18 @@ impl EntryCache {
     /// Up to where entries are to be forgotten because a snapshot covers them up to `index`: those
     /// that were never counted here. All others go by their number and size, however often there is
     /// a snapshot.
-    pub fn covered(&self, index: u64) -> u64 {
+    pub fn evictable_by_snapshot(&self, index: u64) -> u64 {
         index.min(self.floor)
     }
 
     /// Takes the applied index, and returns the index up to which entries can be dropped. `awaited`
     /// says that a member was recently offered a snapshot, or waits for one.
-    pub fn applied(&mut self, index: u64, awaited: bool) -> Option<u64> {
-        let times = if awaited { AWAITED } else { 1 };
+    pub fn evict_applied(&mut self, index: u64, awaited: bool) -> Option<u64> {
+        let times = if awaited { SNAPSHOT_FACTOR } else { 1 };
         let mut floor = self.floor;
         while let Some((last, bytes)) = self.batches.front().copied() {
-            let many = last + times * self.keep < index || self.bytes > times * BYTES_MAX;
-            if !many || last > index {
+            let over_limit = last + times * self.keep < index || self.bytes > times * BYTES_MAX;
+            if !over_limit || last > index {
                 break;
             }
             self.batches.pop_front();
@@ -81,7 +82,7 @@ impl EntryCache {
     }
 
     /// A snapshot took the place of everything.
-    pub fn installed(&mut self, index: u64) {
+    pub fn reset(&mut self, index: u64) {
         self.batches.clear();
         (self.bytes, self.floor) = (0, index);
     }
@@ -100,30 +101,37 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_learner_is_not_alone() {
-        let alone = Membership::of_voters([1]);
+    fn a_node_with_a_learner_is_not_alone() {
+        let alone = Membership::from_voters([1]);
         assert!(is_alone(&alone, 1) && !is_alone(&alone, 2));
-        let joined = alone.with(Change::AddLearner(2)).expect("it can be added");
+        let joined = alone.with_change(Change::AddLearner(2)).expect("it can be added");
         assert!(!is_alone(&joined, 1));
     }
 
     #[test]
-    fn what_is_forgotten_is_applied_and_old_or_big() {
+    fn evicts_only_applied_entries_over_the_limits() {
         let mut memory = EntryCache::new(0, false);
-        for index in 1..=TOGETHER + 10 {
-            memory.committed(&[entry(index, 1)]);
+        for index in 1..=RETAINED_SHARED + 10 {
+            memory.add_committed(&[entry(index, 1)]);
         }
-        assert_eq!(memory.applied(100, false), None);
-        assert_eq!(memory.applied(TOGETHER + 10, true), None, "somebody will need them");
-        assert_eq!(memory.applied(TOGETHER + 10, false), Some(9));
-        memory.set_alone(true);
-        assert_eq!(memory.applied(TOGETHER + 10, false), Some(TOGETHER + 9 - ALONE));
-        memory.committed(&[entry(TOGETHER + 11, 20 << 20)]);
+        assert_eq!(memory.evict_applied(100, false), None);
         assert_eq!(
-            memory.applied(TOGETHER + 10, false),
-            Some(TOGETHER + 10),
+            memory.evict_applied(RETAINED_SHARED + 10, true),
+            None,
+            "somebody will need them"
+        );
+        assert_eq!(memory.evict_applied(RETAINED_SHARED + 10, false), Some(9));
+        memory.set_alone(true);
+        assert_eq!(
+            memory.evict_applied(RETAINED_SHARED + 10, false),
+            Some(RETAINED_SHARED + 9 - RETAINED_ALONE)
+        );
+        memory.add_committed(&[entry(RETAINED_SHARED + 11, 20 << 20)]);
+        assert_eq!(
+            memory.evict_applied(RETAINED_SHARED + 10, false),
+            Some(RETAINED_SHARED + 10),
             "the big one is not applied"
         );
-        assert_eq!(memory.applied(TOGETHER + 11, false), Some(TOGETHER + 11));
+        assert_eq!(memory.evict_applied(RETAINED_SHARED + 11, false), Some(RETAINED_SHARED + 11));
     }
 }

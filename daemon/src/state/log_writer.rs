@@ -3,7 +3,7 @@
 //! acknowledgements for good.
 
 use super::raft::ToRaft;
-use crate::local::disk::DataDisk;
+use crate::local::raft_disk::DataDisk;
 use crate::state::metrics::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,10 +23,10 @@ pub enum ToLog {
 
 /// Quiet time after which a spare segment is worked on: longer than the pause between two calls
 /// of a single client, so that no call waits for it.
-const QUIET: Duration = Duration::from_millis(20);
+const IDLE_DELAY: Duration = Duration::from_millis(20);
 
 /// Entries of one write: a bound on its buffer.
-const GATHERED_MAX: usize = 8_192;
+const MERGED_MAX: usize = 8_192;
 
 /// Appends until the raft thread has gone.
 pub fn run(
@@ -38,11 +38,11 @@ pub fn run(
     let mut more_to_prepare = true;
     loop {
         let work = if more_to_prepare {
-            match queue.recv_timeout(QUIET) {
+            match queue.recv_timeout(IDLE_DELAY) {
                 Ok(work) => work,
                 Err(RecvTimeoutError::Timeout) => {
-                    let room = !metrics.short_of_room.load(Ordering::Relaxed);
-                    more_to_prepare = room && prepare(&mut log);
+                    let has_space = !metrics.low_disk_space.load(Ordering::Relaxed);
+                    more_to_prepare = has_space && prepare_spare_segment(&mut log);
                     continue;
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -56,8 +56,8 @@ pub fn run(
         more_to_prepare = true;
         let mut next = Some(work);
         while let Some(work) = next {
-            let (work, left) = gather(work, queue);
-            if !carry_out(&mut log, work, raft) {
+            let (work, left) = merge_queued(work, queue);
+            if !handle_message(&mut log, work, raft) {
                 return;
             }
             next = left;
@@ -70,11 +70,11 @@ pub fn run(
 
 /// Groups that queued up while the last one was synced become one: one write, one sync. What does
 /// not follow on is left for the next turn.
-fn gather(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>) {
+fn merge_queued(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>) {
     let ToLog::Append(mut group) = first else { return (first, None) };
-    while group.entries.len() < GATHERED_MAX {
+    while group.entries.len() < MERGED_MAX {
         match queue.try_recv() {
-            Ok(ToLog::Append(next)) if follows(&group, &next) => {
+            Ok(ToLog::Append(next)) if is_contiguous(&group, &next) => {
                 group.number = next.number;
                 group.hard_state = next.hard_state.or(group.hard_state);
                 group.must_sync |= next.must_sync;
@@ -88,7 +88,7 @@ fn gather(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>) {
 }
 
 /// Whether `next` only adds to `group`.
-fn follows(group: &WriteBatch, next: &WriteBatch) -> bool {
+fn is_contiguous(group: &WriteBatch, next: &WriteBatch) -> bool {
     let first = next.entries.first().map(|entry| entry.index);
     let last = group.entries.last().map(|entry| entry.index + 1);
     next.reset.is_none() && (first.is_none() || last.is_none() || first == last)
@@ -96,8 +96,8 @@ fn follows(group: &WriteBatch, next: &WriteBatch) -> bool {
 
 /// One step towards a spare segment, so that going on in a new one is quick; whether there is more
 /// to do.
-fn prepare(log: &mut Log<DataDisk>) -> bool {
-    match log.prepare() {
+fn prepare_spare_segment(log: &mut Log<DataDisk>) -> bool {
+    match log.preallocate_step() {
         Ok(more) => more,
         Err(error) => {
             tracing::warn!(why = report::chain(&error), "no spare segment");
@@ -107,7 +107,7 @@ fn prepare(log: &mut Log<DataDisk>) -> bool {
 }
 
 /// False if nothing more can be done.
-fn carry_out(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -> bool {
+fn handle_message(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -> bool {
     match work {
         ToLog::Append(group) => match log.append(&group) {
             Ok(()) => raft.send(ToRaft::Persisted(group.number)).is_ok(),
@@ -115,7 +115,7 @@ fn carry_out(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -> boo
                 let why = report::chain(&error);
                 tracing::error!(why, "the log cannot be written: nothing is acknowledged");
                 // The raft thread halts the node.
-                super::tell_cause(format!("its log cannot be written: {why}"));
+                super::report_fatal_cause(format!("its log cannot be written: {why}"));
                 let _ = raft.send(ToRaft::PersistFailed);
                 false
             }

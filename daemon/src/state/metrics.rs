@@ -2,7 +2,7 @@
 //!
 //! Labels are fixed words (outcomes): nothing that a client sends becomes one.
 
-use crate::state::progress::Progress;
+use crate::state::progress::ProgressTracker;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -34,32 +34,32 @@ pub struct Metrics {
     pub log_groups: AtomicU64,
     pub log_held_back: CompactionBacklog,
     /// Since when the disk under the log has not answered.
-    pub log_stalls: ConditionSince,
+    pub log_stalls: ConditionTimer,
     /// Whether room on the disk is short: then no spare segment of the log is filled.
-    pub short_of_room: AtomicBool,
+    pub low_disk_space: AtomicBool,
     /// Outputs here that have too few copies and could not be given more.
-    pub blobs_short: AtomicU64,
+    pub under_replicated: AtomicU64,
     /// Snapshots taken.
     pub snapshots: Counter,
     /// Snapshots that could not be written.
     pub snapshots_failed: Counter,
     /// Whether the newest one that was tried is missing.
     pub snapshot_missing: RetryState,
-    pub progress: Progress,
+    pub progress: ProgressTracker,
 }
 
 /// The log entries that only wait for a majority to have their records on disk.
 #[derive(Default)]
 pub struct CompactionBacklog {
     entries: AtomicU64,
-    waits: ConditionSince,
+    waits: ConditionTimer,
 }
 
 impl CompactionBacklog {
     /// Notes how many entries wait now.
-    pub fn note(&self, entries: u64) {
+    pub fn set(&self, entries: u64) {
         self.entries.store(entries, Ordering::Relaxed);
-        self.waits.note(entries > 0);
+        self.waits.set_active(entries > 0);
     }
 
     /// The number of such entries.
@@ -68,24 +68,24 @@ impl CompactionBacklog {
     }
 
     /// For how long entries have been waiting.
-    pub fn waited(&self) -> Option<Duration> {
-        self.waits.lasts()
+    pub fn wait_time(&self) -> Option<Duration> {
+        self.waits.active_for()
     }
 }
 
 /// The time since which a condition holds, if it does.
 #[derive(Default)]
-pub struct ConditionSince(Mutex<Option<Instant>>);
+pub struct ConditionTimer(Mutex<Option<Instant>>);
 
-impl ConditionSince {
+impl ConditionTimer {
     /// Notes whether it is so.
-    pub fn note(&self, is_so: bool) {
+    pub fn set_active(&self, is_active: bool) {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *since = is_so.then(|| since.unwrap_or_else(Instant::now));
+        *since = is_active.then(|| since.unwrap_or_else(Instant::now));
     }
 
     /// For how long it has been so.
-    pub fn lasts(&self) -> Option<Duration> {
+    pub fn active_for(&self) -> Option<Duration> {
         let since = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         since.map(|since| since.elapsed())
     }
@@ -97,12 +97,12 @@ pub struct RetryState(Mutex<Option<Instant>>);
 
 impl RetryState {
     /// Notes how a try ended.
-    pub fn note(&self, is_missing: bool) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = is_missing.then(Instant::now);
+    pub fn record_attempt(&self, has_failed: bool) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = has_failed.then(Instant::now);
     }
 
     /// The time since the last attempt, if it failed.
-    pub fn tried(&self) -> Option<Duration> {
+    pub fn since_failure(&self) -> Option<Duration> {
         let tried = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         tried.map(|tried| tried.elapsed())
     }

@@ -11,7 +11,7 @@
 pub mod applied;
 pub mod apply;
 mod entry_cache;
-mod halt;
+mod halt_reason;
 pub mod log_writer;
 pub mod metrics;
 pub mod progress;
@@ -37,7 +37,7 @@ use crate::state::proposer::ProposalResult;
 use tokio::sync::oneshot;
 
 /// Somebody who proposed and waits for apply's answer.
-pub struct Waiter {
+pub struct ProposalWaiter {
     /// The index the proposal got.
     pub index: u64,
     /// Its term: another term at that index means that it is lost.
@@ -48,16 +48,16 @@ pub struct Waiter {
 }
 
 /// Committed entries on their way to State, with who waits for them, both in order of index.
-pub struct Batch {
+pub struct ApplyBatch {
     /// The entries.
     pub entries: Vec<Entry>,
-    pub waiters: Vec<Waiter>,
+    pub waiters: Vec<ProposalWaiter>,
 }
 
 /// Something for the apply thread.
 pub enum ToApply {
     /// Apply these.
-    Batch(Batch),
+    Batch(ApplyBatch),
     /// A snapshot takes State's place.
     Install(Box<State>),
     /// Somebody needs a snapshot now.
@@ -79,41 +79,41 @@ impl From<Box<dyn std::any::Any + Send>> for Panicked {
 
 /// Does what this node cannot be without: a panic in it ends the process, and not only a thread
 /// that all others would wait for. `what` says what failed.
-pub fn or_stop<T>(what: impl FnOnce() -> String, work: impl FnOnce() -> T) -> T {
+pub fn exit_on_panic<T>(what: impl FnOnce() -> String, work: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(work))
-        .unwrap_or_else(|panic| stop_the_node(&what(), &Panicked::from(panic)))
+        .unwrap_or_else(|panic| exit_fatally(&what(), &Panicked::from(panic)))
 }
 
 /// Tells the other members why this node ends.
-static FAREWELL: OnceLock<Farewell> = OnceLock::new();
-type Farewell = Box<dyn Fn(&str) -> Duration + Send + Sync>;
+static FATAL_HOOK: OnceLock<FatalHook> = OnceLock::new();
+type FatalHook = Box<dyn Fn(&str) -> Duration + Send + Sync>;
 
 /// Has `tell` called with the reason before this process ends because it cannot go on.
 /// `tell` returns the time that its words need to leave.
-pub fn before_a_stop(tell: impl Fn(&str) -> Duration + Send + Sync + 'static) {
+pub fn set_fatal_hook(hook: impl Fn(&str) -> Duration + Send + Sync + 'static) {
     // This function is called only once, at the start.
-    let _ = FAREWELL.set(Box::new(tell));
+    let _ = FATAL_HOOK.set(Box::new(hook));
 }
 
 /// Broadcasts why this node is about to stop. Only the first cause counts. It is sent before a
 /// failing master transfers leadership, so that the successor can record it.
-fn tell_cause(why: String) -> &'static (String, Duration) {
+fn report_fatal_cause(why: String) -> &'static (String, Duration) {
     static CAUSE: OnceLock<(String, Duration)> = OnceLock::new();
     CAUSE.get_or_init(|| {
-        let wait = FAREWELL.get().map_or(Duration::ZERO, |tell| tell(&why));
+        let wait = FATAL_HOOK.get().map_or(Duration::ZERO, |hook| hook(&why));
         (why, wait)
     })
 }
 
 /// Ends the process because this node cannot go on. The reason is the last line of its log.
-pub fn stop_the_node(what: &str, why: &dyn std::error::Error) -> ! {
+pub fn exit_fatally(what: &str, why: &dyn std::error::Error) -> ! {
     let why = report::chain(why);
     tracing::error!(why, "{what}: this node stops");
     // `eprintln!` panics where standard error cannot be written, and the process would go on.
     let _ = writeln!(std::io::stderr(), "tiebeamd: {what}: {why}: this node stops");
-    static SAID: std::sync::Once = std::sync::Once::new();
-    SAID.call_once(|| {
-        let (why, wait) = tell_cause(format!("{what}: {why}"));
+    static REPORTED: std::sync::Once = std::sync::Once::new();
+    REPORTED.call_once(|| {
+        let (why, wait) = report_fatal_cause(format!("{what}: {why}"));
         last_run::note_failed(why);
         std::thread::sleep(*wait);
     });
@@ -129,15 +129,16 @@ mod tests {
     fn a_panic_ends_the_process_and_not_only_its_thread() {
         const INSIDE: &str = "TIEBEAM_TEST_PANICS";
         if std::env::var_os(INSIDE).is_some() {
-            let thread = super::start::thread("apply", || panic!("on purpose")).unwrap();
+            let thread =
+                super::start::spawn_critical_thread("apply", || panic!("on purpose")).unwrap();
             let _ = thread.join();
             return;
         }
         let own = "state::tests::a_panic_ends_the_process_and_not_only_its_thread";
         let mut again = Command::new(std::env::current_exe().unwrap());
         let ended = again.args([own, "--exact", "--nocapture"]).env(INSIDE, "1").output().unwrap();
-        let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-        assert_eq!(ended.status.code(), Some(70), "{said}");
-        assert!(said.contains("the thread `apply` failed: on purpose"), "{said}");
+        let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
+        assert_eq!(ended.status.code(), Some(70), "{stderr}");
+        assert!(stderr.contains("the thread `apply` failed: on purpose"), "{stderr}");
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 /// Jobs whose last word is remembered at once.
 const JOBS_MAX: usize = 1_000;
 /// Words that subscribers may still be behind.
-const WORDS_MAX: usize = 1_000;
+const UPDATES_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProgressUpdate {
@@ -33,7 +33,7 @@ impl ProgressUpdate {
 }
 
 #[derive(Default)]
-pub struct Progress {
+pub struct ProgressTracker {
     progress_log: Mutex<ProgressLog>,
     count: watch::Sender<u64>,
 }
@@ -41,32 +41,32 @@ pub struct Progress {
 #[derive(Default)]
 struct ProgressLog {
     last: HashMap<String, (u8, String)>,
-    words: VecDeque<ProgressUpdate>,
+    updates: VecDeque<ProgressUpdate>,
 }
 
-impl Progress {
+impl ProgressTracker {
     fn progress_log(&self) -> MutexGuard<'_, ProgressLog> {
         self.progress_log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a progress update.
-    pub fn note(&self, word: ProgressUpdate) {
-        let word = ProgressUpdate { percent: word.percent.min(100), ..word };
+    pub fn record(&self, update: ProgressUpdate) {
+        let update = ProgressUpdate { percent: update.percent.min(100), ..update };
         let mut progress_log = self.progress_log();
         if progress_log.last.len() >= JOBS_MAX {
             progress_log.last.clear();
         }
-        progress_log.last.insert(word.job.clone(), (word.percent, word.text.clone()));
-        if progress_log.words.len() >= WORDS_MAX {
-            progress_log.words.pop_front();
+        progress_log.last.insert(update.job.clone(), (update.percent, update.text.clone()));
+        if progress_log.updates.len() >= UPDATES_MAX {
+            progress_log.updates.pop_front();
         }
-        progress_log.words.push_back(word);
+        progress_log.updates.push_back(update);
         // Under the lock, so that count and words fit.
         self.count.send_modify(|count| *count += 1);
     }
 
     /// A job's last reported progress.
-    pub fn of(&self, job: &str) -> Option<(u8, String)> {
+    pub fn latest(&self, job: &str) -> Option<(u8, String)> {
         self.progress_log().last.get(job).cloned()
     }
 
@@ -75,18 +75,18 @@ impl Progress {
         *self.count.borrow()
     }
 
-    /// Follows [`Progress::count`].
+    /// Follows [`ProgressTracker::count`].
     pub fn follow(&self) -> watch::Receiver<u64> {
         self.count.subscribe()
     }
 
     /// The words after the first `heard`, as far as they are kept, and how many there are now.
-    pub fn after(&self, heard: u64) -> (Vec<ProgressUpdate>, u64) {
+    pub fn updates_after(&self, consumed: u64) -> (Vec<ProgressUpdate>, u64) {
         let progress_log = self.progress_log();
         let count = self.count();
-        let new = usize::try_from(count.saturating_sub(heard)).unwrap_or(usize::MAX);
-        let known = progress_log.words.len().saturating_sub(new);
-        (progress_log.words.iter().skip(known).cloned().collect(), count)
+        let new = usize::try_from(count.saturating_sub(consumed)).unwrap_or(usize::MAX);
+        let known = progress_log.updates.len().saturating_sub(new);
+        (progress_log.updates.iter().skip(known).cloned().collect(), count)
     }
 }
 
@@ -94,7 +94,7 @@ impl Progress {
 mod tests {
     use super::*;
 
-    fn word(job: &str, percent: u8) -> ProgressUpdate {
+    fn update(job: &str, percent: u8) -> ProgressUpdate {
         ProgressUpdate {
             job: job.to_owned(),
             user: "admin".to_owned(),
@@ -104,19 +104,19 @@ mod tests {
     }
 
     #[test]
-    fn words_are_heard_once_and_the_last_one_is_known() {
-        let progress = Progress::default();
-        progress.note(word("11.1", 0));
-        let (heard, count) = progress.after(0);
-        assert_eq!((heard, count), (vec![word("11.1", 0)], 1));
-        progress.note(word("11.1", 200));
-        assert_eq!(progress.after(count), (vec![word("11.1", 100)], 2));
-        assert_eq!(progress.after(2), (Vec::new(), 2));
-        assert_eq!(progress.of("11.1"), Some((100, "n11".to_owned())));
-        assert_eq!(word("11.1", 5).to_json()["kind"], "progress");
-        for _ in 0..WORDS_MAX {
-            progress.note(word("11.2", 1));
+    fn updates_are_read_once_and_the_latest_is_stored() {
+        let progress = ProgressTracker::default();
+        progress.record(update("11.1", 0));
+        let (updates, count) = progress.updates_after(0);
+        assert_eq!((updates, count), (vec![update("11.1", 0)], 1));
+        progress.record(update("11.1", 200));
+        assert_eq!(progress.updates_after(count), (vec![update("11.1", 100)], 2));
+        assert_eq!(progress.updates_after(2), (Vec::new(), 2));
+        assert_eq!(progress.latest("11.1"), Some((100, "n11".to_owned())));
+        assert_eq!(update("11.1", 5).to_json()["kind"], "progress");
+        for _ in 0..UPDATES_MAX {
+            progress.record(update("11.2", 1));
         }
-        assert_eq!(progress.after(0).0.len(), WORDS_MAX, "who is far behind misses some");
+        assert_eq!(progress.updates_after(0).0.len(), UPDATES_MAX, "who is far behind misses some");
     }
 }

@@ -8,29 +8,29 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
-pub struct ProposalQueue(Mutex<Waiting>);
+pub struct ProposalQueue(Mutex<QueueState>);
 
 #[derive(Default)]
-struct Waiting {
+struct QueueState {
     list: Vec<PendingProposal>,
     bytes: usize,
     /// Whether the raft thread waits for the next proposal.
     is_awaited: bool,
     /// Whether there is no raft thread any more.
-    is_over: bool,
+    is_closed: bool,
 }
 
 impl ProposalQueue {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a proposal, or refuses it. Whether the raft thread is to be woken for it.
-    pub fn put(&self, proposed: PendingProposal) -> bool {
+    pub fn push(&self, proposed: PendingProposal) -> bool {
         let mut waiting = self.lock();
         let bytes = waiting.bytes + proposed.payload.len();
         let refused = match () {
-            () if waiting.is_over => Some(ProposeError::NotMaster),
+            () if waiting.is_closed => Some(ProposeError::NotMaster),
             () if bytes > BYTES_MAX && !waiting.list.is_empty() => Some(ProposeError::TooBusy),
             () => None,
         };
@@ -46,7 +46,7 @@ impl ProposalQueue {
 
     /// Moves all that waits into `list`, which must be empty; nothing while a round is under way:
     /// its end wakes the raft thread.
-    pub fn take(&self, round_is_over: bool, list: &mut Vec<PendingProposal>) {
+    pub fn drain_into(&self, round_is_over: bool, list: &mut Vec<PendingProposal>) {
         let mut waiting = self.lock();
         waiting.is_awaited = round_is_over && waiting.list.is_empty();
         if round_is_over {
@@ -56,9 +56,9 @@ impl ProposalQueue {
     }
 
     /// The raft thread ends: nothing that waits was proposed.
-    pub fn end(&self) {
+    pub fn close(&self) {
         let mut waiting = self.lock();
-        waiting.is_over = true;
+        waiting.is_closed = true;
         for proposed in std::mem::take(&mut waiting.list) {
             let _ = proposed.reply.send(Err(ProposeError::NotMaster));
         }
@@ -82,30 +82,30 @@ mod tests {
 
     #[test]
     fn the_raft_thread_is_woken_once_and_not_while_a_round_is_under_way() {
-        let (gathered, mut list) = (ProposalQueue::default(), Vec::new());
-        gathered.take(true, &mut list);
-        assert!(gathered.put(proposed(1).0));
-        assert!(!gathered.put(proposed(1).0), "it is woken already");
-        gathered.take(false, &mut list);
-        assert!(list.is_empty() && !gathered.put(proposed(1).0));
-        gathered.take(true, &mut list);
+        let (queue, mut list) = (ProposalQueue::default(), Vec::new());
+        queue.drain_into(true, &mut list);
+        assert!(queue.push(proposed(1).0));
+        assert!(!queue.push(proposed(1).0), "it is woken already");
+        queue.drain_into(false, &mut list);
+        assert!(list.is_empty() && !queue.push(proposed(1).0));
+        queue.drain_into(true, &mut list);
         assert_eq!(list.len(), 3);
         list.clear();
-        gathered.take(true, &mut list);
-        assert!(list.is_empty() && gathered.put(proposed(1).0));
+        queue.drain_into(true, &mut list);
+        assert!(list.is_empty() && queue.push(proposed(1).0));
     }
 
     #[test]
-    fn who_cannot_be_proposed_is_told_so() {
-        let gathered = ProposalQueue::default();
+    fn rejected_proposals_get_an_error() {
+        let queue = ProposalQueue::default();
         let ((first, mut waits), (second, mut refused)) = (proposed(BYTES_MAX), proposed(1));
-        gathered.put(first);
-        gathered.put(second);
+        queue.push(first);
+        queue.push(second);
         assert_eq!(refused.try_recv(), Ok(Err(ProposeError::TooBusy)));
-        gathered.end();
+        queue.close();
         assert_eq!(waits.try_recv(), Ok(Err(ProposeError::NotMaster)));
         let (late, mut refused) = proposed(1);
-        assert!(!gathered.put(late));
+        assert!(!queue.push(late));
         assert_eq!(refused.try_recv(), Ok(Err(ProposeError::NotMaster)));
     }
 }

@@ -17,7 +17,7 @@ use tiebeam_replica::membership::Change;
 use tokio::sync::oneshot;
 
 /// Longest wait for the log's answer.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
@@ -75,7 +75,7 @@ pub fn raft_change(change: &MemberChange) -> Change {
     match change.role() {
         (raft_id, MemberRole::Voter) => Change::AddVoter(raft_id),
         (raft_id, MemberRole::Learner) => Change::AddLearner(raft_id),
-        (raft_id, MemberRole::Gone) => Change::Remove(raft_id),
+        (raft_id, MemberRole::Removed) => Change::Remove(raft_id),
     }
 }
 
@@ -84,34 +84,38 @@ pub fn raft_change(change: &MemberChange) -> Change {
 /// An entry carries the time since its proposer's last one; time that another master's entries have
 /// counted must not be counted again.
 #[derive(Debug)]
-pub struct Stamp {
+pub struct ElapsedCounter {
     started: Instant,
     last_us: AtomicU64,
     /// The cluster time of rejected proposals, which the next one carries.
-    back_us: AtomicU64,
+    refunded_us: AtomicU64,
 }
 
-impl Default for Stamp {
-    fn default() -> Stamp {
-        Stamp { started: Instant::now(), last_us: AtomicU64::new(0), back_us: AtomicU64::new(0) }
+impl Default for ElapsedCounter {
+    fn default() -> ElapsedCounter {
+        ElapsedCounter {
+            started: Instant::now(),
+            last_us: AtomicU64::new(0),
+            refunded_us: AtomicU64::new(0),
+        }
     }
 }
 
-impl Stamp {
+impl ElapsedCounter {
     /// Everything up to now is counted; how much of it was not before.
     pub fn take_us(&self) -> u64 {
         let now_us = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let last = self.last_us.fetch_max(now_us, Ordering::Relaxed);
-        now_us.saturating_sub(last) + self.back_us.swap(0, Ordering::Relaxed)
+        now_us.saturating_sub(last) + self.refunded_us.swap(0, Ordering::Relaxed)
     }
 
     /// There is no entry that carries this time: it is for the next one.
-    fn give_back(&self, us: u64) {
-        self.back_us.fetch_add(us, Ordering::Relaxed);
+    fn refund(&self, us: u64) {
+        self.refunded_us.fetch_add(us, Ordering::Relaxed);
     }
 }
 
-pub enum Request {
+pub enum RaftRequest {
     /// Propose this.
     Propose(Box<PendingProposal>),
     /// Confirm leadership; the index up to which reads are then safe.
@@ -125,16 +129,16 @@ pub enum Request {
 }
 
 /// The raft thread's queue, seen from outside.
-pub trait Inbox: Send + Sync {
+pub trait RaftRequestSink: Send + Sync {
     /// Puts a request into the queue; false if the thread has gone.
-    fn put(&self, request: Request) -> bool;
+    fn put(&self, request: RaftRequest) -> bool;
 }
 
 /// The handle for proposals and read indexes. It is cheap to clone.
 pub struct Proposer {
-    inbox: Box<dyn Inbox>,
+    inbox: Box<dyn RaftRequestSink>,
     node: u32,
-    stamp: Arc<Stamp>,
+    stamp: Arc<ElapsedCounter>,
     in_flight: Arc<AtomicU64>,
 }
 
@@ -151,34 +155,34 @@ impl Proposer {
     /// A proposer for this node; `in_flight` counts what is under way, `stamp` what cluster time
     /// has counted.
     pub fn new(
-        inbox: Box<dyn Inbox>,
+        inbox: Box<dyn RaftRequestSink>,
         node: u32,
         in_flight: Arc<AtomicU64>,
-        stamp: Arc<Stamp>,
+        stamp: Arc<ElapsedCounter>,
     ) -> Proposer {
         Proposer { inbox, node, stamp, in_flight }
     }
 
     fn header(&self) -> Header {
-        Header { wall: self.wall(), elapsed_us: self.stamp.take_us(), proposer: self.node }
+        Header { wall: self.wall_now(), elapsed_us: self.stamp.take_us(), proposer: self.node }
     }
 
     /// The wall clock, for display.
-    pub fn wall(&self) -> Time {
+    pub fn wall_now(&self) -> Time {
         clock::wall_now()
     }
 
     /// Proposes `body` and awaits what apply answers.
     pub async fn propose(&self, body: Body) -> ProposalResult {
-        self.propose_as(body, None).await
+        self.propose_entry(body, None).await
     }
 
     /// Proposes a change of membership with `body` as its context.
     pub async fn propose_member(&self, change: &MemberChange, body: Body) -> ProposalResult {
-        self.propose_as(body, Some(raft_change(change))).await
+        self.propose_entry(body, Some(raft_change(change))).await
     }
 
-    async fn propose_as(&self, body: Body, change: Option<Change>) -> ProposalResult {
+    async fn propose_entry(&self, body: Body, change: Option<Change>) -> ProposalResult {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         let _counted = InFlight(&self.in_flight);
         let proposal = Arc::new(Proposal { header: self.header(), body });
@@ -186,14 +190,14 @@ impl Proposer {
         let (reply, answer) = oneshot::channel();
         let payload = proposal.encode();
         let proposed = PendingProposal { payload, proposal, reply, change };
-        if !self.inbox.put(Request::Propose(Box::new(proposed))) {
+        if !self.inbox.put(RaftRequest::Propose(Box::new(proposed))) {
             return Err(ProposeError::NotMaster);
         }
-        match tokio::time::timeout(ANSWER_WAIT, answer).await {
+        match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
             Ok(Ok(answered)) => {
                 // If another node is the master, its entries advance cluster time.
                 if matches!(answered, Err(ProposeError::TooBusy | ProposeError::TooLong)) {
-                    self.stamp.give_back(elapsed_us);
+                    self.stamp.refund(elapsed_us);
                 }
                 answered
             }
@@ -204,10 +208,10 @@ impl Proposer {
     /// A read index: what is applied up to it may be read as the newest.
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
         let (reply, answer) = oneshot::channel();
-        if !self.inbox.put(Request::Read(reply)) {
+        if !self.inbox.put(RaftRequest::Read(reply)) {
             return Err(ProposeError::NotMaster);
         }
-        match tokio::time::timeout(ANSWER_WAIT, answer).await {
+        match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
             Ok(Ok(read)) => read,
             Ok(Err(_)) | Err(_) => Err(ProposeError::NotMaster),
         }
@@ -215,17 +219,17 @@ impl Proposer {
 
     /// Asks for a snapshot now; one that is being taken will do.
     pub fn take_snapshot(&self) {
-        self.inbox.put(Request::Snapshot);
+        self.inbox.put(RaftRequest::Snapshot);
     }
 
     /// Hands leadership to this member, or to the voter that is furthest.
-    pub fn transfer(&self, to: Option<u64>) {
-        self.inbox.put(Request::Transfer(to));
+    pub fn transfer_leadership(&self, to: Option<u64>) {
+        self.inbox.put(RaftRequest::Transfer(to));
     }
 
     /// Asks the raft thread to stop.
     pub fn stop(&self) {
-        self.inbox.put(Request::Stop);
+        self.inbox.put(RaftRequest::Stop);
     }
 }
 
@@ -234,24 +238,24 @@ mod tests {
     use super::*;
 
     /// The queue of a log that takes nothing.
-    struct Full;
+    struct FullInbox;
 
-    impl Inbox for Full {
-        fn put(&self, request: Request) -> bool {
-            let Request::Propose(proposed) = request else { return false };
+    impl RaftRequestSink for FullInbox {
+        fn put(&self, request: RaftRequest) -> bool {
+            let RaftRequest::Propose(proposed) = request else { return false };
             let PendingProposal { reply, .. } = *proposed;
             reply.send(Err(ProposeError::TooBusy)).is_ok()
         }
     }
 
     #[tokio::test]
-    async fn the_time_that_a_refused_proposal_counted_is_in_the_next_one() {
-        let stamp = Arc::new(Stamp::default());
-        let proposer = Proposer::new(Box::new(Full), 11, Arc::default(), stamp.clone());
+    async fn elapsed_time_of_a_rejected_proposal_carries_over() {
+        let stamp = Arc::new(ElapsedCounter::default());
+        let proposer = Proposer::new(Box::new(FullInbox), 11, Arc::default(), stamp.clone());
         std::thread::sleep(Duration::from_millis(100));
         let refused = proposer.propose(Body::Audit(Vec::new())).await;
         assert_eq!(refused.err(), Some(ProposeError::TooBusy));
         assert!(stamp.take_us() >= 100_000);
-        assert_eq!(stamp.back_us.load(Ordering::Relaxed), 0, "and in no other one");
+        assert_eq!(stamp.refunded_us.load(Ordering::Relaxed), 0, "and in no other one");
     }
 }

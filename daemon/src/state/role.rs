@@ -3,7 +3,7 @@
 use tiebeam_executor::Leadership;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Role {
+pub struct RaftRole {
     /// Whether this node leads.
     pub leads: bool,
     /// The newest term it knows.
@@ -11,12 +11,12 @@ pub struct Role {
     /// The leader's raft id, if it knows one.
     pub leader: Option<u64>,
     /// Whether the leader before asked this node to take over in this term.
-    pub was_handed: bool,
+    pub was_transferred: bool,
 }
 
-impl Role {
+impl RaftRole {
     /// The fields that decide who is the master.
     pub fn leadership(&self) -> Leadership {
-        Leadership { leads: self.leads, term: self.term }
+        Leadership { is_leader: self.leads, term: self.term }
     }
 }

@@ -6,7 +6,7 @@
 //! durable up to what State says of it.
 
 use super::raft::ToRaft;
-use crate::local::disk::DataDisk;
+use crate::local::raft_disk::DataDisk;
 use crate::state::metrics::Metrics;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::state::Chain;
+use tiebeam_core::state::HistoryChain;
 use tiebeam_proto::report;
 use tiebeam_replica::LogPosition;
 use tiebeam_replica::membership::Membership;
@@ -42,7 +42,7 @@ struct SnapshotGuard(Arc<AtomicBool>);
 
 impl SnapshotGuard {
     /// `None` while another one has it.
-    fn take(busy: &Arc<AtomicBool>) -> Option<SnapshotGuard> {
+    fn try_acquire(busy: &Arc<AtomicBool>) -> Option<SnapshotGuard> {
         (!busy.swap(true, Ordering::AcqRel)).then(|| SnapshotGuard(busy.clone()))
     }
 }
@@ -80,9 +80,9 @@ impl Snapshotter {
         history: HistoryHandle,
         metrics: Arc<Metrics>,
         raft: Sender<ToRaft>,
-        (chain, last): (Chain, u64),
+        (chain, last): (HistoryChain, u64),
     ) -> Snapshotter {
-        history.set_proof(chain.proof.first, chain.proof.begin);
+        history.set_second_chain(chain.proof.first, chain.proof.begin);
         history.drop_below(chain.floor_index);
         history.prune_below(chain.reads_below);
         let busy = Arc::default();
@@ -103,7 +103,7 @@ impl Snapshotter {
 
     /// Whether an early snapshot is worth taking. After a replay it is, or a node that is killed
     /// repeatedly would replay more each time.
-    fn is_cheap(&self, applied: u64) -> bool {
+    fn is_early_snapshot_due(&self, applied: u64) -> bool {
         let took = Duration::from_micros(self.took_us.load(Ordering::Relaxed));
         let pause = (took * CHEAP_SHARE).max(CHEAP_PAUSE);
         let rested = match self.last {
@@ -114,12 +114,12 @@ impl Snapshotter {
     }
 
     /// Counts applied entries; takes a snapshot when there are enough.
-    pub fn note(&mut self, state: &State, entries: u64, bytes: u64) {
+    pub fn on_applied(&mut self, state: &State, entries: u64, bytes: u64) {
         self.entries += entries;
         self.bytes += bytes;
         let floor = state.chain.floor_index;
         let many = self.entries >= EVERY_ENTRIES || self.bytes >= EVERY_BYTES;
-        if many || floor != self.floor || self.is_cheap(state.applied) {
+        if many || floor != self.floor || self.is_early_snapshot_due(state.applied) {
             self.take_now(state);
         }
     }
@@ -128,8 +128,8 @@ impl Snapshotter {
     /// While one follows the other none is, and they would fill the disk.
     pub fn prune(&self) {
         // A snapshot in progress prunes when it finishes.
-        let Some(_turn) = SnapshotGuard::take(&self.busy) else { return };
-        let all = snapshot::indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
+        let Some(_guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
+        let all = snapshot::list_indices(&mut DataDisk::new(&self.data), SNAPSHOT_FOLDER);
         for index in all.unwrap_or_default().into_iter().rev().skip(SNAPSHOTS_KEPT) {
             // A leftover file only wastes space.
             let _ = std::fs::remove_file(self.data.join(snapshot_path(SNAPSHOT_FOLDER, index)));
@@ -138,8 +138,8 @@ impl Snapshotter {
 
     /// Takes a snapshot, unless one is being taken.
     pub fn take_now(&mut self, state: &State) {
-        let Chain { floor_index: floor, reads_below, .. } = state.chain;
-        let Some(turn) = SnapshotGuard::take(&self.busy) else { return };
+        let HistoryChain { floor_index: floor, reads_below, .. } = state.chain;
+        let Some(guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
         (self.entries, self.bytes, self.floor) = (0, 0, floor);
         self.last = Some(Instant::now());
         let record = state.chain.index;
@@ -149,28 +149,28 @@ impl Snapshotter {
         let thread = std::thread::Builder::new().name("snapshot".to_owned());
         let spawned = thread.spawn(move || {
             let begin = Instant::now();
-            match take(&state, &data, &history) {
-                Ok(SnapshotMeta { mark, membership }) => {
+            match write_snapshot(&state, &data, &history) {
+                Ok(SnapshotMeta { position: mark, membership }) => {
                     metrics.snapshots.inc();
-                    metrics.snapshot_missing.note(false);
+                    metrics.snapshot_missing.record_attempt(false);
                     history.drop_below(floor);
                     history.prune_below(reads_below);
                     // The raft thread has gone only if the node stops.
-                    let _ = raft.send(ToRaft::Snapshotted { mark, membership, record });
+                    let _ = raft.send(ToRaft::Snapshotted { position: mark, membership, record });
                 }
                 Err(error) => {
                     metrics.snapshots_failed.inc();
-                    metrics.snapshot_missing.note(true);
+                    metrics.snapshot_missing.record_attempt(true);
                     tracing::error!(error = %report::chain(&error), "no snapshot taken");
                 }
             }
             let took = u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
             took_us.store(took, Ordering::Relaxed);
-            drop(turn);
+            drop(guard);
         });
         if let Err(error) = spawned {
             self.metrics.snapshots_failed.inc();
-            self.metrics.snapshot_missing.note(true);
+            self.metrics.snapshot_missing.record_attempt(true);
             tracing::error!(%error, "no thread for a snapshot");
         }
     }
@@ -178,7 +178,7 @@ impl Snapshotter {
 
 /// A failed snapshot. The log is kept, and the next snapshot is tried.
 #[derive(Debug, thiserror::Error)]
-enum TakeError {
+enum TakeSnapshotError {
     #[error("the history is not durable")]
     History(#[source] tiebeamd_store::history::HistoryError),
     #[error("the snapshot cannot be written")]
@@ -186,24 +186,24 @@ enum TakeError {
 }
 
 /// The metadata for a snapshot of this State.
-pub fn meta_of(state: &State) -> SnapshotMeta {
-    let of = |votes: bool| {
+pub fn snapshot_meta(state: &State) -> SnapshotMeta {
+    let ids = |votes: bool| {
         state.members.values().filter(move |one| one.voter == votes).map(|one| one.raft_id)
     };
-    let membership = Membership { voters: of(true).collect(), learners: of(false).collect() };
-    SnapshotMeta { mark: LogPosition { index: state.applied, term: state.term }, membership }
+    let membership = Membership { voters: ids(true).collect(), learners: ids(false).collect() };
+    SnapshotMeta { position: LogPosition { index: state.applied, term: state.term }, membership }
 }
 
-fn take(
+fn write_snapshot(
     state: &State,
     data: &std::path::Path,
     history: &HistoryHandle,
-) -> Result<SnapshotMeta, TakeError> {
-    history.sync_to(state.chain.index).map_err(TakeError::History)?;
-    let meta = meta_of(state);
+) -> Result<SnapshotMeta, TakeSnapshotError> {
+    history.sync_to(state.chain.index).map_err(TakeSnapshotError::History)?;
+    let meta = snapshot_meta(state);
     let body = tiebeam_core::snapshot::encode(state);
     let disk = DataDisk::new(data);
-    snapshot::save(disk, SNAPSHOT_FOLDER, meta, &body).map_err(TakeError::Write)
+    snapshot::save(disk, SNAPSHOT_FOLDER, meta, &body).map_err(TakeSnapshotError::Write)
 }
 
 #[cfg(test)]
@@ -211,13 +211,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_that_is_never_begun_leaves_its_turn_to_the_next_one() {
+    fn guard_is_released_if_the_thread_fails_to_start() {
         let busy = Arc::default();
-        let turn = SnapshotGuard::take(&busy).expect("nobody has it");
-        assert!(SnapshotGuard::take(&busy).is_none());
+        let guard = SnapshotGuard::try_acquire(&busy).expect("nobody has it");
+        assert!(SnapshotGuard::try_acquire(&busy).is_none());
         // Larger than any address space: there is no such thread, and what it was given goes.
         let thread = std::thread::Builder::new().stack_size(usize::MAX / 4);
-        assert!(thread.spawn(move || drop(turn)).is_err());
-        assert!(SnapshotGuard::take(&busy).is_some());
+        assert!(thread.spawn(move || drop(guard)).is_err());
+        assert!(SnapshotGuard::try_acquire(&busy).is_some());
     }
 }

@@ -5,14 +5,14 @@ use super::entry_cache::is_alone;
 use super::proposal_queue::ProposalQueue;
 use super::raft::{Outbox, RaftThread, RaftThreadOptions, ToRaft};
 use super::snapshot::Snapshotter;
-use super::{log_writer, or_stop};
-use crate::local::disk::{DataDisk, SystemRng};
+use super::{exit_on_panic, log_writer};
 use crate::local::identity::Identity;
+use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::settings::Settings;
 use crate::state::applied::AppliedState;
 use crate::state::metrics::Metrics;
-use crate::state::proposer::{Inbox, Request, Stamp};
-use crate::state::role::Role;
+use crate::state::proposer::{ElapsedCounter, RaftRequest, RaftRequestSink};
+use crate::state::role::RaftRole;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -28,7 +28,7 @@ use tiebeam_replica::compaction::SnapshotPosition;
 use tiebeam_replica::env::Rng;
 use tiebeam_replica::log::{Log, LogSettings};
 use tiebeam_replica::node::{self as replica, Node, NodeSettings};
-use tiebeam_replica::recovery::{self, RecoveryError, Start};
+use tiebeam_replica::recovery::{self, NodeStartState, RecoveryError};
 use tiebeam_replica::{Entry, EntryKind};
 use tiebeamd_store::history::HistoryHandle;
 use tokio::sync::watch;
@@ -58,50 +58,50 @@ pub enum ReplicaError {
     Thread(#[source] std::io::Error),
 }
 
-pub struct Recovered {
+pub struct RecoveredReplica {
     data: PathBuf,
     raft_id: u64,
     state: State,
-    start: Start,
+    start: NodeStartState,
     log: Log<DataDisk>,
 }
 
-pub struct Wiring {
+pub struct ReplicaWiring {
     pub applied: Arc<AppliedState>,
     pub history: HistoryHandle,
     /// Counters.
     pub metrics: Arc<Metrics>,
     /// The counter of cluster time.
-    pub stamp: Arc<Stamp>,
+    pub stamp: Arc<ElapsedCounter>,
     /// The way to the other members.
     pub outbox: Arc<dyn Outbox>,
     /// The raft thread's queue, both ends.
     pub queue: (Sender<ToRaft>, Receiver<ToRaft>),
     /// This node's part, as it changes.
-    pub role: watch::Sender<Role>,
+    pub role: watch::Sender<RaftRole>,
 }
 
-impl Recovered {
+impl RecoveredReplica {
     /// Loads the newest snapshot and the log behind it.
     ///
     /// # Errors
     /// Damage, or what the disk said.
-    pub fn load(data: &Path, identity: &Identity) -> Result<Recovered, ReplicaError> {
+    pub fn load(data: &Path, identity: &Identity) -> Result<RecoveredReplica, ReplicaError> {
         let disk = DataDisk::new(data);
         let recovered = recovery::recover(disk, LogSettings::default(), Box::new(SystemRng))
             .map_err(ReplicaError::Recover)?;
         for finding in &recovered.findings {
-            tracing::warn!(path = finding.path, at = finding.offset, "{}", finding.what);
+            tracing::warn!(path = finding.path, at = finding.offset, "{}", finding.description);
         }
         let state = tiebeam_core::snapshot::decode(&recovered.body).map_err(ReplicaError::State)?;
-        check_level(&recovered.start)?;
+        check_feature_level(&recovered.start)?;
         tracing::info!(
             snapshot = state.applied,
             entries = recovered.start.entries.len(),
             torn_bytes = recovered.torn_bytes,
             "log and snapshot recovered"
         );
-        Ok(Recovered {
+        Ok(RecoveredReplica {
             data: data.to_owned(),
             raft_id: identity.raft_id(),
             state,
@@ -132,7 +132,11 @@ impl Recovered {
     ///
     /// # Errors
     /// The node or a thread cannot be made.
-    pub fn start(self, settings: &Settings, parts: Wiring) -> Result<Replica, ReplicaError> {
+    pub fn start(
+        self,
+        settings: &Settings,
+        wiring: ReplicaWiring,
+    ) -> Result<ReplicaThreads, ReplicaError> {
         let raft = &settings.raft;
         let node_settings = NodeSettings {
             election_tick: raft.election_ticks as usize,
@@ -143,14 +147,14 @@ impl Recovered {
         let alone = is_alone(&self.start.snapshot.membership, self.raft_id);
         let floor = self.start.floor.index;
         let node = Node::new(node_settings, self.start).map_err(ReplicaError::Node)?;
-        let (to_raft, from_all) = parts.queue;
+        let (to_raft, from_all) = wiring.queue;
         let (to_log, for_log) = channel();
         let (to_apply, for_apply) = sync_channel(BATCHES_MAX);
-        let role_seen = parts.role.subscribe();
+        let role_receiver = wiring.role.subscribe();
         let snapshotter = Snapshotter::new(
             self.data,
-            parts.history.clone(),
-            parts.metrics.clone(),
+            wiring.history.clone(),
+            wiring.metrics.clone(),
             to_raft.clone(),
             (self.state.chain, self.log.last().index),
         );
@@ -159,40 +163,45 @@ impl Recovered {
         let applier = Applier {
             own: RaftId(self.raft_id).node(),
             state: self.state,
-            applied: parts.applied,
-            history: parts.history,
-            metrics: parts.metrics,
-            stamp: parts.stamp,
+            applied: wiring.applied,
+            history: wiring.history,
+            metrics: wiring.metrics,
+            elapsed: wiring.stamp,
             snapshotter,
-            role: role_seen.clone(),
+            role: role_receiver.clone(),
         };
         let log_metrics = applier.metrics.clone();
         let (log, writer_to_raft) = (self.log, to_raft.clone());
         let apply_to_raft = to_raft.clone();
         let tick = Duration::from_millis(u64::from(raft.tick_ms));
         let metrics = log_metrics.clone();
-        let (gathered, applied) = (Arc::<ProposalQueue>::default(), Arc::<AtomicU64>::default());
+        let (proposals, applied) = (Arc::<ProposalQueue>::default(), Arc::<AtomicU64>::default());
         let by_apply = applied.clone();
-        let inbox = gathered.clone();
-        let knobs = RaftThreadOptions { tick, floor, snapshot, alone, metrics, gathered, applied };
-        let (outbox, role) = (parts.outbox, parts.role);
+        let inbox = proposals.clone();
+        let options =
+            RaftThreadOptions { tick, floor, snapshot, alone, metrics, proposals, applied };
+        let (outbox, role) = (wiring.outbox, wiring.role);
         let threads = vec![
-            thread("log", move || log_writer::run(log, &for_log, &writer_to_raft, &log_metrics))?,
-            thread("apply", move || applier.run(&for_apply, &apply_to_raft, &by_apply))?,
-            thread("raft", move || {
-                RaftThread::new(node, to_log, to_apply, role, outbox, knobs).run(&from_all, tick);
+            spawn_critical_thread("log", move || {
+                log_writer::run(log, &for_log, &writer_to_raft, &log_metrics)
+            })?,
+            spawn_critical_thread("apply", move || {
+                applier.run(&for_apply, &apply_to_raft, &by_apply)
+            })?,
+            spawn_critical_thread("raft", move || {
+                RaftThread::new(node, to_log, to_apply, role, outbox, options).run(&from_all, tick);
             })?,
         ];
-        Ok(Replica { to_raft, gathered: inbox, role: role_seen, threads })
+        Ok(ReplicaThreads { to_raft, proposals: inbox, role: role_receiver, threads })
     }
 }
 
 /// Refuses a log in which the cluster rose to a level that this version does not support. What may
 /// not be committed is left to apply.
-fn check_level(start: &Start) -> Result<(), ReplicaError> {
+fn check_feature_level(start: &NodeStartState) -> Result<(), ReplicaError> {
     let commit = start.hard_state.commit;
     let committed = start.entries.iter().filter(|entry| entry.index <= commit);
-    let highest = committed.filter_map(|entry| Proposal::raised_by(&entry.payload)).max();
+    let highest = committed.filter_map(|entry| Proposal::peek_raised_level(&entry.payload)).max();
     match highest.filter(|level| *level > FEATURE_LEVEL) {
         Some(level) => Err(ReplicaError::Level(level)),
         None => Ok(()),
@@ -200,49 +209,49 @@ fn check_level(start: &Start) -> Result<(), ReplicaError> {
 }
 
 /// A thread that the node ends with, should it panic.
-pub(super) fn thread(
+pub(super) fn spawn_critical_thread(
     name: &'static str,
     work: impl FnOnce() + Send + 'static,
 ) -> Result<JoinHandle<()>, ReplicaError> {
-    let work = move || or_stop(|| format!("the thread `{name}` failed"), work);
+    let work = move || exit_on_panic(|| format!("the thread `{name}` failed"), work);
     std::thread::Builder::new().name(name.to_owned()).spawn(work).map_err(ReplicaError::Thread)
 }
 
 /// The running threads.
-pub struct Replica {
+pub struct ReplicaThreads {
     to_raft: Sender<ToRaft>,
-    gathered: Arc<ProposalQueue>,
-    role: watch::Receiver<Role>,
+    proposals: Arc<ProposalQueue>,
+    role: watch::Receiver<RaftRole>,
     threads: Vec<JoinHandle<()>>,
 }
 
 struct RaftInbox(Sender<ToRaft>, Arc<ProposalQueue>);
 
-impl Inbox for RaftInbox {
-    fn put(&self, request: Request) -> bool {
+impl RaftRequestSink for RaftInbox {
+    fn put(&self, request: RaftRequest) -> bool {
         match request {
-            Request::Propose(proposed) => {
-                !self.1.put(*proposed) || self.0.send(ToRaft::Look).is_ok()
+            RaftRequest::Propose(proposed) => {
+                !self.1.push(*proposed) || self.0.send(ToRaft::ProposalsQueued).is_ok()
             }
             other => self.0.send(ToRaft::Request(other)).is_ok(),
         }
     }
 }
 
-impl Replica {
+impl ReplicaThreads {
     /// The way in.
-    pub fn inbox(&self) -> impl Inbox + use<> {
-        RaftInbox(self.to_raft.clone(), self.gathered.clone())
+    pub fn inbox(&self) -> impl RaftRequestSink + use<> {
+        RaftInbox(self.to_raft.clone(), self.proposals.clone())
     }
 
     /// This node's part, as it changes.
-    pub fn role(&self) -> watch::Receiver<Role> {
+    pub fn role(&self) -> watch::Receiver<RaftRole> {
         self.role.clone()
     }
 
     /// Ends the threads in order: raft first, then the log and apply, which drain their queues.
     pub fn stop(self) {
-        let _ = self.to_raft.send(ToRaft::Request(Request::Stop));
+        let _ = self.to_raft.send(ToRaft::Request(RaftRequest::Stop));
         drop(self.to_raft);
         for thread in self.threads.into_iter().rev() {
             if thread.join().is_err() {

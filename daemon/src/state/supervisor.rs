@@ -2,7 +2,7 @@
 //! node without its scheduler would look healthy and start no job. Here such a failure stops the
 //! node with status 70 and the task's name, and another node takes over.
 
-use super::{Panicked, stop_the_node};
+use super::{Panicked, exit_fatally};
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use tokio_util::sync::CancellationToken;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 struct EndedEarly;
 
 fn fail(name: &str, why: &dyn std::error::Error) -> ! {
-    stop_the_node(&format!("the task `{name}` failed"), why)
+    exit_fatally(&format!("the task `{name}` failed"), why)
 }
 
 /// Runs a task that may end. A panic in the task stops the node.

@@ -26,12 +26,12 @@ pub struct DurableError {
 
 impl DurableError {
     /// Whether the target was already there.
-    pub fn is_already_there(&self) -> bool {
+    pub fn already_exists(&self) -> bool {
         self.source.kind() == io::ErrorKind::AlreadyExists
     }
 }
 
-fn failed<'a>(
+fn io_error<'a>(
     operation: &'static str,
     path: &'a Path,
 ) -> impl FnOnce(io::Error) -> DurableError + 'a {
@@ -47,21 +47,21 @@ pub fn make_folder(path: &Path, mode: u32) -> Result<(), DurableError> {
         Ok(()) => {
             // The umask may have taken bits away; the mode asked for is the one that holds.
             fs::set_permissions(path, Permissions::from_mode(mode))
-                .map_err(failed("set the mode of", path))?;
+                .map_err(io_error("set the mode of", path))?;
             sync_folder(path.parent().unwrap_or(Path::new(".")))
         }
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-        Err(e) => Err(failed("make", path)(e)),
+        Err(e) => Err(io_error("make", path)(e)),
     }
 }
 
 /// Writes a file that must not exist yet.
 ///
 /// # Errors
-/// It exists ([`DurableError::is_already_there`]), or a step of the sequence failed.
+/// It exists ([`DurableError::already_exists`]), or a step of the sequence failed.
 pub fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
     if path.symlink_metadata().is_ok() {
-        return Err(failed("make", path)(io::ErrorKind::AlreadyExists.into()));
+        return Err(io_error("make", path)(io::ErrorKind::AlreadyExists.into()));
     }
     replace(path, bytes, mode)
 }
@@ -71,9 +71,9 @@ pub fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableErro
 /// # Errors
 /// A step of the sequence failed; the old file is then still there.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
-    let temporary = temporary_beside(path);
+    let temporary = temporary_path(path);
     let written = write_temporary(&temporary, bytes, mode)
-        .and_then(|()| fs::rename(&temporary, path).map_err(failed("replace", path)));
+        .and_then(|()| fs::rename(&temporary, path).map_err(io_error("replace", path)));
     if let Err(error) = written {
         // Best effort: the error that counts is the first one.
         let _ = fs::remove_file(&temporary);
@@ -90,14 +90,14 @@ fn write_temporary(temporary: &Path, bytes: &[u8], mode: u32) -> Result<(), Dura
         .create_new(true)
         .mode(mode)
         .open(temporary)
-        .map_err(failed("make", temporary))?;
+        .map_err(io_error("make", temporary))?;
     file.set_permissions(Permissions::from_mode(mode))
-        .map_err(failed("set the mode of", temporary))?;
-    file.write_all(bytes).map_err(failed("write", temporary))?;
-    file.sync_all().map_err(failed("sync", temporary))
+        .map_err(io_error("set the mode of", temporary))?;
+    file.write_all(bytes).map_err(io_error("write", temporary))?;
+    file.sync_all().map_err(io_error("sync", temporary))
 }
 
-fn temporary_beside(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.{}.new", std::process::id()))
 }
@@ -107,14 +107,14 @@ fn temporary_beside(path: &Path) -> PathBuf {
 /// # Errors
 /// The folder cannot be opened or synced.
 pub fn sync_folder(path: &Path) -> Result<(), DurableError> {
-    sync_names(path).map_err(failed("sync", path))
+    sync_folder_io(path).map_err(io_error("sync", path))
 }
 
 /// As [`sync_folder`], for who has an error of their own.
 ///
 /// # Errors
 /// What the system said.
-pub fn sync_names(path: &Path) -> io::Result<()> {
+pub fn sync_folder_io(path: &Path) -> io::Result<()> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     File::open(path)?.sync_all()
 }
@@ -129,24 +129,24 @@ pub mod scratch {
     };
 
     /// A folder (mode 0700) that goes away with the value.
-    pub struct Folder(PathBuf);
+    pub struct ScratchFolder(PathBuf);
 
-    impl Default for Folder {
-        fn default() -> Folder {
-            Folder::new()
+    impl Default for ScratchFolder {
+        fn default() -> ScratchFolder {
+            ScratchFolder::new()
         }
     }
 
-    impl Folder {
+    impl ScratchFolder {
         /// A new, empty folder.
-        pub fn new() -> Folder {
+        pub fn new() -> ScratchFolder {
             static NUMBER: AtomicU32 = AtomicU32::new(0);
             let number = NUMBER.fetch_add(1, Ordering::Relaxed);
             let path =
                 std::env::temp_dir().join(format!("tiebeam-test-{}-{number}", std::process::id()));
             let _ = std::fs::remove_dir_all(&path);
             super::make_folder(&path, 0o700).expect("a test folder");
-            Folder(path)
+            ScratchFolder(path)
         }
 
         /// Its path.
@@ -155,7 +155,7 @@ pub mod scratch {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for ScratchFolder {
         fn drop(&mut self) {
             let _ = std::fs::remove_dir_all(&self.0);
         }
@@ -164,7 +164,7 @@ pub mod scratch {
 
 #[cfg(test)]
 mod tests {
-    use super::{scratch::Folder, *};
+    use super::{scratch::ScratchFolder, *};
 
     fn names(folder: &Path) -> Vec<String> {
         fs::read_dir(folder)
@@ -174,11 +174,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_whole_with_its_mode_and_leaves_nothing_beside_it() {
-        let folder = Folder::new();
+    fn replace_sets_the_mode_and_leaves_no_temp_file() {
+        let folder = ScratchFolder::new();
         let path = folder.path().join("file");
         write_new(&path, b"one", 0o600).expect("written");
-        assert!(write_new(&path, b"two", 0o600).is_err_and(|e| e.is_already_there()));
+        assert!(write_new(&path, b"two", 0o600).is_err_and(|e| e.already_exists()));
         replace(&path, b"two", 0o640).expect("replaced");
         assert_eq!(fs::read(&path).expect("read"), b"two");
         let mode = fs::metadata(&path).expect("metadata").permissions().mode();
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_failed_replacement_keeps_the_old_file() {
-        let folder = Folder::new();
+        let folder = ScratchFolder::new();
         let path = folder.path().join("target");
         make_folder(&path, 0o700).expect("a folder in the way");
         fs::write(path.join("x"), b"").expect("not empty");

@@ -4,7 +4,7 @@
 //! other marks afterwards. So one of the two always sees the other, and no lock is needed.
 
 use crate::blobs::is_digest;
-use crate::durable::sync_names;
+use crate::durable::sync_folder_io;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -16,9 +16,9 @@ use std::time::{Duration, SystemTime};
 use tiebeam_proto::canonical::hex;
 
 /// An unreferenced file stays this long, which is longer than any import.
-const UNNAMED: Duration = Duration::from_secs(2 * 3600);
+const UNREFERENCED_TTL: Duration = Duration::from_secs(2 * 3600);
 /// Marks are no longer needed after the longest update.
-const MARKS: Duration = Duration::from_secs(2 * 86_400);
+const MARK_TTL: Duration = Duration::from_secs(2 * 86_400);
 
 #[derive(Clone, Copy, Debug)]
 pub enum TransferMark {
@@ -35,9 +35,9 @@ pub enum TransferMark {
 pub struct ImageStore {
     folder: PathBuf,
     /// Inode and time of the last change, for each file whose hash was checked.
-    checked: Mutex<BTreeMap<String, (u64, i64, i64)>>,
+    verified: Mutex<BTreeMap<String, (u64, i64, i64)>>,
     /// Since when nothing names an entry of the folder.
-    unnamed: Mutex<BTreeMap<String, SystemTime>>,
+    unreferenced_since: Mutex<BTreeMap<String, SystemTime>>,
 }
 
 /// A folder for files on their way in. Dropping it removes what is left there.
@@ -51,7 +51,7 @@ impl Drop for StagingDir {
     }
 }
 
-fn digest_of(path: &Path) -> io::Result<String> {
+fn file_digest(path: &Path) -> io::Result<String> {
     let (mut file, mut hash, mut piece) = (File::open(path)?, Sha256::new(), vec![0; 1 << 16]);
     while let read @ 1.. = file.read(&mut piece)? {
         hash.update(&piece[..read]);
@@ -64,8 +64,8 @@ impl ImageStore {
     pub fn new(data: &Path) -> ImageStore {
         ImageStore {
             folder: data.join("images"),
-            checked: Mutex::default(),
-            unnamed: Mutex::default(),
+            verified: Mutex::default(),
+            unreferenced_since: Mutex::default(),
         }
     }
 
@@ -79,46 +79,48 @@ impl ImageStore {
     pub fn staging_dir(&self, name: &str) -> io::Result<StagingDir> {
         let path = self.folder.join(format!("inbox-{name}"));
         fs::create_dir_all(&path)?;
-        self.folder.parent().map_or(Ok(()), sync_names).and(Ok(StagingDir(path)))
+        self.folder.parent().map_or(Ok(()), sync_folder_io).and(Ok(StagingDir(path)))
     }
 
     /// Takes the file of this name from an inbox, durably, if that name is its digest.
-    pub fn take(&self, inbox: &StagingDir, digest: &str) -> io::Result<()> {
-        let (to, from) = (self.path(digest)?, inbox.0.join(digest));
-        if digest_of(&from)? != digest {
+    pub fn commit_staged(&self, staging: &StagingDir, digest: &str) -> io::Result<()> {
+        let (to, from) = (self.path(digest)?, staging.0.join(digest));
+        if file_digest(&from)? != digest {
             return Err(io::Error::other("the file has another SHA-256"));
         }
-        self.unnamed.lock().unwrap_or_else(PoisonError::into_inner).remove(digest);
+        self.unreferenced_since.lock().unwrap_or_else(PoisonError::into_inner).remove(digest);
         File::open(&from)?.sync_all()?;
-        fs::rename(from, to).and_then(|()| sync_names(&self.folder))
+        fs::rename(from, to).and_then(|()| sync_folder_io(&self.folder))
     }
 
     /// Whether the file is here and whole. A file is read again only after it has changed.
-    pub fn has(&self, digest: &str) -> bool {
-        let Ok((about, path)) = self.path(digest).and_then(|path| Ok((fs::metadata(&path)?, path)))
+    pub fn has_intact(&self, digest: &str) -> bool {
+        let Ok((metadata, path)) =
+            self.path(digest).and_then(|path| Ok((fs::metadata(&path)?, path)))
         else {
             return false;
         };
-        let stamp = (about.ino(), about.ctime(), about.ctime_nsec());
-        let checked = || self.checked.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_known = checked().get(digest) == Some(&stamp);
-        let is_whole = is_known || digest_of(&path).is_ok_and(|found| found == digest);
-        if is_whole {
-            checked().insert(digest.to_owned(), stamp);
+        let stamp = (metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
+        let verified = || self.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_known = verified().get(digest) == Some(&stamp);
+        let is_intact = is_known || file_digest(&path).is_ok_and(|found| found == digest);
+        if is_intact {
+            verified().insert(digest.to_owned(), stamp);
         }
-        is_whole
+        is_intact
     }
 
     /// The file's path, if it is here and its digest is right.
     pub fn verified_path(&self, digest: &str) -> Option<PathBuf> {
-        std::path::absolute(self.path(digest).ok()?).ok().filter(|_| self.has(digest))
+        std::path::absolute(self.path(digest).ok()?).ok().filter(|_| self.has_intact(digest))
     }
 
     /// Up to `most` bytes of a file, from `at` on.
-    pub fn piece(&self, digest: &str, at: u64, most: u64) -> io::Result<Vec<u8>> {
+    pub fn read_chunk(&self, digest: &str, offset: u64, max_bytes: u64) -> io::Result<Vec<u8>> {
         let file = File::open(self.path(digest)?)?;
-        let mut piece = vec![0; file.metadata()?.len().saturating_sub(at).min(most) as usize];
-        file.read_exact_at(&mut piece, at).and(Ok(piece))
+        let mut piece =
+            vec![0; file.metadata()?.len().saturating_sub(offset).min(max_bytes) as usize];
+        file.read_exact_at(&mut piece, offset).and(Ok(piece))
     }
 
     fn mark_path(&self, attempt: &str, mark: TransferMark) -> PathBuf {
@@ -126,12 +128,12 @@ impl ImageStore {
     }
 
     /// Notes a mark durably: a restart must not turn "given out" into "nothing".
-    pub fn mark(&self, attempt: &str, mark: TransferMark) -> io::Result<()> {
+    pub fn write_mark(&self, attempt: &str, mark: TransferMark) -> io::Result<()> {
         let given = self.folder.join("given");
         if !given.exists() {
-            fs::create_dir_all(&given).and_then(|()| sync_names(&self.folder))?;
+            fs::create_dir_all(&given).and_then(|()| sync_folder_io(&self.folder))?;
         }
-        File::create(self.mark_path(attempt, mark)).and_then(|_| sync_names(&given))
+        File::create(self.mark_path(attempt, mark)).and_then(|_| sync_folder_io(&given))
     }
 
     /// Whether a mark is there.
@@ -140,23 +142,27 @@ impl ImageStore {
     }
 
     /// Removes old marks, and what has not been among `named` for a while.
-    pub fn sweep(&self, named: &BTreeSet<String>, now: SystemTime) -> io::Result<()> {
+    pub fn sweep(&self, referenced: &BTreeSet<String>, now: SystemTime) -> io::Result<()> {
         let entries = |folder: &Path| folder.read_dir().into_iter().flatten().flatten();
-        let is_over = |since: SystemTime, age| now.duration_since(since).is_ok_and(|was| was > age);
-        let mut unnamed = self.unnamed.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::take(&mut *unnamed);
+        let is_expired =
+            |since: SystemTime, age| now.duration_since(since).is_ok_and(|was| was > age);
+        let mut unreferenced =
+            self.unreferenced_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::take(&mut *unreferenced);
         for entry in entries(&self.folder) {
             let name = entry.file_name().to_string_lossy().into_owned();
             let since = before.get(&name).copied().unwrap_or(now);
             match () {
-                () if name == "given" || named.contains(&name) => {}
-                () if !is_over(since, UNNAMED) => drop(unnamed.insert(name, since)),
+                () if name == "given" || referenced.contains(&name) => {}
+                () if !is_expired(since, UNREFERENCED_TTL) => {
+                    drop(unreferenced.insert(name, since))
+                }
                 () if is_digest(&name) => fs::remove_file(entry.path())?,
                 () => fs::remove_dir_all(entry.path())?,
             }
         }
         for mark in entries(&self.folder.join("given")) {
-            if is_over(mark.metadata()?.modified()?, MARKS) {
+            if is_expired(mark.metadata()?.modified()?, MARK_TTL) {
                 fs::remove_file(mark.path())?;
             }
         }
@@ -167,23 +173,23 @@ impl ImageStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::durable::scratch::Folder;
+    use crate::durable::scratch::ScratchFolder;
 
     #[test]
-    fn a_file_goes_only_after_nothing_has_named_it_for_two_hours() {
-        let (folder, now) = (Folder::new(), SystemTime::now());
+    fn file_is_removed_after_two_hours_unreferenced() {
+        let (folder, now) = (ScratchFolder::new(), SystemTime::now());
         let (image_store, digest) = (ImageStore::new(folder.path()), hex(&Sha256::digest("image")));
         let inbox = image_store.staging_dir("a").unwrap();
         fs::write(inbox.0.join(&digest), "other").unwrap();
-        assert!(image_store.take(&inbox, &digest).is_err());
+        assert!(image_store.commit_staged(&inbox, &digest).is_err());
         fs::write(inbox.0.join(&digest), "image").unwrap();
-        image_store.take(&inbox, &digest).unwrap();
+        image_store.commit_staged(&inbox, &digest).unwrap();
         for (hours, is_named, stays) in
             [(0, false, true), (5, true, true), (6, false, true), (9, false, false)]
         {
             let named = BTreeSet::from_iter(is_named.then(|| digest.clone()));
             image_store.sweep(&named, now + Duration::from_secs(hours * 3600)).unwrap();
-            assert_eq!(image_store.has(&digest), stays, "after {hours} h");
+            assert_eq!(image_store.has_intact(&digest), stays, "after {hours} h");
         }
     }
 }

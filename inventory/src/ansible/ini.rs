@@ -1,11 +1,11 @@
 //! Ansible's INI syntax: `[group]` with hosts, `[group:vars]` and `[group:children]`.
 
-use super::{Model, Variables};
-use crate::builder::{Builder, Step};
+use super::{AnsibleModel, Variables};
+use crate::builder::{InventoryBuilder, InventoryResult};
 use crate::name;
 
 /// Group and kind of a line such as `[web:vars]`. `[1-4]` is a range of other formats.
-fn section(line: &str) -> Option<(&str, &str)> {
+fn parse_section(line: &str) -> Option<(&str, &str)> {
     let inside = line.split(['#', ';']).next()?.trim().strip_prefix('[')?.strip_suffix(']')?;
     let (group, kind) = inside.split_once(':').unwrap_or((inside, "hosts"));
     let is_name = name::is_word(group, 255) && group.contains(|c: char| c.is_ascii_alphabetic());
@@ -13,17 +13,21 @@ fn section(line: &str) -> Option<(&str, &str)> {
 }
 
 pub fn is_section(line: &str) -> bool {
-    section(line).is_some()
+    parse_section(line).is_some()
 }
 
-pub(super) fn read(text: &str, model: &mut Model, builder: &mut Builder) -> Step {
+pub(super) fn read(
+    text: &str,
+    model: &mut AnsibleModel,
+    builder: &mut InventoryBuilder,
+) -> InventoryResult {
     let mut current = ("ungrouped", "hosts");
     for (at, line) in text.lines().map(str::trim).enumerate() {
         builder.line = at + 1;
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
-        if let Some((group, kind)) = section(line) {
+        if let Some((group, kind)) = parse_section(line) {
             if !["hosts", "vars", "children"].contains(&kind) {
                 return Err(builder.error("a section is [group], [group:vars] or [group:children]"));
             }
@@ -35,7 +39,7 @@ pub(super) fn read(text: &str, model: &mut Model, builder: &mut Builder) -> Step
             (group, "vars") => {
                 let pair = line.split_once('=');
                 let (key, value) = pair.ok_or_else(|| builder.error("write name=value"))?;
-                let value = (at + 1, scalar(value.trim()));
+                let value = (at + 1, parse_scalar(value.trim()));
                 model.group(group, at + 1).variables.insert(key.trim().to_owned(), value);
             }
             (group, "children") => {
@@ -48,20 +52,26 @@ pub(super) fn read(text: &str, model: &mut Model, builder: &mut Builder) -> Step
     Ok(())
 }
 
-fn read_hosts(line: &str, group: &str, model: &mut Model, builder: &mut Builder) -> Step {
+fn read_hosts(
+    line: &str,
+    group: &str,
+    model: &mut AnsibleModel,
+    builder: &mut InventoryBuilder,
+) -> InventoryResult {
     let words = shlex::split(line).ok_or_else(|| builder.error("a quote is not closed"))?;
     let Some((pattern, pairs)) = words.split_first() else { return Ok(()) };
     let mut variables = Variables::new();
     for pair in pairs {
-        let form = || builder.error("write a host, then name=value; quote a value with blanks");
-        let (key, value) = pair.split_once('=').ok_or_else(form)?;
-        variables.insert(key.to_owned(), (builder.line, scalar(value)));
+        let syntax_error =
+            || builder.error("write a host, then name=value; quote a value with blanks");
+        let (key, value) = pair.split_once('=').ok_or_else(syntax_error)?;
+        variables.insert(key.to_owned(), (builder.line, parse_scalar(value)));
     }
     model.add_hosts(pattern, group, &variables, builder)
 }
 
 /// A value without its quotes. Ansible reads values as Python literals, so some are lists or maps.
-fn scalar(value: &str) -> Option<String> {
+fn parse_scalar(value: &str) -> Option<String> {
     if value.starts_with(['[', '{']) && !value.starts_with("{{") {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Ansible's inventory. `ini` and `yaml` read its two syntaxes into one [`Model`], and the model
+//! Ansible's inventory. `ini` and `yaml` read its two syntaxes into one [`AnsibleModel`], and the model
 //! gives each host its groups and its variables, in Ansible's order of precedence.
 
 mod ini;
@@ -8,8 +8,8 @@ mod yaml;
 pub use ini::is_section;
 pub use yaml::has_groups;
 
-use crate::builder::{Builder, Step};
-use crate::columns::Field;
+use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::columns::DeviceField;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Groups that are nested more deeply than this are taken for a loop.
@@ -19,38 +19,40 @@ const DEPTH_MAX: usize = 32;
 type Variables = BTreeMap<String, (usize, Option<String>)>;
 
 #[derive(Default)]
-struct Host {
+struct AnsibleHost {
     line: usize,
     groups: BTreeSet<String>,
     variables: Variables,
 }
 
 #[derive(Default)]
-struct Group {
+struct AnsibleGroup {
     line: usize,
     parents: BTreeSet<String>,
     variables: Variables,
 }
 
 #[derive(Default)]
-struct Model {
-    hosts: BTreeMap<String, Host>,
-    groups: BTreeMap<String, Group>,
+struct AnsibleModel {
+    hosts: BTreeMap<String, AnsibleHost>,
+    groups: BTreeMap<String, AnsibleGroup>,
 }
 
-pub fn read(text: &str, builder: &mut Builder) -> Step {
-    let mut model = Model::default();
-    match yaml::document(text) {
+pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+    let mut model = AnsibleModel::default();
+    match yaml::parse_groups(text) {
         Ok(Some(groups)) => yaml::read(&groups, &mut model, builder)?,
-        Err(error) if yaml::is_meant(text) => return Err(error),
+        Err(error) if yaml::looks_like_yaml(text) => return Err(error),
         _ => ini::read(text, &mut model, builder)?,
     }
     model.build(builder)
 }
 
-impl Model {
-    fn group(&mut self, name: &str, line: usize) -> &mut Group {
-        self.groups.entry(name.to_owned()).or_insert_with(|| Group { line, ..Group::default() })
+impl AnsibleModel {
+    fn group(&mut self, name: &str, line: usize) -> &mut AnsibleGroup {
+        self.groups
+            .entry(name.to_owned())
+            .or_insert_with(|| AnsibleGroup { line, ..AnsibleGroup::default() })
     }
 
     /// Puts the hosts of a pattern such as `n[01:20]:2222` into a group.
@@ -59,14 +61,17 @@ impl Model {
         pattern: &str,
         group: &str,
         variables: &Variables,
-        builder: &mut Builder,
-    ) -> Step {
+        builder: &mut InventoryBuilder,
+    ) -> InventoryResult {
         let line = builder.line;
         let (names, port) = pattern::expand(pattern, builder)?;
-        builder.count(names.len() * variables.len())?;
+        builder.count_mentions(names.len() * variables.len())?;
         self.group(group, line);
         for name in names {
-            let host = self.hosts.entry(name).or_insert_with(|| Host { line, ..Host::default() });
+            let host = self
+                .hosts
+                .entry(name)
+                .or_insert_with(|| AnsibleHost { line, ..AnsibleHost::default() });
             host.groups.insert(group.to_owned());
             if let Some(port) = port {
                 host.variables.insert("ansible_port".to_owned(), (line, Some(port.to_owned())));
@@ -77,7 +82,7 @@ impl Model {
     }
 
     /// The distance of each group from `all`. A deeper group's variables win.
-    fn depths(&self, builder: &mut Builder) -> Step<BTreeMap<&str, usize>> {
+    fn depths(&self, builder: &mut InventoryBuilder) -> InventoryResult<BTreeMap<&str, usize>> {
         let mut depths: BTreeMap<&str, usize> =
             self.groups.keys().map(|name| (name.as_str(), usize::from(name != "all"))).collect();
         let mut has_changed = true;
@@ -99,7 +104,7 @@ impl Model {
     }
 
     /// A host's own groups and all groups above them.
-    fn groups_of<'a>(&'a self, host: &'a Host) -> BTreeSet<&'a str> {
+    fn groups_of<'a>(&'a self, host: &'a AnsibleHost) -> BTreeSet<&'a str> {
         let mut found = BTreeSet::new();
         let mut waiting: Vec<&str> =
             host.groups.iter().map(String::as_str).chain(["all"]).collect();
@@ -113,7 +118,7 @@ impl Model {
         found
     }
 
-    fn build(&self, builder: &mut Builder) -> Step {
+    fn build(&self, builder: &mut InventoryBuilder) -> InventoryResult {
         let depths = self.depths(builder)?;
         for (name, host) in &self.hosts {
             let mut groups = Vec::from_iter(self.groups_of(host));
@@ -121,7 +126,7 @@ impl Model {
             let layers = groups.iter().map(|group| &self.groups[*group].variables);
             let mut variables = BTreeMap::new();
             for layer in layers.chain([&host.variables]) {
-                builder.count(1 + layer.len())?;
+                builder.count_mentions(1 + layer.len())?;
                 variables.extend(layer.iter().map(|(key, value)| (current_name(key), value)));
             }
             builder.line = host.line;
@@ -131,11 +136,11 @@ impl Model {
             }
             builder.device(name)?;
             for group in groups.into_iter().filter(|group| *group != "ungrouped") {
-                builder.group(name, group)?;
+                builder.add_to_group(name, group)?;
             }
             for (variable, (line, value)) in variables {
                 builder.line = *line;
-                set(name, variable, value.as_deref(), builder)?;
+                apply_variable(name, variable, value.as_deref(), builder)?;
             }
         }
         Ok(())
@@ -152,23 +157,30 @@ fn current_name(variable: &str) -> &str {
     }
 }
 
-fn set(device: &str, variable: &str, value: Option<&str>, builder: &mut Builder) -> Step {
+fn apply_variable(
+    device: &str,
+    variable: &str,
+    value: Option<&str>,
+    builder: &mut InventoryBuilder,
+) -> InventoryResult {
     let field = match variable {
-        "ansible_host" => Field::Text(&["address"]),
-        "ansible_port" => Field::SshPort,
-        "ansible_user" => Field::Text(&["ssh", "user"]),
-        other => Field::of_bmc(other).unwrap_or_else(|| Field::label(other)),
+        "ansible_host" => DeviceField::Text(&["address"]),
+        "ansible_port" => DeviceField::SshPort,
+        "ansible_user" => DeviceField::Text(&["ssh", "user"]),
+        other => DeviceField::from_bmc_name(other).unwrap_or_else(|| DeviceField::label(other)),
     };
-    let why = match value {
-        _ if matches!(field, Field::Secret(_)) => return field.set(device, "", builder),
+    let reason = match value {
+        _ if matches!(field, DeviceField::Secret(_)) => return field.set(device, "", builder),
         // Ansible's other settings say nothing about the machine.
-        _ if variable.starts_with("ansible_") && matches!(field, Field::Label(_)) => return Ok(()),
+        _ if variable.starts_with("ansible_") && matches!(field, DeviceField::Label(_)) => {
+            return Ok(());
+        }
         Some("") => return Ok(()),
         None => "it is a list or a map",
         Some(text) if text.contains("{{") || text.contains("{%") => "templates are not filled in",
         Some(text) if text.starts_with("$ANSIBLE_VAULT") => "it is encrypted",
         Some(text) => return field.set(device, text, builder),
     };
-    builder.warn(format!("`{variable:.63}` is left out: {why}"));
+    builder.warn(format!("`{variable:.63}` is left out: {reason}"));
     Ok(())
 }

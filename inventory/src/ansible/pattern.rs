@@ -1,10 +1,13 @@
 //! Ansible's host patterns: `n[01:20]`, `db-[a:f]`, `n[1:9:2]`, with an optional `:port`.
 
-use crate::builder::{Builder, Step};
+use crate::builder::{InventoryBuilder, InventoryResult};
 use crate::hostlist::NAMES_MAX;
 
 /// The names of a pattern, and its port.
-pub fn expand<'a>(pattern: &'a str, builder: &mut Builder) -> Step<(Vec<String>, Option<&'a str>)> {
+pub fn expand<'a>(
+    pattern: &'a str,
+    builder: &mut InventoryBuilder,
+) -> InventoryResult<(Vec<String>, Option<&'a str>)> {
     let (mut rest, port) = match pattern.rsplit_once(':') {
         Some((names, port)) if port.parse::<u16>().is_ok() => (names, Some(port)),
         _ => (pattern, None),
@@ -12,17 +15,17 @@ pub fn expand<'a>(pattern: &'a str, builder: &mut Builder) -> Step<(Vec<String>,
     let mut names = vec![String::new()];
     while let Some((before, open)) = rest.split_once('[') {
         let form = "a range is [01:20], [a:f] or [1:9:2]";
-        let wrong = || builder.error(format!("`{pattern:.63}`: {form}"));
-        let (range, after) = open.split_once(']').ok_or_else(wrong)?;
-        let parts = expand_range(range).ok_or_else(wrong)?;
-        builder.count(names.len() * parts.len())?;
-        builder.check_room(names.len() * parts.len() * (names[0].len() + before.len()))?;
+        let range_error = || builder.error(format!("`{pattern:.63}`: {form}"));
+        let (range, after) = open.split_once(']').ok_or_else(range_error)?;
+        let parts = expand_range(range).ok_or_else(range_error)?;
+        builder.count_mentions(names.len() * parts.len())?;
+        builder.check_size(names.len() * parts.len() * (names[0].len() + before.len()))?;
         let longer =
             names.iter().flat_map(|a| parts.iter().map(move |b| format!("{a}{before}{b}")));
         names = longer.collect();
         rest = after;
     }
-    builder.check_room(names.len() * rest.len())?;
+    builder.check_size(names.len() * rest.len())?;
     names.iter_mut().for_each(|name| name.push_str(rest));
     Ok((names, port))
 }

@@ -1,7 +1,7 @@
 //! Ansible's YAML syntax, and the JSON that `ansible-inventory --list` prints.
 
-use super::{Model, Variables};
-use crate::builder::{Builder, Step};
+use super::{AnsibleModel, Variables};
+use crate::builder::{InventoryBuilder, InventoryResult};
 use serde_json::Value;
 use tiebeam_proto::yaml::{self, Content, Name, Node};
 
@@ -14,7 +14,7 @@ fn members(node: &Node) -> &Members {
 }
 
 /// The top-level groups; `None` if the text is no YAML map. Ansible's own tags are passed over.
-pub(super) fn document(text: &str) -> Step<Option<Vec<(Name, Node)>>> {
+pub(super) fn parse_groups(text: &str) -> InventoryResult<Option<Vec<(Name, Node)>>> {
     let text = text.replace("!vault ", "       ").replace("!unsafe ", "        ");
     match yaml::read(&text).map_err(|error| error.to_string())? {
         Some(Node { content: Content::Map(groups), .. }) => Ok(Some(groups)),
@@ -23,7 +23,7 @@ pub(super) fn document(text: &str) -> Step<Option<Vec<(Name, Node)>>> {
 }
 
 /// Whether a text that is no valid YAML was meant as YAML.
-pub(super) fn is_meant(text: &str) -> bool {
+pub(super) fn looks_like_yaml(text: &str) -> bool {
     text.lines().any(|line| matches!(line.trim(), "hosts:" | "children:"))
 }
 
@@ -35,14 +35,24 @@ pub fn has_groups(text: &str) -> bool {
     let is_group = |(_, node): &(Name, Node)| {
         members(node).iter().any(|(key, _)| GROUP_KEYS.contains(&key.text.as_str()))
     };
-    document(text).map_or_else(|_| is_meant(text), |groups| groups.iter().flatten().any(is_group))
+    parse_groups(text)
+        .map_or_else(|_| looks_like_yaml(text), |groups| groups.iter().flatten().any(is_group))
 }
 
-pub(super) fn read(groups: &Members, model: &mut Model, builder: &mut Builder) -> Step {
+pub(super) fn read(
+    groups: &Members,
+    model: &mut AnsibleModel,
+    builder: &mut InventoryBuilder,
+) -> InventoryResult {
     groups.iter().try_for_each(|(name, node)| read_group(name, node, model, builder))
 }
 
-fn read_group(group: &Name, node: &Node, model: &mut Model, builder: &mut Builder) -> Step {
+fn read_group(
+    group: &Name,
+    node: &Node,
+    model: &mut AnsibleModel,
+    builder: &mut InventoryBuilder,
+) -> InventoryResult {
     // `_meta` holds the variables of hosts, and is no group.
     let name = if group.text == "_meta" { "all" } else { &group.text };
     model.group(name, group.place.line);

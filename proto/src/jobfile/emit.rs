@@ -5,7 +5,7 @@
 //! both take it for a string; else it is quoted, and what is not printable is escaped. Which keys
 //! come first is the caller's, [`super`]. It never fails and never panics.
 
-use super::Part;
+use super::RecordSection;
 use serde_json::{Map, Number, Value};
 
 /// Columns that a container of a job file may fill before it is written over several lines.
@@ -15,7 +15,7 @@ pub(super) const COLUMNS: usize = 100;
 const KEY_BYTES_MAX: usize = 1000;
 
 /// Words that some YAML version reads as a boolean or null.
-const WORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
+const RESERVED_WORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
 
 /// The text so far.
 #[derive(Default)]
@@ -30,10 +30,14 @@ impl Emitter {
     /// Writes a whole document that holds this value of the user's.
     pub(super) fn document(&mut self, value: &Value) {
         match value {
-            Value::Array(items) if !items.is_empty() => self.items(0, items, Part::Foreign, false),
-            Value::Object(map) if !map.is_empty() => self.entries(0, map, Part::Foreign, false),
+            Value::Array(items) if !items.is_empty() => {
+                self.write_items(0, items, RecordSection::Foreign, false)
+            }
+            Value::Object(map) if !map.is_empty() => {
+                self.write_entries(0, map, RecordSection::Foreign, false)
+            }
             _ => {
-                self.inline(2, value, Part::Foreign, false);
+                self.try_write_inline(2, value, RecordSection::Foreign, false);
                 // Drop the separator between a key and its value.
                 self.out.remove(0);
             }
@@ -47,42 +51,48 @@ impl Emitter {
         indent: usize,
         key: &str,
         value: &Value,
-        (part, open): (Part, bool),
+        (part, open): (RecordSection, bool),
     ) {
         if key.len() > KEY_BYTES_MAX {
-            self.long_pair(indent, key, value, part);
+            self.write_long_pair(indent, key, value, part);
             return;
         }
-        self.key(key);
+        self.write_key(key);
         self.out.push(':');
-        if self.inline(indent + 2, value, part, open) {
+        if self.try_write_inline(indent + 2, value, part, open) {
             return;
         }
         self.out.push('\n');
         match value {
-            Value::Array(items) => self.items(indent, items, part, false),
-            Value::Object(map) => self.entries(indent + 2, map, part, false),
+            Value::Array(items) => self.write_items(indent, items, part, false),
+            Value::Object(map) => self.write_entries(indent + 2, map, part, false),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
     }
 
-    fn long_pair(&mut self, indent: usize, key: &str, value: &Value, part: Part) {
+    fn write_long_pair(&mut self, indent: usize, key: &str, value: &Value, part: RecordSection) {
         self.out.push_str("? ");
-        self.quoted(key);
+        self.write_quoted(key);
         self.out.push('\n');
-        self.spaces(indent);
+        self.write_spaces(indent);
         self.out.push_str(": ");
         self.flow(value, part, usize::MAX);
         self.out.push('\n');
     }
 
     /// Writes ` value` and ends the line, if the value has a form that begins on this line.
-    fn inline(&mut self, indent: usize, value: &Value, part: Part, open: bool) -> bool {
-        let mark = self.out.len();
+    fn try_write_inline(
+        &mut self,
+        indent: usize,
+        value: &Value,
+        part: RecordSection,
+        open: bool,
+    ) -> bool {
+        let start = self.out.len();
         self.out.push(' ');
         let written = match value {
-            Value::String(text) if literal(text) => {
-                self.literal(indent, text);
+            Value::String(text) if fits_literal_block(text) => {
+                self.write_literal(indent, text);
                 return true;
             }
             Value::Array(items) if items.is_empty() => self.flow(value, part, usize::MAX),
@@ -94,54 +104,71 @@ impl Emitter {
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => self.flow(value, part, usize::MAX),
             Value::String(text) => {
-                self.text(text, part, false);
+                self.write_string(text, part, false);
                 true
             }
         };
         if written {
             self.out.push('\n');
         } else {
-            self.out.truncate(mark);
+            self.out.truncate(start);
         }
         written
     }
 
-    fn entries(&mut self, indent: usize, map: &Map<String, Value>, part: Part, mut begun: bool) {
-        for (key, value) in part.sorted(map) {
+    fn write_entries(
+        &mut self,
+        indent: usize,
+        map: &Map<String, Value>,
+        part: RecordSection,
+        mut begun: bool,
+    ) {
+        for (key, value) in part.sorted_entries(map) {
             if !std::mem::take(&mut begun) {
-                self.spaces(indent);
+                self.write_spaces(indent);
             }
             let inner = part.child(key);
-            self.pair(indent, key, value, (inner, inner == Part::Commands));
+            self.pair(indent, key, value, (inner, inner == RecordSection::Commands));
         }
     }
 
-    fn items(&mut self, indent: usize, items: &[Value], part: Part, mut begun: bool) {
+    fn write_items(
+        &mut self,
+        indent: usize,
+        items: &[Value],
+        part: RecordSection,
+        mut begun: bool,
+    ) {
         for item in items {
             if !std::mem::take(&mut begun) {
-                self.spaces(indent);
+                self.write_spaces(indent);
             }
             self.out.push('-');
-            if self.inline(indent + 2, item, part, matches!(part, Part::Commands | Part::Addenda)) {
+            if self.try_write_inline(
+                indent + 2,
+                item,
+                part,
+                matches!(part, RecordSection::Commands | RecordSection::Addenda),
+            ) {
                 continue;
             }
             self.out.push(' ');
             match item {
-                Value::Array(inner) => self.items(indent + 2, inner, part, true),
-                Value::Object(map) => self.entries(indent + 2, map, part, true),
+                Value::Array(inner) => self.write_items(indent + 2, inner, part, true),
+                Value::Object(map) => self.write_entries(indent + 2, map, part, true),
                 Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
             }
         }
     }
 
     /// Writes the value on one line; `false`, with the rest unwritten, once `out` exceeds `end`.
-    pub(super) fn flow(&mut self, value: &Value, part: Part, end: usize) -> bool {
+    pub(super) fn flow(&mut self, value: &Value, part: RecordSection, end: usize) -> bool {
         match value {
             Value::Null => self.out.push_str("null"),
             Value::Bool(flag) => self.out.push_str(if *flag { "true" } else { "false" }),
-            Value::Number(number) => self.number(number),
+            Value::Number(number) => self.write_number(number),
             Value::String(text) if end == usize::MAX || text.len() < COLUMNS => {
-                self.text(text, part, true);
+                self.write_string(text, part, true);
             }
             Value::String(_) => return false,
             Value::Array(items) => {
@@ -153,20 +180,25 @@ impl Emitter {
                 }
                 self.out.push_str(if items.is_empty() { "[]" } else { "]" });
             }
-            Value::Object(map) => return self.flow_map(map, part, end),
+            Value::Object(map) => return self.write_flow_map(map, part, end),
         }
         self.out.len() <= end
     }
 
-    fn flow_map(&mut self, map: &Map<String, Value>, part: Part, end: usize) -> bool {
-        for (at, (key, value)) in part.sorted(map).into_iter().enumerate() {
+    fn write_flow_map(
+        &mut self,
+        map: &Map<String, Value>,
+        part: RecordSection,
+        end: usize,
+    ) -> bool {
+        for (at, (key, value)) in part.sorted_entries(map).into_iter().enumerate() {
             self.out.push_str(if at == 0 { "{" } else { ", " });
             if key.len() > KEY_BYTES_MAX {
                 self.out.push_str("? ");
-                self.quoted(key);
+                self.write_quoted(key);
                 self.out.push(' ');
             } else {
-                self.key(key);
+                self.write_key(key);
             }
             self.out.push_str(": ");
             if self.out.len() > end || !self.flow(value, part.child(key), end) {
@@ -177,31 +209,31 @@ impl Emitter {
         self.out.len() <= end
     }
 
-    fn spaces(&mut self, count: usize) {
+    fn write_spaces(&mut self, count: usize) {
         self.out.extend(std::iter::repeat_n(' ', count));
     }
 
-    fn key(&mut self, key: &str) {
-        if plain(key) && !key.contains(' ') {
+    fn write_key(&mut self, key: &str) {
+        if is_plain_scalar(key) && !key.contains(' ') {
             self.out.push_str(key);
         } else {
-            self.quoted(key);
+            self.write_quoted(key);
         }
     }
 
-    fn text(&mut self, text: &str, part: Part, flow: bool) {
+    fn write_string(&mut self, text: &str, part: RecordSection, flow: bool) {
         let bare = match flow {
-            true => plain(text) && !text.contains(' '),
-            false => plain(text) || (self.columns == 0 && plain_line(text)),
+            true => is_plain_scalar(text) && !text.contains(' '),
+            false => is_plain_scalar(text) || (self.columns == 0 && is_plain_line(text)),
         };
-        if bare || (part != Part::Foreign && time(text)) {
+        if bare || (part != RecordSection::Foreign && is_timestamp(text)) {
             self.out.push_str(text);
         } else {
-            self.quoted(text);
+            self.write_quoted(text);
         }
     }
 
-    fn quoted(&mut self, text: &str) {
+    fn write_quoted(&mut self, text: &str) {
         self.out.push('"');
         let is_special = |byte| !matches!(byte, b' '..=b'~') || matches!(byte, b'"' | b'\\');
         let (simple, rest) = text.split_at(text.bytes().position(is_special).unwrap_or(text.len()));
@@ -213,14 +245,14 @@ impl Emitter {
                 '\n' => self.out.push_str("\\n"),
                 '\r' => self.out.push_str("\\r"),
                 '\t' => self.out.push_str("\\t"),
-                _ if printable(letter) => self.out.push(letter),
+                _ if is_printable(letter) => self.out.push(letter),
                 _ => self.out.push_str(&format!("\\u{:04x}", u32::from(letter))),
             }
         }
         self.out.push('"');
     }
 
-    fn literal(&mut self, indent: usize, text: &str) {
+    fn write_literal(&mut self, indent: usize, text: &str) {
         let chomp = match (text.ends_with('\n'), text.ends_with("\n\n")) {
             (false, _) => "-",
             (true, false) => "",
@@ -231,7 +263,7 @@ impl Emitter {
         self.out.push('\n');
         for line in text.split_inclusive('\n') {
             if line != "\n" {
-                self.spaces(indent);
+                self.write_spaces(indent);
             }
             self.out.push_str(line);
         }
@@ -240,7 +272,7 @@ impl Emitter {
         }
     }
 
-    fn number(&mut self, number: &Number) {
+    fn write_number(&mut self, number: &Number) {
         let Some(float) = number.as_f64().filter(|_| number.is_f64()) else {
             self.out.push_str(&number.to_string());
             return;
@@ -258,7 +290,7 @@ impl Emitter {
 }
 
 /// Whether every YAML reader takes this text, unquoted, for this very string.
-fn plain(text: &str) -> bool {
+fn is_plain_scalar(text: &str) -> bool {
     let bytes = text.as_bytes();
     let starts = bytes.first().is_some_and(|b| b.is_ascii_alphabetic() || b"/_".contains(b));
     let letters = |b: &u8| b.is_ascii_alphanumeric() || b" _./@+-".contains(b);
@@ -266,21 +298,21 @@ fn plain(text: &str) -> bool {
         && bytes.len() <= 256
         && !bytes.ends_with(b" ")
         && bytes.iter().all(letters)
-        && !WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
+        && !RESERVED_WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
 /// Whether a string can go unquoted as the rest of a line. This allows more than a job file does.
-fn plain_line(text: &str) -> bool {
+fn is_plain_line(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
         && text.chars().all(|letter| matches!(letter, ' '..='~') || letter.is_alphanumeric())
         && !text.ends_with([' ', ':'])
         && !text.contains(": ")
         && !text.contains(" #")
-        && !WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
+        && !RESERVED_WORDS.iter().any(|word| word.eq_ignore_ascii_case(text))
 }
 
 /// Whether this is a time as records write it: `2026-11-20T04:05:06.123456Z`.
-fn time(text: &str) -> bool {
+fn is_timestamp(text: &str) -> bool {
     const SHAPE: &[u8; 27] = b"dddd-dd-ddTdd:dd:dd.ddddddZ";
     text.len() == SHAPE.len()
         && text
@@ -290,16 +322,16 @@ fn time(text: &str) -> bool {
 }
 
 /// Whether a literal block gives exactly this text back.
-fn literal(text: &str) -> bool {
+fn fits_literal_block(text: &str) -> bool {
     let last = text.trim_end_matches('\n').rsplit('\n').next().unwrap_or_default();
     text.contains('\n')
         && !text.starts_with([' ', '\t', '\n'])
         && !last.trim_matches(' ').is_empty()
-        && text.chars().all(|letter| letter == '\n' || letter == '\t' || printable(letter))
+        && text.chars().all(|letter| letter == '\n' || letter == '\t' || is_printable(letter))
 }
 
 /// Whether YAML may hold this letter as it is, and nobody takes it for a line break.
-fn printable(letter: char) -> bool {
+fn is_printable(letter: char) -> bool {
     matches!(letter,
         ' '..='~' | '\u{a0}'..='\u{2027}' | '\u{202a}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}'
         | '\u{ff00}'..='\u{fffd}' | '\u{10000}'..='\u{10ffff}')

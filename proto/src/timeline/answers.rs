@@ -9,10 +9,10 @@ use crate::time::Time;
 use std::collections::BTreeMap;
 
 /// Hand edits that an answer names.
-const NAMED: usize = 3;
+const LISTED_EDITS_MAX: usize = 3;
 
 /// A node that was killed was last known to be there up to this much before.
-const LAST_THERE_US: i64 = 6_000_000;
+const LAST_ALIVE_SLACK_US: i64 = 6_000_000;
 
 /// Summarises the failures and the activity of a period.
 pub fn in_general(placed: &[Placed], rows: &[Row], names: &Names) -> Vec<String> {
@@ -24,17 +24,17 @@ pub fn in_general(placed: &[Placed], rows: &[Row], names: &Names) -> Vec<String>
 /// Outages that nobody meant, open problems, and hand edits.
 pub fn incidents(placed: &[Placed], names: &Names) -> Vec<String> {
     let all = outages(placed);
-    let wrong = all.iter().filter(|outage| !outage.is_meant || outage.heir.is_some());
-    let mut answers: Vec<String> = all_off(&all, names).into_iter().collect();
-    answers.extend(wrong.map(|outage| outage.text(names)));
-    answers.extend(problems(placed, names));
+    let notable = all.iter().filter(|outage| !outage.is_meant || outage.heir.is_some());
+    let mut answers: Vec<String> = full_outage(&all, names).into_iter().collect();
+    answers.extend(notable.map(|outage| outage.text(names)));
+    answers.extend(open_problems(placed, names));
     answers.extend(hand_edits(placed, names));
     answers
 }
 
 /// The last edits of the published configuration.
 pub fn hand_edits(placed: &[Placed], names: &Names) -> Vec<String> {
-    let edits = placed.iter().rev().filter(|one| one.seen.is("hand_edit")).take(NAMED);
+    let edits = placed.iter().rev().filter(|one| one.seen.is("hand_edit")).take(LISTED_EDITS_MAX);
     let text = |one: &Placed| {
         let node = super::name_of(names, one.seen.node.unwrap_or_default());
         let detail = one.seen.text.as_deref().unwrap_or_default();
@@ -47,17 +47,18 @@ pub fn hand_edits(placed: &[Placed], names: &Names) -> Vec<String> {
 }
 
 /// The time in which no node was there, if there was one.
-fn all_off(outages: &[Outage], names: &Names) -> Option<String> {
+fn full_outage(outages: &[Outage], names: &Names) -> Option<String> {
     let last =
         |node: &u32| outages.iter().rfind(|outage| outage.node == *node && outage.has_started);
     let off: Vec<&Outage> = names.keys().map(last).collect::<Option<_>>()?;
     let from = off.iter().filter_map(|outage| outage.from).max()?;
     let to = off.iter().filter_map(|outage| outage.to).min()?;
-    (to.0 - from.0 > LAST_THERE_US).then(|| format!("All nodes were off from {from} to {to}."))
+    (to.0 - from.0 > LAST_ALIVE_SLACK_US)
+        .then(|| format!("All nodes were off from {from} to {to}."))
 }
 
 /// Problems that were not solved.
-fn problems(placed: &[Placed], names: &Names) -> Vec<String> {
+fn open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
     let mut open: BTreeMap<(Option<u32>, Option<&str>), &Placed> = BTreeMap::new();
     for one in placed {
         let key = (one.seen.node, one.seen.reason.as_deref());
@@ -108,7 +109,7 @@ pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
 
 /// The user, the job and the reason of a change.
 pub fn author(seen: &Seen) -> String {
-    let deferral = rows::deferral(seen);
+    let deferral = rows::deferral_note(seen);
     let parts = [&seen.user, &seen.job, &seen.reason, &deferral];
     parts.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
@@ -136,7 +137,7 @@ pub fn incidents_of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<Str
     let own = |outage: &Outage| outage.node == node;
     let mut answers = Vec::new();
     if let Some(outage) = outages(placed).into_iter().rfind(own) {
-        let ran = outage.from.into_iter().flat_map(|from| ran_at(placed, node, from));
+        let ran = outage.from.into_iter().flat_map(|from| jobs_running_at(placed, node, from));
         let ran: Vec<String> = ran.collect();
         let cause = match (ran.is_empty(), &outage.why, outage.is_meant) {
             (false, ..) => format!(". Then ran there: {}", ran.join("; ")),
@@ -147,14 +148,14 @@ pub fn incidents_of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<Str
     }
     let own_rows = |one: &Placed| one.seen.node == Some(node);
     let own: Vec<Placed> = placed.iter().filter(|one| own_rows(one)).cloned().collect();
-    answers.extend(problems(&own, names));
+    answers.extend(open_problems(&own, names));
     answers.extend(hand_edits(&own, names));
     answers
 }
 
 /// Jobs of which a command ran on a node at a moment, and had not ended well by then.
-fn ran_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item = String> {
-    let there = move |one: &&Placed| {
+fn jobs_running_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item = String> {
+    let was_running = move |one: &&Placed| {
         one.seen.job.is_some()
             && one.seen.commands_on(node).any(|command| {
                 let begun = command.started.is_some_and(|started| started <= at);
@@ -162,7 +163,7 @@ fn ran_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item = String
                 begun && !ended
             })
     };
-    placed.iter().filter(there).map(|one| format!("{} {}", one.seen.name, author(&one.seen)))
+    placed.iter().filter(was_running).map(|one| format!("{} {}", one.seen.name, author(&one.seen)))
 }
 
 /// Summarises a user's jobs and denials.
@@ -187,9 +188,9 @@ pub const UNCHANGED: &str = "Of what it uses nothing was changed since.";
 /// Summarises a job's outcome. For a failure it adds the last success, and the changes since.
 pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String> {
     let (id, name) = (job.job.as_deref().unwrap_or_default(), &job.name);
-    let asked = [&job.user, &job.reason, &rows::deferral(job)];
-    let asked = asked.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ");
-    let started = format!("Started by {asked}.");
+    let origin = [&job.user, &job.reason, &rows::deferral_note(job)];
+    let origin = origin.into_iter().flatten().map(String::as_str).collect::<Vec<_>>().join(", ");
+    let started = format!("Started by {origin}.");
     if job.outcome == Some(Outcome::Ok) {
         let done = rows::changes(&job.change);
         let done = if done.is_empty() { String::new() } else { format!(": {done}") };
@@ -199,7 +200,7 @@ pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String>
         let at = job.at();
         return vec![format!("{name} {id} has not ended; it was submitted at {at}. {started}")];
     }
-    let failed = rows::failure(job, job.outcome, names);
+    let failed = rows::describe_failure(job, job.outcome, names);
     let Some(worked) = compared.worked else {
         return vec![format!(
             "{name} {failed}. It never worked before, as far as is known. {started}"

@@ -1,7 +1,7 @@
 //! Changes of the configuration in words, cut to the part that differs.
 
 use super::answers::touches;
-use super::rows::{VALUE_CHARS, short, shown, whole};
+use super::rows::{VALUE_CHARS, ellipsize, format_value, shown};
 use crate::record::{Change, ChangeOp};
 use serde_json::Value;
 
@@ -39,7 +39,7 @@ pub fn narrowed(changes: &[Change], path: &str) -> Vec<Change> {
 }
 
 /// A value that was added or removed. Of a user, the id and the groups say most.
-pub(super) fn entry(path: &str, value: &Value) -> String {
+pub(super) fn format_entry(path: &str, value: &Value) -> String {
     let is_user = path.strip_prefix("users/").is_some_and(|name| !name.contains('/'));
     let Some(group) = value["group"].as_str().filter(|_| is_user) else { return shown(value) };
     let more = value["additional_groups"].as_array().into_iter().flatten();
@@ -48,13 +48,13 @@ pub(super) fn entry(path: &str, value: &Value) -> String {
 }
 
 /// `old → new`. Of values that are too long for a row, only what differs.
-pub(super) fn difference(old: &Value, new: &Value) -> String {
-    let (old_text, new_text) = (whole(old), whole(new));
+pub(super) fn format_difference(old: &Value, new: &Value) -> String {
+    let (old_text, new_text) = (format_value(old), format_value(new));
     if old_text.chars().count().max(new_text.chars().count()) <= VALUE_CHARS {
         return format!("{old_text} → {new_text}");
     }
     if let (Value::Array(old), Value::Array(new)) = (old, new)
-        && let Some(text) = elements(old, new)
+        && let Some(text) = list_difference(old, new)
     {
         return text;
     }
@@ -62,14 +62,14 @@ pub(super) fn difference(old: &Value, new: &Value) -> String {
     let skipped = same.saturating_sub(CONTEXT_CHARS);
     let from_there = |text: &str| {
         let rest: String = text.chars().skip(skipped).take(VALUE_CHARS + 1).collect();
-        format!("{}{}", if skipped > 0 { "…" } else { "" }, short(&rest, VALUE_CHARS))
+        format!("{}{}", if skipped > 0 { "…" } else { "" }, ellipsize(&rest, VALUE_CHARS))
     };
     format!("{} → {}", from_there(&old_text), from_there(&new_text))
 }
 
 /// The elements that a list gained and lost; `None` if they would not show the difference.
-fn elements(old: &[Value], new: &[Value]) -> Option<String> {
-    let texts = |list: &[Value]| -> Vec<String> { list.iter().map(whole).collect() };
+fn list_difference(old: &[Value], new: &[Value]) -> Option<String> {
+    let texts = |list: &[Value]| -> Vec<String> { list.iter().map(format_value).collect() };
     let (old, new) = (texts(old), texts(new));
     let only_in = |one: &[String], other: &[String]| -> Vec<String> {
         let other: std::collections::BTreeSet<&String> = other.iter().collect();
@@ -82,7 +82,9 @@ fn elements(old: &[Value], new: &[Value]) -> Option<String> {
     let parts = [("added", added), ("removed", removed)].into_iter();
     let parts: Vec<String> = parts
         .filter(|(_, elements)| !elements.is_empty())
-        .map(|(verb, elements)| format!("{verb} {}", short(&elements.join(", "), 2 * VALUE_CHARS)))
+        .map(|(verb, elements)| {
+            format!("{verb} {}", ellipsize(&elements.join(", "), 2 * VALUE_CHARS))
+        })
         .collect();
     (!parts.is_empty()).then(|| parts.join(", "))
 }
@@ -109,25 +111,25 @@ mod tests {
         let networks: Vec<String> = (0..10).map(|n| format!("10.20.{n}.0/24")).collect();
         let mut opened = networks.clone();
         opened[8] = "0.0.0.0/0".into();
-        let text = difference(&json!(networks), &json!(opened));
+        let text = format_difference(&json!(networks), &json!(opened));
         assert_eq!(text, "added 0.0.0.0/0, removed 10.20.8.0/24");
 
         let long = |end: &str| json!(format!("{}{end}", "é".repeat(100)));
         let context = "é".repeat(CONTEXT_CHARS);
-        assert_eq!(difference(&long("a"), &long("b")), format!("…{context}a → …{context}b"));
+        assert_eq!(format_difference(&long("a"), &long("b")), format!("…{context}a → …{context}b"));
 
         let mut reordered = networks.clone();
         reordered.swap(8, 9);
-        let text = difference(&json!(networks), &json!(reordered));
+        let text = format_difference(&json!(networks), &json!(reordered));
         let (old, new) = text.split_once(" → ").unwrap();
         assert_ne!(old, new);
-        assert_eq!(difference(&json!(80), &json!(81)), "80 → 81");
+        assert_eq!(format_difference(&json!(80), &json!(81)), "80 → 81");
     }
 
     #[test]
     fn a_user_shows_id_and_groups() {
         let user = json!({"id": 2020, "group": "exaadm", "additional_groups": ["monitor"]});
-        assert_eq!(entry("users/eve", &user), "id 2020, in exaadm, monitor");
-        assert!(entry("app/eve", &user).starts_with('{'));
+        assert_eq!(format_entry("users/eve", &user), "id 2020, in exaadm, monitor");
+        assert!(format_entry("app/eve", &user).starts_with('{'));
     }
 }

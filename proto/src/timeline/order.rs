@@ -27,7 +27,7 @@ pub struct Placed {
 }
 
 impl Placed {
-    fn correct(&mut self, off_us: i64) {
+    fn apply_offset(&mut self, off_us: i64) {
         if off_us.abs() > EXACT_US {
             (self.time, self.off_s) = (Time(self.time.0 - off_us), rounded_s(off_us));
         }
@@ -42,7 +42,7 @@ impl Placed {
 /// Puts records, which come in the order of the chain, in the order in which they happened.
 /// `off_us` is by how much the master's clock is ahead now.
 pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
-    let (mut logged, mut told): (Vec<Placed>, Vec<Placed>) = (Vec::new(), Vec::new());
+    let (mut logged, mut observed): (Vec<Placed>, Vec<Placed>) = (Vec::new(), Vec::new());
     let (mut newest, mut stops) = (0, BTreeSet::new());
     for (index, seen) in records {
         // Every member hears a stop reason, so two masters may record it.
@@ -53,23 +53,24 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
         let is_step = seen.clock_step_us().is_some();
         let log = if is_step { seen.after } else { seen.log.last() }.unwrap_or(newest);
         newest = newest.max(log);
-        let list = if seen.after.is_some() && !is_step { &mut told } else { &mut logged };
+        let list = if seen.after.is_some() && !is_step { &mut observed } else { &mut logged };
         list.push(Placed { index, time: seen.at(), off_s: 0, log, seen });
     }
     logged.sort_by_key(|one| (one.log, one.seen.is("clock_step"), one.index));
     advance_steps(&mut logged);
-    let offsets = correct(&mut logged, off_us);
-    let mut places: Vec<_> = told.into_iter().map(|one| place(&logged, &offsets, one)).collect();
+    let offsets = correct_times(&mut logged, off_us);
+    let mut places: Vec<_> =
+        observed.into_iter().map(|one| place_observation(&logged, &offsets, one)).collect();
     places.sort_by_key(|(at, one)| (*at, one.time, one.index));
     let mut placed = Vec::with_capacity(logged.len() + places.len());
-    let mut told = places.into_iter().peekable();
+    let mut observed = places.into_iter().peekable();
     for (at, one) in logged.into_iter().enumerate() {
-        while let Some((_, before)) = told.next_if(|(place, _)| *place <= at) {
+        while let Some((_, before)) = observed.next_if(|(place, _)| *place <= at) {
             placed.push(before);
         }
         placed.push(one);
     }
-    placed.extend(told.map(|(_, one)| one));
+    placed.extend(observed.map(|(_, one)| one));
     placed
 }
 
@@ -89,10 +90,10 @@ fn advance_steps(logged: &mut [Placed]) {
 
 /// Corrects times by the later steps of the clock. Returns by how much the master's clock was ahead
 /// before each record, and behind the last one.
-fn correct(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
+fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
     let mut offsets = vec![off_us; logged.len() + 1];
     for (at, one) in logged.iter_mut().enumerate().rev() {
-        one.correct(off_us);
+        one.apply_offset(off_us);
         off_us = off_us.saturating_sub(one.seen.clock_step_us().unwrap_or(0));
         offsets[at] = off_us;
     }
@@ -101,7 +102,7 @@ fn correct(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
 
 /// Corrects the time of something that a node saw by itself, and finds the logged record that it
 /// stands before.
-fn place(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
+fn place_observation(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
     let after = one.seen.after.unwrap_or_default();
     // A step is no entry: it came somewhere behind the entry that it names.
     let was_known =
@@ -119,7 +120,7 @@ fn place(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed)
     let time = one.time.0;
     let fits = |off_us: &i64| (earliest..=latest).contains(&time.saturating_sub(*off_us));
     let nearest = time.saturating_sub(likely[0]).min(latest).max(earliest);
-    one.correct(likely.into_iter().find(fits).unwrap_or(time - nearest));
+    one.apply_offset(likely.into_iter().find(fits).unwrap_or(time - nearest));
     let later = logged[begin..end].iter().position(|other| other.time > one.time);
     (later.map_or(end, |at| begin + at), one)
 }
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_saw_stands_where_its_clock_says_within_what_it_knew() {
+    fn observation_is_ordered_by_clock_within_log_bounds() {
         let jobs = [job("a", 10, 100), job("b", 20, 200), job("c", 30, 300)];
         let with = |seen: Value| words(&[&jobs[..], &[seen]].concat());
         assert_eq!(with(event("x", (5, 40), 150)), ["a", "x", "b", "c"]);
@@ -172,13 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_waited_for_its_stamp_stands_at_its_end() {
+    fn job_is_ordered_by_its_last_log_entry() {
         let late = json!({"job": "late", "log": [8, 9], "stages": {"finished": Time(90 * S)}});
         assert_eq!(words(&[job("a", 10, 100), late]), ["late", "a"]);
     }
 
     #[test]
-    fn times_of_a_clock_that_was_off_are_corrected_and_said_to_be() {
+    fn skewed_times_are_corrected_and_marked() {
         let step = |log: u64, second: i64, by: i64| {
             json!({"event": "clock_step", "after": log, "log": 99, "time": Time(second * S),
                    "reason": (by * S).to_string()})

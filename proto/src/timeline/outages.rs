@@ -5,10 +5,10 @@ use super::{Names, Placed, name_of};
 use crate::time::Time;
 
 /// The text before the last time at which a restarted node was known to be alive.
-const LAST_THERE: &str = ", last there at ";
+const LAST_ALIVE_PREFIX: &str = ", last there at ";
 
 /// A starting node is heard before it reports its start, but by at most this time.
-const START_US: i64 = 3_000_000;
+const START_LAG_US: i64 = 3_000_000;
 
 /// A time in which a node was not there.
 #[derive(Clone, Debug, Default)]
@@ -41,42 +41,46 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
         let reason = seen.reason.as_deref().unwrap_or_default();
         match event {
             "stopped" => {
-                let outage = open(&mut all, node, time);
+                let outage = begin_outage(&mut all, node, time);
                 outage.is_meant = reason == "stopped";
                 outage.why = seen.text.clone().filter(|_| reason != "stopped");
             }
             "silent" => {
                 let since = Time::parse(reason).map_or(time, |since| one.corrected(since));
-                open(&mut all, node, since);
+                begin_outage(&mut all, node, since);
             }
             "started" if reason != "first" => {
-                if let Some(outage) = last(&mut all, node).filter(|outage| !outage.has_started) {
-                    outage.to.take_if(|heard| time.0 - heard.0 < START_US);
+                if let Some(outage) =
+                    last_outage(&mut all, node).filter(|outage| !outage.has_started)
+                {
+                    outage.to.take_if(|heard| time.0 - heard.0 < START_LAG_US);
                 }
-                let outage = open_or_new(&mut all, node);
+                let outage = ongoing_or_new(&mut all, node);
                 (outage.to, outage.has_started) = (Some(time), true);
                 let text = seen.text.as_deref().unwrap_or_default();
-                let (text, there) = text.rsplit_once(LAST_THERE).unwrap_or((text, ""));
-                outage.from = outage.from.or_else(|| Time::parse(there));
+                let (text, last_alive) = text.rsplit_once(LAST_ALIVE_PREFIX).unwrap_or((text, ""));
+                outage.from = outage.from.or_else(|| Time::parse(last_alive));
                 let why = text.split_once(", ").map(|(_, why)| why.to_owned());
                 outage.why = outage.why.take().or(why);
                 outage.is_meant |= reason == "stopped";
             }
-            "back" => close(&mut all, node, time),
+            "back" => end_outage(&mut all, node, time),
             "removed" => {
-                if let Some(outage) = last(&mut all, node).filter(|outage| outage.to.is_none()) {
+                if let Some(outage) =
+                    last_outage(&mut all, node).filter(|outage| outage.to.is_none())
+                {
                     (outage.to, outage.is_removed) = (Some(time), true);
                 }
             }
             "master" => {
-                close(&mut all, node, time);
+                end_outage(&mut all, node, time);
                 if let Some(before) = seen.other.filter(|_| reason != "handed_over") {
                     // A master that restarted during its own term lost the leadership by that
                     // restart.
                     let is_cause = |one: &&mut Outage| one.has_started && one.to > last_election;
-                    match last(&mut all, before).filter(is_cause) {
+                    match last_outage(&mut all, before).filter(is_cause) {
                         Some(outage) => outage.heir = Some((node, time)),
-                        None => open(&mut all, before, time).heir = Some((node, time)),
+                        None => begin_outage(&mut all, before, time).heir = Some((node, time)),
                     }
                 }
                 last_election = Some(time);
@@ -87,24 +91,24 @@ pub fn outages(placed: &[Placed]) -> Vec<Outage> {
     all
 }
 
-fn last(all: &mut [Outage], node: u32) -> Option<&mut Outage> {
+fn last_outage(all: &mut [Outage], node: u32) -> Option<&mut Outage> {
     all.iter_mut().rev().find(|outage| outage.node == node)
 }
 
-fn close(all: &mut [Outage], node: u32, time: Time) {
-    if let Some(outage) = last(all, node) {
+fn end_outage(all: &mut [Outage], node: u32, time: Time) {
+    if let Some(outage) = last_outage(all, node) {
         outage.to.get_or_insert(time);
     }
 }
 
 /// The node's outage that goes on, or a new one.
-fn open(all: &mut Vec<Outage>, node: u32, from: Time) -> &mut Outage {
-    let outage = open_or_new(all, node);
+fn begin_outage(all: &mut Vec<Outage>, node: u32, from: Time) -> &mut Outage {
+    let outage = ongoing_or_new(all, node);
     outage.from = Some(outage.from.map_or(from, |known| known.min(from)));
     outage
 }
 
-fn open_or_new(all: &mut Vec<Outage>, node: u32) -> &mut Outage {
+fn ongoing_or_new(all: &mut Vec<Outage>, node: u32) -> &mut Outage {
     let at = all.iter().rposition(|outage| outage.node == node && outage.to.is_none());
     let at = at.unwrap_or_else(|| {
         all.push(Outage { node, ..Outage::default() });

@@ -1,6 +1,6 @@
 //! The rows of a timeline. Consecutive similar records are folded into one row.
 
-use super::changes::{difference, entry};
+use super::changes::{format_difference, format_entry};
 use super::{Names, Placed, Seen, name_of};
 use crate::record::{Change, ChangeOp};
 use crate::time::Time;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 /// Changes that a row names.
-const CHANGES: usize = 3;
+const LISTED_CHANGES_MAX: usize = 3;
 /// Characters of a value.
 pub(super) const VALUE_CHARS: usize = 60;
 
@@ -76,7 +76,7 @@ pub fn rows(placed: &[Placed], names: &Names) -> Vec<Row> {
         let Some(mut row) = row(one, names) else { continue };
         elections
             .extend(one.seen.node.filter(|_| one.seen.is("master")).map(|node| (one.time, node)));
-        row.text.extend(masters(one, &elections, names));
+        row.text.extend(masters_note(one, &elections, names));
         match rows.last_mut().filter(|last| folds(last, &row)) {
             Some(last) => last.count += row.count,
             None => rows.push(row),
@@ -92,7 +92,7 @@ pub fn folds(last: &Row, row: &Row) -> bool {
 }
 
 /// The masters of a job that had more than one.
-fn masters(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Option<String> {
+fn masters_note(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Option<String> {
     let submitted = job.corrected(job.seen.stages.submitted?);
     let later = elections.iter().filter(|(time, _)| *time > submitted).map(|(_, node)| *node);
     let mut all: Vec<u32> = [job.seen.scheduling.master].into_iter().chain(later).collect();
@@ -123,7 +123,7 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
             RowKind::Event,
             who,
             event,
-            named(&seen.text.clone().unwrap_or_default(), names),
+            with_node_name(&seen.text.clone().unwrap_or_default(), names),
         ));
     }
     if let Some(audit) = &seen.audit {
@@ -133,7 +133,12 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
         return Some(new(RowKind::Access, who, audit, parts.join(" from ")));
     }
     if seen.addendum.is_some() {
-        return Some(new(RowKind::Event, "late news".to_owned(), "addendum", late(seen)));
+        return Some(new(
+            RowKind::Event,
+            "late news".to_owned(),
+            "addendum",
+            describe_addendum(seen),
+        ));
     }
     seen.job.as_ref()?;
     if seen.is_look() || seen.mode == "dry_run" {
@@ -154,25 +159,25 @@ pub(super) fn job_text(seen: &Seen, names: &Names) -> String {
     let text = match seen.outcome {
         // A permit, for one, is no part of the configuration.
         Some(Outcome::Ok) if seen.kind == Some(Kind::Act) || seen.change.is_empty() => {
-            done(seen, names)
+            describe_action(seen, names)
         }
         Some(Outcome::Ok) => changes(&seen.change),
-        outcome => failure(seen, outcome, names),
+        outcome => describe_failure(seen, outcome, names),
     };
-    match deferral(seen) {
+    match deferral_note(seen) {
         Some(deferral) => format!("{text} ({deferral})"),
         None => text,
     }
 }
 
 /// Says that a job began without its user, and when the user asked for it.
-pub(super) fn deferral(seen: &Seen) -> Option<String> {
+pub(super) fn deferral_note(seen: &Seen) -> Option<String> {
     let submitted = seen.scheduling.not_before.and(seen.stages.submitted)?;
     Some(format!("deferred, submitted at {submitted}"))
 }
 
 /// `node 12` as people call it.
-fn named(text: &str, names: &Names) -> String {
+fn with_node_name(text: &str, names: &Names) -> String {
     let mut out = text.to_owned();
     for (node, name) in names.iter().rev() {
         let long = format!("node {node}");
@@ -183,22 +188,22 @@ fn named(text: &str, names: &Names) -> String {
     out
 }
 
-fn late(seen: &Seen) -> String {
+fn describe_addendum(seen: &Seen) -> String {
     let ended = seen.command.as_ref();
     let known = ended.map(|command| format!("{} ended: {}", command.name, command.result));
     known.unwrap_or_else(|| "something became known of it later".to_owned())
 }
 
 /// Describes a job's error, with its node.
-pub(super) fn failure(seen: &Seen, outcome: Option<Outcome>, names: &Names) -> String {
+pub(super) fn describe_failure(seen: &Seen, outcome: Option<Outcome>, names: &Names) -> String {
     let failed = || seen.commands.iter().filter(|one| !matches!(one.result.as_str(), "ok" | ""));
     let mut nodes: Vec<String> = failed().map(|one| name_of(names, one.node)).collect();
     nodes.dedup();
-    let nodes = short(&nodes.join(", "), 4 * VALUE_CHARS);
+    let nodes = ellipsize(&nodes.join(", "), 4 * VALUE_CHARS);
     let place = if nodes.is_empty() { nodes } else { format!(" on {nodes}") };
     let word = outcome.map_or("not over", Outcome::name);
     let why = seen.result.result_desc.as_deref().unwrap_or("no reason was given");
-    let why = short(why.lines().next().unwrap_or_default(), 4 * VALUE_CHARS);
+    let why = ellipsize(why.lines().next().unwrap_or_default(), 4 * VALUE_CHARS);
     // A request to a device prints JSON, from which the job has made its reason.
     let adds_something = |line: &&str| !line.starts_with('{') && !why.contains(line);
     match failed().map(|one| one.last_line.as_str()).find(adds_something) {
@@ -208,8 +213,8 @@ pub(super) fn failure(seen: &Seen, outcome: Option<Outcome>, names: &Names) -> S
 }
 
 /// Describes an action by its short parameters and its nodes.
-fn done(seen: &Seen, names: &Names) -> String {
-    let parts = seen.parameters.iter().take(CHANGES);
+fn describe_action(seen: &Seen, names: &Names) -> String {
+    let parts = seen.parameters.iter().take(LISTED_CHANGES_MAX);
     let parts = parts.map(|(name, value)| format!("{name}: {}", shown(value)));
     let mut nodes: Vec<u32> = seen.commands.iter().map(|command| command.node).collect();
     nodes.sort_unstable();
@@ -222,9 +227,9 @@ fn done(seen: &Seen, names: &Names) -> String {
 
 /// Describes changes in words.
 pub fn changes(changes: &[Change]) -> String {
-    let mut words: Vec<String> = changes.iter().take(CHANGES).map(change).collect();
-    if changes.len() > CHANGES {
-        words.push(format!("{} more", changes.len() - CHANGES));
+    let mut words: Vec<String> = changes.iter().take(LISTED_CHANGES_MAX).map(change).collect();
+    if changes.len() > LISTED_CHANGES_MAX {
+        words.push(format!("{} more", changes.len() - LISTED_CHANGES_MAX));
     }
     words.join("; ")
 }
@@ -232,7 +237,7 @@ pub fn changes(changes: &[Change]) -> String {
 /// One change: `app/web/port: 80 → 8080`.
 pub fn change(change: &Change) -> String {
     let path = &change.path;
-    let one = |value: &Option<Value>| value.as_ref().map(|value| entry(path, value));
+    let one = |value: &Option<Value>| value.as_ref().map(|value| format_entry(path, value));
     match (change.op, &change.old, &change.value) {
         (ChangeOp::Add, _, value) => format!("{path}: {} (new)", one(value).unwrap_or_default()),
         (ChangeOp::Remove, old, _) => {
@@ -240,7 +245,8 @@ pub fn change(change: &Change) -> String {
         }
         (ChangeOp::Replace, old, value) => {
             let null = Value::Null;
-            let text = difference(old.as_ref().unwrap_or(&null), value.as_ref().unwrap_or(&null));
+            let text =
+                format_difference(old.as_ref().unwrap_or(&null), value.as_ref().unwrap_or(&null));
             format!("{path}: {text}")
         }
     }
@@ -248,11 +254,11 @@ pub fn change(change: &Change) -> String {
 
 /// A value in a line.
 pub fn shown(value: &Value) -> String {
-    short(&whole(value), VALUE_CHARS)
+    ellipsize(&format_value(value), VALUE_CHARS)
 }
 
 /// A value in a line of any length.
-pub(super) fn whole(value: &Value) -> String {
+pub(super) fn format_value(value: &Value) -> String {
     let is_commitment = |text: &str| text == "withheld" || text.starts_with("sha256:");
     match value {
         Value::String(text) => text.replace(['\n', '\t'], " "),
@@ -265,7 +271,7 @@ pub(super) fn whole(value: &Value) -> String {
     }
 }
 
-pub(super) fn short(text: &str, chars: usize) -> String {
+pub(super) fn ellipsize(text: &str, chars: usize) -> String {
     match text.char_indices().nth(chars) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),

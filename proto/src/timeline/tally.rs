@@ -4,7 +4,7 @@ use super::rows::{Row, RowKind};
 use std::collections::BTreeMap;
 
 /// Pairs of user and source whose failed logins an answer names.
-const NAMED: usize = 3;
+const LISTED_SOURCES_MAX: usize = 3;
 /// Pairs of user and source that are counted apart.
 const SOURCES_MAX: usize = 1000;
 
@@ -23,7 +23,7 @@ pub struct Tally {
 }
 
 /// A count with its noun.
-pub(super) fn many(count: u64, one: &str, more: &str) -> String {
+pub(super) fn pluralize(count: u64, one: &str, more: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { more })
 }
 
@@ -74,7 +74,7 @@ impl Tally {
         ];
         let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
         let mut parts: Vec<String> =
-            counts.map(|(count, one, more)| many(count, one, more)).collect();
+            counts.map(|(count, one, more)| pluralize(count, one, more)).collect();
         parts.extend(self.failed_logins());
         if self.suppressed > 0 {
             parts.push(format!("{} attempts from too many sources to name", self.suppressed));
@@ -86,23 +86,26 @@ impl Tally {
     pub fn sentence_about(&self, user: &str) -> String {
         format!(
             "{user}: {}, {}, {} refused, {}, {}.",
-            many(self.changes, "change", "changes"),
-            many(self.acts, "act on nodes", "acts on nodes"),
+            pluralize(self.changes, "change", "changes"),
+            pluralize(self.acts, "act on nodes", "acts on nodes"),
             self.refused,
-            many(self.logins, "login", "logins"),
-            many(self.failed_logins, "failed login", "failed logins"),
+            pluralize(self.logins, "login", "logins"),
+            pluralize(self.failed_logins, "failed login", "failed logins"),
         )
     }
 
     fn failed_logins(&self) -> Vec<String> {
         let mut failures: Vec<_> = self.failed_logins_by_source.iter().collect();
         failures.sort_by_key(|((user, _), count)| (user != "root", std::cmp::Reverse(**count)));
-        failures.truncate(NAMED);
+        failures.truncate(LISTED_SOURCES_MAX);
         let rest = self.failed_logins - failures.iter().map(|(_, count)| **count).sum::<u64>();
         let named = failures.iter().map(|((who, source), count)| {
-            format!("{} as {who} from {source}", many(**count, "failed login", "failed logins"))
+            format!(
+                "{} as {who} from {source}",
+                pluralize(**count, "failed login", "failed logins")
+            )
         });
-        let rest = (rest > 0).then(|| many(rest, "other failed login", "other failed logins"));
+        let rest = (rest > 0).then(|| pluralize(rest, "other failed login", "other failed logins"));
         named.chain(rest).collect()
     }
 }

@@ -5,7 +5,7 @@ use crate::limits::NESTING_MAX;
 use serde_json::{Map, json};
 
 /// A call with one value, as text.
-fn call_of(value: &str) -> String {
+fn call_xml(value: &str) -> String {
     format!(
         "<?xml version='1.0'?>\n<methodCall>\n<methodName>m</methodName>\n<params>\n<param>\n\
          {value}\n</param>\n</params>\n</methodCall>\n"
@@ -13,13 +13,13 @@ fn call_of(value: &str) -> String {
 }
 
 fn read(value: &str) -> Result<Value, XmlError> {
-    parse_call(call_of(value).as_bytes()).map(|call| call.params.into_iter().next().unwrap())
+    parse_call(call_xml(value).as_bytes()).map(|call| call.params.into_iter().next().unwrap())
 }
 
 /// A small generator (xorshift64*), so that the crate's tests need no more than its own parts.
-struct Draw(u64);
+struct XorShiftRng(u64);
 
-impl Draw {
+impl XorShiftRng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -67,8 +67,8 @@ impl Draw {
 }
 
 #[test]
-fn what_is_written_is_read_back() {
-    let mut draw = Draw(0x7e5eed);
+fn calls_and_responses_round_trip() {
+    let mut draw = XorShiftRng(0x7e5eed);
     for round in 0..3_000 {
         let params: Vec<Value> = (0..draw.below(4)).map(|_| draw.value(4)).collect();
         let call = Call { method: "job_exec".to_owned(), params };
@@ -80,11 +80,12 @@ fn what_is_written_is_read_back() {
 }
 
 #[test]
-fn no_bytes_make_it_panic() {
-    let mut draw = Draw(0xbad5eed);
-    let whole = write_call("m", &[draw.value(5), json!({"a": [1, {"b": null}]}), json!("]]>&")]);
+fn arbitrary_bytes_never_panic_the_parser() {
+    let mut draw = XorShiftRng(0xbad5eed);
+    let valid_call =
+        write_call("m", &[draw.value(5), json!({"a": [1, {"b": null}]}), json!("]]>&")]);
     for _ in 0..20_000 {
-        let mut body = whole.clone();
+        let mut body = valid_call.clone();
         for _ in 0..=draw.below(3) {
             let at = draw.below(body.len() as u64) as usize;
             match draw.below(4) {
@@ -139,7 +140,7 @@ fn every_type_of_every_client_is_read() {
 }
 
 #[test]
-fn a_call_without_params_is_a_call() {
+fn a_call_without_params_is_accepted() {
     for body in [
         "<methodCall><methodName>a.b</methodName></methodCall>",
         "\u{feff}<methodCall><methodName> a.b </methodName><params/></methodCall><!-- -->\n",
@@ -181,9 +182,9 @@ fn nesting_is_counted_in_values() {
 }
 
 #[test]
-fn documents_that_try_something_are_refused() {
+fn doctypes_unknown_entities_and_illegal_characters_are_refused() {
     let bomb = "<!DOCTYPE m [<!ENTITY a \"aaaa\"><!ENTITY b \"&a;&a;\">]>";
-    let body = call_of("<value>&b;</value>").replacen(
+    let body = call_xml("<value>&b;</value>").replacen(
         "<methodCall>",
         &(bomb.to_owned() + "<methodCall>"),
         1,
@@ -201,7 +202,7 @@ fn documents_that_try_something_are_refused() {
 }
 
 #[test]
-fn an_error_says_what_was_expected_and_repeats_nothing() {
+fn errors_have_the_right_code_and_never_echo_the_input() {
     const SECRET: &str = "hunter2";
     for (body, code) in [
         ("<hunter2/>".to_owned(), ErrorCode::InvalidRequest),
@@ -211,19 +212,19 @@ fn an_error_says_what_was_expected_and_repeats_nothing() {
         ("<methodCall><methodName/></methodCall>".to_owned(), ErrorCode::InvalidRequest),
         ("<methodCall><methodName>hunter2</hunter2>".to_owned(), ErrorCode::ParseError),
         ("<methodCall><methodName>hunter2".to_owned(), ErrorCode::ParseError),
-        (call_of("hunter2"), ErrorCode::InvalidRequest),
-        (call_of("<value><int>hunter2</int></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value><int>9223372036854775808</int></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value><boolean>2</boolean></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value><double>NaN</double></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value><double>1e999</double></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value><base64>hunter2</base64></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value><hunter2/></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value>hunter2<int>1</int></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value><int>1</int>hunter2</value>"), ErrorCode::InvalidRequest),
-        (call_of("<value><array><value/></array></value>"), ErrorCode::InvalidRequest),
-        (call_of("<value/>") + "<hunter2/>", ErrorCode::InvalidRequest),
-        (call_of("<value>&hunter2;</value>"), ErrorCode::ParseError),
+        (call_xml("hunter2"), ErrorCode::InvalidRequest),
+        (call_xml("<value><int>hunter2</int></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value><int>9223372036854775808</int></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value><boolean>2</boolean></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value><double>NaN</double></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value><double>1e999</double></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value><base64>hunter2</base64></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value><hunter2/></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value>hunter2<int>1</int></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value><int>1</int>hunter2</value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value><array><value/></array></value>"), ErrorCode::InvalidRequest),
+        (call_xml("<value/>") + "<hunter2/>", ErrorCode::InvalidRequest),
+        (call_xml("<value>&hunter2;</value>"), ErrorCode::ParseError),
         ("<hunter2".to_owned(), ErrorCode::ParseError),
         (String::new(), ErrorCode::ParseError),
     ] {

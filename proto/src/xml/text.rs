@@ -21,8 +21,8 @@ pub fn decode(body: &[u8]) -> Result<Cow<'_, str>, XmlError> {
     let marked = body.strip_prefix(b"\xef\xbb\xbf");
     let text = marked.unwrap_or(body).trim_ascii_start();
     match declared_encoding(text).as_deref() {
-        _ if marked.is_some() => utf8(body, text),
-        None | Some("utf-8" | "utf8" | "us-ascii" | "ascii") => utf8(body, text),
+        _ if marked.is_some() => decode_utf8(body, text),
+        None | Some("utf-8" | "utf8" | "us-ascii" | "ascii") => decode_utf8(body, text),
         Some("iso-8859-1" | "iso_8859-1" | "iso8859-1" | "latin1" | "latin-1") => {
             Ok(Cow::Owned(text.iter().copied().map(char::from).collect()))
         }
@@ -30,7 +30,7 @@ pub fn decode(body: &[u8]) -> Result<Cow<'_, str>, XmlError> {
     }
 }
 
-fn utf8<'a>(body: &[u8], text: &'a [u8]) -> Result<Cow<'a, str>, XmlError> {
+fn decode_utf8<'a>(body: &[u8], text: &'a [u8]) -> Result<Cow<'a, str>, XmlError> {
     let skipped = body.len() - text.len();
     let at = |error: std::str::Utf8Error| XmlError::NotUtf8 { at: skipped + error.valid_up_to() };
     std::str::from_utf8(text).map(Cow::Borrowed).map_err(at)

@@ -21,12 +21,12 @@ pub fn write_response(value: &Value) -> Vec<u8> {
 
 /// A `methodResponse` with a fault.
 pub fn write_fault(code: i32, message: &str) -> Vec<u8> {
-    document_of_fault(&json!({"faultCode": code, "faultString": message}))
+    fault_document(&json!({"faultCode": code, "faultString": message}))
 }
 
 /// A `methodResponse` with an error of ours; see [`fault_value`].
 pub fn write_error(error: &RpcError) -> Vec<u8> {
-    document_of_fault(&fault_value(error))
+    fault_document(&fault_value(error))
 }
 
 /// The struct of a fault, as it also stands in the results of `system.multicall`.
@@ -60,7 +60,7 @@ pub fn write_call(method: &str, params: &[Value]) -> Vec<u8> {
     out.into_bytes()
 }
 
-fn document_of_fault(fault: &Value) -> Vec<u8> {
+fn fault_document(fault: &Value) -> Vec<u8> {
     let mut out = HEAD.to_owned();
     out.push_str("<methodResponse><fault>");
     write_value(fault, &mut out);
@@ -80,7 +80,7 @@ fn write_value(value: &Value, out: &mut String) {
             items.iter().for_each(|item| write_value(item, out));
             out.push_str("</data></array>");
         }
-        Value::Object(members) => match bytes_of(members) {
+        Value::Object(members) => match as_base64(members) {
             Some(text) => write_scalar("base64", text, out),
             None => write_struct(members, out),
         },
@@ -89,7 +89,7 @@ fn write_value(value: &Value, out: &mut String) {
 }
 
 /// The base64 text of an object that stands for bytes.
-fn bytes_of(members: &Map<String, Value>) -> Option<&str> {
+fn as_base64(members: &Map<String, Value>) -> Option<&str> {
     let text = members.get(BASE64_KEY).filter(|_| members.len() == 1)?.as_str()?;
     is_base64(text).then_some(text)
 }

@@ -6,13 +6,13 @@ pub(super) const NO_COMMENT: &str =
     "`//` begins no comment: JSON has none, and YAML's begin with `#`";
 
 /// A hint for the line at which the parser failed (from 1), or for the line before.
-pub(super) fn cause(text: &str, line: usize) -> Option<&'static str> {
+pub(super) fn guess_cause(text: &str, line: usize) -> Option<&'static str> {
     let lines = text.lines().skip(line.saturating_sub(2)).take(if line < 2 { 1 } else { 2 });
-    lines.filter_map(of_line).next()
+    lines.filter_map(line_hint).next()
 }
 
 /// Whether `//` or `/*` follows a comma, a bracket or a quoted text, as in JSON with comments.
-fn has_comment_behind_json(line: &str) -> bool {
+fn has_trailing_comment(line: &str) -> bool {
     let comments = line.match_indices("//").chain(line.match_indices("/*"));
     comments.map(|(at, _)| &line[..at]).any(|before| {
         let is_outside_quotes = before.matches('"').count() % 2 == 0;
@@ -20,12 +20,12 @@ fn has_comment_behind_json(line: &str) -> bool {
     })
 }
 
-fn of_line(line: &str) -> Option<&'static str> {
+fn line_hint(line: &str) -> Option<&'static str> {
     let words = line.trim_start();
     let indentation = &line[..line.len() - words.len()];
     if words.starts_with("```") {
         Some("the fence of a code block (```) is no part of the file: take both of its lines out")
-    } else if words.starts_with("//") || words.starts_with("/*") || has_comment_behind_json(words) {
+    } else if words.starts_with("//") || words.starts_with("/*") || has_trailing_comment(words) {
         Some(NO_COMMENT)
     } else if line.contains('\u{a0}') {
         Some("a no-break space stands here, as in text from a web page: type a plain space")

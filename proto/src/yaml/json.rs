@@ -17,29 +17,29 @@ pub(super) fn is_json(text: &str) -> bool {
 
 /// Reads JSON.
 pub(super) fn read(text: &str) -> Result<Node, YamlError> {
-    let value: &RawValue = serde_json::from_str(text).map_err(|error| wrong(&error))?;
-    Reader { text, offset: 0, place: Place { line: 1, column: 1 } }.node(value, 0)
+    let value: &RawValue = serde_json::from_str(text).map_err(|error| syntax_error(&error))?;
+    RawMembersVisitor { text, offset: 0, place: Place { line: 1, column: 1 } }.read_node(value, 0)
 }
 
 /// An error of the whole text has its own place.
-fn wrong(error: &Error) -> YamlError {
+fn syntax_error(error: &Error) -> YamlError {
     let text = error.to_string();
     let reason = text.split(" at line ").next().unwrap_or_default().to_owned();
     YamlError { line: error.line(), column: error.column(), reason }
 }
 
-struct Reader<'a> {
+struct RawMembersVisitor<'a> {
     text: &'a str,
     /// The byte at which the last value began. Counting on from there keeps reading linear.
     offset: usize,
     place: Place,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> RawMembersVisitor<'a> {
     /// The place of a part of the text. Parts come in the order of the text.
-    fn place(&mut self, part: &str) -> Place {
+    fn position_of(&mut self, part: &str) -> Place {
         let offset = (part.as_ptr() as usize).saturating_sub(self.text.as_ptr() as usize);
-        let passed = Place::behind(self.text.get(self.offset..offset).unwrap_or_default());
+        let passed = Place::after(self.text.get(self.offset..offset).unwrap_or_default());
         self.offset = offset;
         self.place = match passed.line {
             1 => Place { line: self.place.line, column: self.place.column + passed.column - 1 },
@@ -48,72 +48,72 @@ impl<'a> Reader<'a> {
         self.place
     }
 
-    fn node(&mut self, value: &'a RawValue, depth: usize) -> Result<Node, YamlError> {
+    fn read_node(&mut self, value: &'a RawValue, depth: usize) -> Result<Node, YamlError> {
         let text = value.get();
-        let place = self.place(text);
+        let place = self.position_of(text);
         if depth > NESTING_MAX {
             return Err(place.error(format!("nested deeper than {NESTING_MAX} levels")));
         }
         let broken = |error: Error| place.error(error.to_string());
         let content = match text.chars().next() {
             Some('{') => {
-                let members: Members = serde_json::from_str(text).map_err(broken)?;
-                Content::Map(self.members(members, depth)?)
+                let members: RawMembers = serde_json::from_str(text).map_err(broken)?;
+                Content::Map(self.read_members(members, depth)?)
             }
             Some('[') => {
                 let items: Vec<&RawValue> = serde_json::from_str(text).map_err(broken)?;
-                let nodes = items.into_iter().map(|item| self.node(item, depth + 1));
+                let nodes = items.into_iter().map(|item| self.read_node(item, depth + 1));
                 Content::List(nodes.collect::<Result<_, _>>()?)
             }
             Some('"') => {
                 let text: String = serde_json::from_str(text).map_err(broken)?;
                 Content::Scalar { value: Ok(text.clone().into()), text }
             }
-            _ => Content::Scalar { value: word(text), text: text.to_owned() },
+            _ => Content::Scalar { value: parse_literal(text), text: text.to_owned() },
         };
         Ok(Node { place, content })
     }
 
-    fn members(
+    fn read_members(
         &mut self,
-        members: Members<'a>,
+        members: RawMembers<'a>,
         depth: usize,
     ) -> Result<Vec<(Name, Node)>, YamlError> {
         let mut found: Vec<(Name, Node)> = Vec::with_capacity(members.0.len());
         let mut names = std::collections::BTreeSet::new();
         for (text, value) in members.0 {
-            let place = self.place(value.get());
+            let place = self.position_of(value.get());
             if !names.insert(text.clone()) {
-                return Err(place.error(super::read::twice(&text)));
+                return Err(place.error(super::read::duplicate_key_error(&text)));
             }
-            found.push((Name { place, text }, self.node(value, depth + 1)?));
+            found.push((Name { place, text }, self.read_node(value, depth + 1)?));
         }
         Ok(found)
     }
 }
 
 /// A boolean, null or number.
-fn word(text: &str) -> Result<Value, String> {
+fn parse_literal(text: &str) -> Result<Value, String> {
     match text {
         "null" => Ok(Value::Null),
         "true" => Ok(Value::Bool(true)),
         "false" => Ok(Value::Bool(false)),
-        number if number.contains(['.', 'e', 'E']) => plain::float(number),
+        number if number.contains(['.', 'e', 'E']) => plain::parse_float(number),
         number => match number.parse::<i64>() {
-            Ok(whole) => Ok(whole.into()),
-            Err(_) => Err(plain::too_long(number)),
+            Ok(integer) => Ok(integer.into()),
+            Err(_) => Err(plain::overflow_error(number)),
         },
     }
 }
 
 /// An object's members in their order, those of equal names too.
-struct Members<'a>(Vec<(String, &'a RawValue)>);
+struct RawMembers<'a>(Vec<(String, &'a RawValue)>);
 
-impl<'de: 'a, 'a> Deserialize<'de> for Members<'a> {
-    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Members<'a>, D::Error> {
-        struct Reader;
-        impl<'de> Visitor<'de> for Reader {
-            type Value = Members<'de>;
+impl<'de: 'a, 'a> Deserialize<'de> for RawMembers<'a> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<RawMembers<'a>, D::Error> {
+        struct RawMembersVisitor;
+        impl<'de> Visitor<'de> for RawMembersVisitor {
+            type Value = RawMembers<'de>;
 
             fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
                 out.write_str("an object")
@@ -124,9 +124,9 @@ impl<'de: 'a, 'a> Deserialize<'de> for Members<'a> {
                 while let Some(member) = map.next_entry()? {
                     members.push(member);
                 }
-                Ok(Members(members))
+                Ok(RawMembers(members))
             }
         }
-        input.deserialize_map(Reader)
+        input.deserialize_map(RawMembersVisitor)
     }
 }

@@ -24,32 +24,32 @@ pub fn plain(text: &str) -> Result<Value, String> {
         }
         _ => {}
     }
-    if let Some((sign, digits, base)) = whole_number(text) {
+    if let Some((sign, digits, base)) = split_integer(text) {
         return match i64::from_str_radix(&format!("{sign}{digits}"), base) {
             Ok(number) => Ok(number.into()),
-            Err(_) => Err(too_long(text)),
+            Err(_) => Err(overflow_error(text)),
         };
     }
     match is_float(text) {
-        true => float(text),
+        true => parse_float(text),
         false => Ok(text.into()),
     }
 }
 
 /// The error for an integer that is too long.
-pub(super) fn too_long(text: &str) -> String {
+pub(super) fn overflow_error(text: &str) -> String {
     let shown: String = text.chars().take(40).collect();
     format!("the whole number {shown} does not fit into 64 bits: in quotes it is kept as a text")
 }
 
 /// A float's value.
-pub(super) fn float(text: &str) -> Result<Value, String> {
+pub(super) fn parse_float(text: &str) -> Result<Value, String> {
     let number = text.replace('_', "").parse().ok().and_then(Number::from_f64);
     number.map(Value::Number).ok_or_else(|| format!("the number {text} is too large: quote it"))
 }
 
 /// Sign, digits and their base, if it is a whole number.
-fn whole_number(text: &str) -> Option<(&str, String, u32)> {
+fn split_integer(text: &str) -> Option<(&str, String, u32)> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let sign = if text.starts_with('-') { "-" } else { "" };
     let (digits, base) = match unsigned.get(..2) {

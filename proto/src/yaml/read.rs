@@ -15,100 +15,102 @@ pub(super) fn read(text: &str) -> Result<Option<Node>, YamlError> {
     let events = Parser::new_from_str(text);
     // A call's text has at most 1 MiB. A larger one is the caller's own file, such as all devices.
     let left = VALUES_MAX.max(text.len() / 8);
-    let mut reader = Reader { text, events, anchors: BTreeMap::new(), left };
+    let mut reader = YamlNodeReader { text, events, anchors: BTreeMap::new(), budget: left };
     loop {
-        match reader.next()? {
+        match reader.next_event()? {
             (Event::StreamStart | Event::DocumentStart(..), _) => {}
             (Event::StreamEnd, _) => return Ok(None),
             (event, span) => {
-                let node = reader.node(event, span, 0)?;
-                reader.end()?;
-                return Ok(Some(node).filter(|node| !is_nothing(node, text)));
+                let node = reader.read_node(event, span, 0)?;
+                reader.expect_end()?;
+                return Ok(Some(node).filter(|node| !is_empty_document(node, text)));
             }
         }
     }
 }
 
 /// Comments alone are no null.
-fn is_nothing(node: &Node, text: &str) -> bool {
+fn is_empty_document(node: &Node, text: &str) -> bool {
     let is_blank = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
     matches!(node.content, Content::Scalar { value: Ok(Value::Null), .. })
         && text.lines().all(is_blank)
 }
 
 /// The error for a duplicate key.
-pub(super) fn twice(name: &str) -> String {
+pub(super) fn duplicate_key_error(name: &str) -> String {
     format!("the key `{name}` stands here a second time: one of them would be lost")
 }
 
-type Found<'a> = (Event<'a>, Span);
+type SpannedEvent<'a> = (Event<'a>, Span);
 
-struct Reader<'a> {
+struct YamlNodeReader<'a> {
     text: &'a str,
     events: Parser<'a, StrInput<'a>>,
     anchors: BTreeMap<usize, Node>,
     /// Values that may still come, those that aliases stand for counted each time.
-    left: usize,
+    budget: usize,
 }
 
-fn place(span: &Span) -> Place {
+fn span_start(span: &Span) -> Place {
     let start = span.tag_start().unwrap_or(span.start);
     Place { line: start.line(), column: start.col() + 1 }
 }
 
-impl<'a> Reader<'a> {
-    fn next(&mut self) -> Result<Found<'a>, YamlError> {
+impl<'a> YamlNodeReader<'a> {
+    fn next_event(&mut self) -> Result<SpannedEvent<'a>, YamlError> {
         let event =
             self.events.next_event().unwrap_or_else(|| Ok((Event::StreamEnd, Span::default())));
         event.map_err(|error| {
             let at = error.marker();
-            let reason =
-                hints::cause(self.text, at.line()).map_or_else(|| error.info(), str::to_owned);
+            let reason = hints::guess_cause(self.text, at.line())
+                .map_or_else(|| error.info(), str::to_owned);
             Place { line: at.line(), column: at.col() + 1 }.error(reason)
         })
     }
 
     /// Nothing may follow the document.
-    fn end(&mut self) -> Result<(), YamlError> {
+    fn expect_end(&mut self) -> Result<(), YamlError> {
         loop {
-            match self.next()? {
+            match self.next_event()? {
                 (Event::StreamEnd, _) => return Ok(()),
                 (Event::DocumentStart(..), span) => {
                     let reason = "a second document begins here (`--- `), and one document is \
                                   read: give each a file of its own";
-                    return Err(place(&span).error(reason));
+                    return Err(span_start(&span).error(reason));
                 }
                 _ => {}
             }
         }
     }
 
-    fn take(&mut self, place: Place, count: usize) -> Result<(), YamlError> {
-        let left = self.left.checked_sub(count);
-        self.left = left.ok_or_else(|| place.error("that is too many values"))?;
+    fn spend_budget(&mut self, place: Place, count: usize) -> Result<(), YamlError> {
+        let left = self.budget.checked_sub(count);
+        self.budget = left.ok_or_else(|| place.error("that is too many values"))?;
         Ok(())
     }
 
-    fn node(&mut self, event: Event<'a>, span: Span, depth: usize) -> Result<Node, YamlError> {
-        let place = place(&span);
-        self.take(place, 1)?;
+    fn read_node(&mut self, event: Event<'a>, span: Span, depth: usize) -> Result<Node, YamlError> {
+        let place = span_start(&span);
+        self.spend_budget(place, 1)?;
         if depth > NESTING_MAX {
             return Err(place.error(format!("nested deeper than {NESTING_MAX} levels")));
         }
         let (anchor, content) = match event {
-            Event::Scalar(text, style, anchor, tag) => (anchor, scalar(&text, style, tag, place)?),
+            Event::Scalar(text, style, anchor, tag) => {
+                (anchor, resolve_scalar(&text, style, tag, place)?)
+            }
             Event::SequenceStart(_, anchor, tag) => {
-                collection_tag(tag, "seq", place)?;
-                (anchor, self.list(depth)?)
+                check_collection_tag(tag, "seq", place)?;
+                (anchor, self.read_list(depth)?)
             }
             Event::MappingStart(style, anchor, tag) => {
-                collection_tag(tag, "map", place)?;
-                (anchor, self.map(style == StructureStyle::Flow, depth)?)
+                check_collection_tag(tag, "map", place)?;
+                (anchor, self.read_map(style == StructureStyle::Flow, depth)?)
             }
             Event::Alias(anchor) => {
                 let known = self.anchors.get(&anchor).cloned();
                 let known = known.ok_or_else(|| place.error("the alias stands within itself"))?;
-                self.take(place, count(&known))?;
+                self.spend_budget(place, alias_weight(&known))?;
                 return Ok(Node { place, ..known });
             }
             _ => return Err(place.error("a value is missing here")),
@@ -120,47 +122,47 @@ impl<'a> Reader<'a> {
         Ok(node)
     }
 
-    fn list(&mut self, depth: usize) -> Result<Content, YamlError> {
+    fn read_list(&mut self, depth: usize) -> Result<Content, YamlError> {
         let mut items = Vec::new();
         loop {
-            match self.next()? {
+            match self.next_event()? {
                 (Event::SequenceEnd, _) => return Ok(Content::List(items)),
                 (event, span) => {
                     // A comment that JSON does not have runs on into the next line.
                     if span.start.line() != span.end.line() {
-                        no_comment(&event, place(&span), true)?;
+                        reject_json_comment(&event, span_start(&span), true)?;
                     }
-                    items.push(self.node(event, span, depth + 1)?);
+                    items.push(self.read_node(event, span, depth + 1)?);
                 }
             }
         }
     }
 
-    fn map(&mut self, flow: bool, depth: usize) -> Result<Content, YamlError> {
+    fn read_map(&mut self, flow: bool, depth: usize) -> Result<Content, YamlError> {
         let (mut members, mut merged) = (Vec::new(), Vec::new());
         let mut names = BTreeSet::new();
         loop {
-            let (key, span) = self.next()?;
+            let (key, span) = self.next_event()?;
             if matches!(key, Event::MappingEnd) {
                 break;
             }
             if flow {
-                no_comment(&key, place(&span), true)?;
+                reject_json_comment(&key, span_start(&span), true)?;
             }
             let is_merge = key.scalar() == Some(("<<", ScalarStyle::Plain));
             let is_quoted = matches!(key.scalar(), Some((_, ScalarStyle::DoubleQuoted)));
-            let name = name(key, place(&span))?;
-            let (event, span) = self.next()?;
+            let name = parse_key(key, span_start(&span))?;
+            let (event, span) = self.next_event()?;
             if flow && is_quoted {
-                no_comment(&event, place(&span), false)?;
+                reject_json_comment(&event, span_start(&span), false)?;
             }
-            let node = self.node(event, span, depth + 1)?;
+            let node = self.read_node(event, span, depth + 1)?;
             if is_merge {
-                merged.extend(maps(node)?);
+                merged.extend(merged_members(node)?);
             } else if names.insert(name.text.clone()) {
                 members.push((name, node));
             } else {
-                return Err(name.place.error(twice(&name.text)));
+                return Err(name.place.error(duplicate_key_error(&name.text)));
             }
         }
         // The map's own keys win, and then the first merged map.
@@ -171,30 +173,30 @@ impl<'a> Reader<'a> {
 
 /// An alias's weight towards the limit. A long string counts as many values, because each alias
 /// copies it.
-fn count(node: &Node) -> usize {
+fn alias_weight(node: &Node) -> usize {
     const TEXT_BYTES_PER_VALUE: usize = 128;
     let of_member =
-        |(name, node): &(Name, Node)| name.text.len() / TEXT_BYTES_PER_VALUE + count(node);
+        |(name, node): &(Name, Node)| name.text.len() / TEXT_BYTES_PER_VALUE + alias_weight(node);
     match &node.content {
         Content::Scalar { text, .. } => 1 + text.len() / TEXT_BYTES_PER_VALUE,
-        Content::List(items) => 1 + items.iter().map(count).sum::<usize>(),
+        Content::List(items) => 1 + items.iter().map(alias_weight).sum::<usize>(),
         Content::Map(members) => 1 + members.iter().map(of_member).sum::<usize>(),
     }
 }
 
 /// The members of a map, or of a list of maps, that is merged.
-fn maps(node: Node) -> Result<Vec<(Name, Node)>, YamlError> {
+fn merged_members(node: Node) -> Result<Vec<(Name, Node)>, YamlError> {
     match node.content {
         Content::Map(members) => Ok(members),
         Content::List(items) => {
-            let each: Result<Vec<_>, _> = items.into_iter().map(maps).collect();
+            let each: Result<Vec<_>, _> = items.into_iter().map(merged_members).collect();
             Ok(each?.into_iter().flatten().collect())
         }
         Content::Scalar { .. } => Err(node.place.error("`<<` merges a map, or a list of maps")),
     }
 }
 
-fn name(key: Event<'_>, place: Place) -> Result<Name, YamlError> {
+fn parse_key(key: Event<'_>, place: Place) -> Result<Name, YamlError> {
     let Event::Scalar(text, style, _, tag) = key else {
         return Err(place.error("a key must be a text"));
     };
@@ -210,7 +212,7 @@ fn name(key: Event<'_>, place: Place) -> Result<Name, YamlError> {
 
 /// Refuses a comment of JSON with comments, which YAML takes for a text: at the `start` of a key,
 /// or somewhere in a value.
-fn no_comment(event: &Event<'_>, place: Place, start: bool) -> Result<(), YamlError> {
+fn reject_json_comment(event: &Event<'_>, place: Place, start: bool) -> Result<(), YamlError> {
     let Some((text, ScalarStyle::Plain)) = event.scalar() else { return Ok(()) };
     let begins = text.starts_with("//") || text.starts_with("/*");
     let holds = !start && (text.contains(" //") || text.contains(" /*"));
@@ -228,14 +230,18 @@ fn unknown_tag(tag: &Tag, place: Place) -> YamlError {
     ))
 }
 
-fn collection_tag(tag: Option<Cow<'_, Tag>>, kind: &str, place: Place) -> Result<(), YamlError> {
+fn check_collection_tag(
+    tag: Option<Cow<'_, Tag>>,
+    kind: &str,
+    place: Place,
+) -> Result<(), YamlError> {
     match tag {
         Some(tag) if tag.core_suffix() != Some(kind) => Err(unknown_tag(&tag, place)),
         _ => Ok(()),
     }
 }
 
-fn scalar(
+fn resolve_scalar(
     text: &str,
     style: ScalarStyle,
     tag: Option<Cow<'_, Tag>>,
@@ -244,17 +250,17 @@ fn scalar(
     let value = match tag {
         None if style == ScalarStyle::Plain => plain(text),
         None => Ok(text.into()),
-        Some(tag) => Ok(tagged(text, &tag, place)?),
+        Some(tag) => Ok(resolve_tagged(text, &tag, place)?),
     };
     Ok(Content::Scalar { value, text: text.to_owned() })
 }
 
 /// A scalar with one of YAML's own tags.
-fn tagged(text: &str, tag: &Tag, place: Place) -> Result<Value, YamlError> {
+fn resolve_tagged(text: &str, tag: &Tag, place: Place) -> Result<Value, YamlError> {
     if tag.original() == "!" {
         return Ok(text.into());
     }
-    let wrong = || place.error(format!("{text:?} does not fit its tag `{}`", tag.original()));
+    let mismatch = || place.error(format!("{text:?} does not fit its tag `{}`", tag.original()));
     let value = plain(text).map_err(|reason| place.error(reason))?;
     match (tag.core_suffix(), value) {
         (Some("str"), _) => Ok(text.into()),
@@ -262,7 +268,7 @@ fn tagged(text: &str, tag: &Tag, place: Place) -> Result<Value, YamlError> {
         (Some("bool"), value @ Value::Bool(_)) => Ok(value),
         (Some("int"), value @ Value::Number(_)) if value.is_i64() => Ok(value),
         (Some("float"), value @ Value::Number(_)) => Ok(json!(value.as_f64())),
-        (Some(_), _) => Err(wrong()),
+        (Some(_), _) => Err(mismatch()),
         (None, _) => Err(unknown_tag(tag, place)),
     }
 }

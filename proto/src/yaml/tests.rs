@@ -9,12 +9,12 @@ fn value(text: &str) -> Value {
         .expect("a value")
 }
 
-fn refused(text: &str) -> String {
+fn parse_error(text: &str) -> String {
     read(text).and_then(|node| node.expect("a document").to_value()).expect_err(text).to_string()
 }
 
 #[test]
-fn a_word_means_what_python_s_reader_says() {
+fn plain_scalars_resolve_as_in_pyyaml() {
     for (word, means) in [
         ("yes", json!(true)),
         ("Off", json!(false)),
@@ -60,8 +60,8 @@ fn a_word_means_what_python_s_reader_says() {
 }
 
 #[test]
-fn what_cannot_be_kept_is_refused_by_its_place() {
-    for (text, place, word) in [
+fn unsupported_input_is_refused_with_its_position() {
+    for (text, position, word) in [
         ("a: 89490200001234567890", "line 1, column 4", "64 bits"),
         ("a:\n  b: 9223372036854775808", "line 2, column 6", "64 bits"),
         ("{\"a\": 18446744073709551616}", "line 1, column 7", "64 bits"),
@@ -85,14 +85,14 @@ fn what_cannot_be_kept_is_refused_by_its_place() {
         ("a:\n\tb: 1", "line 2", "a tab"),
         ("// exported\n{\"a\": 1}", "line ", "comment"),
     ] {
-        let error = refused(text);
-        assert!(error.starts_with(place) && error.contains(word), "{text}: {error}");
+        let error = parse_error(text);
+        assert!(error.starts_with(position) && error.contains(word), "{text}: {error}");
     }
     let laughs: String =
         (1..9).map(|n| format!("a{n}: &a{n} [{}]\n", format!("*a{}, ", n - 1).repeat(9))).collect();
-    assert!(refused(&format!("a0: &a0 [x]\n{laughs}")).contains("too many"));
+    assert!(parse_error(&format!("a0: &a0 [x]\n{laughs}")).contains("too many"));
     let nested = format!("{}x{}", "[".repeat(100), "]".repeat(100));
-    assert!(refused(&nested).contains("nested"));
+    assert!(parse_error(&nested).contains("nested"));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn files_are_read_as_other_programs_wrote_them() {
 }
 
 #[test]
-fn files_of_windows_are_characters_too() {
+fn utf16_and_utf8_with_a_bom_are_decoded() {
     let units = |text: &str| text.encode_utf16().collect::<Vec<_>>();
     let little: Vec<u8> = units("\u{feff}a: ü").into_iter().flat_map(u16::to_le_bytes).collect();
     let big: Vec<u8> = units("\u{feff}a: ü").into_iter().flat_map(u16::to_be_bytes).collect();
@@ -136,7 +136,7 @@ fn files_of_windows_are_characters_too() {
 }
 
 #[test]
-fn a_scalar_remembers_how_it_was_typed() {
+fn a_scalar_preserves_its_source_text() {
     for text in ["[a, 1.10, 0x1F, True, 'no']", "[\"a\", 1.10, 31, true, \"no\"]"] {
         let texts = read(text).unwrap().unwrap().texts().unwrap();
         assert_eq!((&texts[0], &texts[1]), (&json!("a"), &json!("1.10")), "{text}");
@@ -154,7 +154,7 @@ fn a_scalar_remembers_how_it_was_typed() {
 }
 
 #[test]
-fn a_type_gets_the_text_that_was_typed_and_errors_their_place() {
+fn deserializing_preserves_source_text_and_reports_error_positions() {
     #[derive(Debug, PartialEq, serde::Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Site {
@@ -169,20 +169,20 @@ fn a_type_gets_the_text_that_was_typed_and_errors_their_place() {
     }
     let site = Site { name: "1.10".into(), port: 80, mode: Some(Mode::Off) };
     assert_eq!(from_str("name: 1.10\nport: 80\nmode: off"), Ok(site));
-    for (text, place) in [
+    for (text, position) in [
         ("name: x\nport: many", (2, 7)),
         ("name: x\nport: 80\nprt: 1", (3, 1)),
         ("name: x\nport: 80\nmode: on", (3, 7)),
         ("name: x", (1, 1)),
     ] {
         let error = from_str::<Site>(text).expect_err(text);
-        assert_eq!((error.line, error.column), place, "{error}");
+        assert_eq!((error.line, error.column), position, "{error}");
     }
     assert_eq!(from_str::<Option<Site>>("# nothing"), Ok(None));
 }
 
 #[test]
-fn json_has_the_places_of_its_values_and_a_limit_on_its_depth() {
+fn json_errors_have_positions_and_nesting_is_limited() {
     let error = read("{\"é\": [1,\n  2], \"b\": {\"c\": 1, \"c\": 2}}").unwrap_err();
     assert_eq!((error.line, error.column), (2, 26));
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));

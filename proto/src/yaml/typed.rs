@@ -12,12 +12,12 @@ use std::fmt;
 
 /// Reads a node as a type.
 pub(super) fn from_node<T: DeserializeOwned>(node: &Node) -> Result<T, YamlError> {
-    T::deserialize(node).map_err(|error| error.at(node.place))
+    T::deserialize(node).map_err(|error| error.or_at(node.place))
 }
 
 impl YamlError {
     /// The error with this place, unless it has one.
-    fn at(self, place: Place) -> YamlError {
+    fn or_at(self, place: Place) -> YamlError {
         if self.line == 0 { place.error(self.reason) } else { self }
     }
 }
@@ -45,9 +45,9 @@ impl<'de> Deserializer<'de> for &'de Node {
                 }
             }
             Content::Scalar { text, .. } => visitor.visit_borrowed_str(text),
-            Content::List(items) => visitor.visit_seq(Items(items.iter())),
+            Content::List(items) => visitor.visit_seq(NodeSeqAccess(items.iter())),
             Content::Map(members) => {
-                visitor.visit_map(Members { members: members.iter(), value: None })
+                visitor.visit_map(NodeMapAccess { members: members.iter(), value: None })
             }
         }
     }
@@ -101,9 +101,9 @@ impl<'de> Deserializer<'de> for &'de Node {
     }
 }
 
-struct Items<'a>(std::slice::Iter<'a, Node>);
+struct NodeSeqAccess<'a>(std::slice::Iter<'a, Node>);
 
-impl<'de> SeqAccess<'de> for Items<'de> {
+impl<'de> SeqAccess<'de> for NodeSeqAccess<'de> {
     type Error = YamlError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
@@ -111,16 +111,16 @@ impl<'de> SeqAccess<'de> for Items<'de> {
         seed: T,
     ) -> Result<Option<T::Value>, YamlError> {
         let item = self.0.next();
-        item.map(|item| seed.deserialize(item).map_err(|error| error.at(item.place))).transpose()
+        item.map(|item| seed.deserialize(item).map_err(|error| error.or_at(item.place))).transpose()
     }
 }
 
-struct Members<'a> {
+struct NodeMapAccess<'a> {
     members: std::slice::Iter<'a, (Name, Node)>,
     value: Option<&'a Node>,
 }
 
-impl<'de> MapAccess<'de> for Members<'de> {
+impl<'de> MapAccess<'de> for NodeMapAccess<'de> {
     type Error = YamlError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(
@@ -130,11 +130,11 @@ impl<'de> MapAccess<'de> for Members<'de> {
         let Some((name, node)) = self.members.next() else { return Ok(None) };
         self.value = Some(node);
         let text: StrDeserializer<'_, YamlError> = name.text.as_str().into_deserializer();
-        seed.deserialize(text).map(Some).map_err(|error| error.at(name.place))
+        seed.deserialize(text).map(Some).map_err(|error| error.or_at(name.place))
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, YamlError> {
         let node = self.value.take().ok_or_else(|| de::Error::custom("a value without its key"))?;
-        seed.deserialize(node).map_err(|error| error.at(node.place))
+        seed.deserialize(node).map_err(|error| error.or_at(node.place))
     }
 }

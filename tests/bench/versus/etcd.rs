@@ -20,7 +20,7 @@ const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// Moves HTTP to a port of its own. On a shared port, gRPC goes through Go's slower HTTP/2 server.
 const HTTP_URLS_FLAG: &str = "--listen-client-http-urls";
 /// How long anything may take to come up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Debian's package. Its unit is masked first: a service would take time from what is measured.
 const INSTALL: &str = "mkdir -p /etc/systemd/system && \
@@ -103,9 +103,9 @@ pub fn address(nth: usize) -> SocketAddr {
 }
 
 /// The message of a put.
-pub fn put(client: usize, number: usize) -> Vec<u8> {
-    let mut message = grpc::field(1, format!("bench/c{client}").as_bytes());
-    message.extend(grpc::field(2, format!("{number:0128}").as_bytes()));
+pub fn put_request(client: usize, number: usize) -> Vec<u8> {
+    let mut message = grpc::encode_field(1, format!("bench/c{client}").as_bytes());
+    message.extend(grpc::encode_field(2, format!("{number:0128}").as_bytes()));
     message
 }
 
@@ -114,14 +114,14 @@ impl Etcd {
     pub async fn start(program: EtcdProgram, folder: &Path) -> Etcd {
         let folder = folder.join("etcd");
         std::fs::create_dir_all(&folder).expect("the folder is writable");
-        let tls = certificates(&folder);
+        let tls = create_certificates(&folder);
         let mut etcd = Etcd { program, folder, processes: Vec::new(), tls };
         for nth in 0..3 {
             let process = etcd.spawn(nth);
             etcd.processes.push(process);
         }
         let mut connection = etcd.connect(etcd.leader().await).await.expect("the leader listens");
-        connection.call(PUT, &put(0, 0)).await.expect("etcd accepts a put");
+        connection.call(PUT, &put_request(0, 0)).await.expect("etcd accepts a put");
         etcd
     }
 
@@ -166,17 +166,17 @@ impl Etcd {
             for nth in 0..3 {
                 let Ok(mut connection) = self.connect(nth).await else { continue };
                 let Ok(answer) = connection.call(STATUS, &[]).await else { continue };
-                let fields = grpc::fields(&answer);
+                let fields = grpc::decode_fields(&answer);
                 let header = fields.iter().find(|(number, ..)| *number == 1).map(|f| &f.2);
                 let own = header.and_then(|header| {
-                    grpc::fields(header).into_iter().find(|(number, ..)| *number == 2)
+                    grpc::decode_fields(header).into_iter().find(|(number, ..)| *number == 2)
                 });
                 let leader = fields.iter().find(|(number, ..)| *number == 4).map(|f| f.1);
                 if own.is_some_and(|own| Some(own.1) == leader) {
                     return nth;
                 }
             }
-            assert!(begin.elapsed() < PATIENCE, "etcd has no leader");
+            assert!(begin.elapsed() < STARTUP_TIMEOUT, "etcd has no leader");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -204,14 +204,18 @@ impl Etcd {
             connections.push(self.connect(leader).await.expect("the leader listens"));
         }
         let request = move |client, number| {
-            if reads { (RANGE, grpc::field(1, b"bench/c0")) } else { (PUT, put(client, number)) }
+            if reads {
+                (RANGE, grpc::encode_field(1, b"bench/c0"))
+            } else {
+                (PUT, put_request(client, number))
+            }
         };
         window::measure(connections, request, WARM_UP, length, async || self.cpu_ms() as f64).await
     }
 }
 
 /// One CA and one certificate for members and clients.
-fn certificates(folder: &Path) -> TlsConnector {
+fn create_certificates(folder: &Path) -> TlsConnector {
     let ca_key = KeyPair::generate().expect("a key");
     let mut ca = CertificateParams::new(Vec::new()).expect("no names");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

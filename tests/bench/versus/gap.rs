@@ -5,7 +5,7 @@
 use crate::client::{Connection, Connector};
 use crate::etcd::{self, Etcd};
 use crate::grpc;
-use crate::nodes::{self, Nodes};
+use crate::nodes::{self, BenchCluster};
 use crate::window::Client;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 /// long ones let writes succeed on a slow disk.
 const TIMEOUTS_MS: [u64; 8] = [50, 50, 100, 100, 200, 400, 800, 1_500];
 /// Before the kill, and after the restart of what was killed.
-const SETTLE: Duration = Duration::from_secs(3);
+const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// After the kill.
-const WATCH: Duration = Duration::from_secs(6);
+const OBSERVE_TIME: Duration = Duration::from_secs(6);
 /// Pause of a client that found nobody.
-const AGAIN: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Members of which the leader can be killed.
-pub trait Members {
+pub trait FailoverCluster {
     /// How they are written to.
     type Endpoint: Endpoint;
     /// The way in, for one client.
@@ -54,7 +54,7 @@ pub trait Endpoint: Send + 'static {
 type Successes = Arc<Mutex<Vec<Instant>>>;
 
 /// The longest time without a success, from the last one before `killed` until `end`.
-fn longest(mut times: Vec<Instant>, killed: Instant, end: Instant) -> Duration {
+fn longest_gap(mut times: Vec<Instant>, killed: Instant, end: Instant) -> Duration {
     // An outage that still lasts has no success behind it.
     times.push(end);
     times.sort();
@@ -64,17 +64,19 @@ fn longest(mut times: Vec<Instant>, killed: Instant, end: Instant) -> Duration {
 }
 
 /// Prints median and worst.
-pub fn print(who: &str, mut gaps: Vec<Duration>) {
+pub fn print(system: &str, mut gaps: Vec<Duration>) {
     gaps.sort();
     let ms = |gap: Duration| gap.as_millis();
     let all: Vec<u128> = gaps.iter().copied().map(ms).collect();
     let median = gaps.get(gaps.len() / 2).copied().map_or(0, ms);
     let worst = gaps.last().copied().map_or(0, ms);
-    println!("gap after kill -9 of the leader, {who}: median {median} ms, max {worst} ms, {all:?}");
+    println!(
+        "gap after kill -9 of the leader, {system}: median {median} ms, max {worst} ms, {all:?}"
+    );
 }
 
 /// The gaps of `kills` kills of the leader.
-pub async fn of(members: &mut impl Members, kills: usize) -> Vec<Duration> {
+pub async fn measure(members: &mut impl FailoverCluster, kills: usize) -> Vec<Duration> {
     let mut gaps = Vec::new();
     for _ in 0..kills {
         let (stop, successes) = (Arc::new(AtomicBool::new(false)), Successes::default());
@@ -83,16 +85,16 @@ pub async fn of(members: &mut impl Members, kills: usize) -> Vec<Duration> {
                 tokio::spawn(write(members.endpoint(), client, stop.clone(), successes.clone()))
             })
             .collect();
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         let leader = members.leader().await;
         let killed = Instant::now();
         members.kill(leader);
-        tokio::time::sleep(WATCH).await;
+        tokio::time::sleep(OBSERVE_TIME).await;
         let end = Instant::now();
         let times = successes.lock().expect("no writer panics").clone();
-        gaps.push(longest(times, killed, end));
+        gaps.push(longest_gap(times, killed, end));
         members.restart(leader);
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         stop.store(true, Ordering::Relaxed);
         for writer in writers {
             let _ = writer.await;
@@ -123,11 +125,11 @@ async fn write<D: Endpoint>(
                 successes.lock().expect("no writer panics").push(Instant::now());
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-impl Members for Nodes {
+impl FailoverCluster for BenchCluster {
     type Endpoint = Vec<Connector>;
 
     fn endpoint(&self) -> Vec<Connector> {
@@ -135,15 +137,15 @@ impl Members for Nodes {
     }
 
     async fn leader(&self) -> usize {
-        Nodes::leader(self).await.0
+        BenchCluster::leader(self).await.0
     }
 
     fn kill(&mut self, nth: usize) {
-        Nodes::kill(self, nth);
+        BenchCluster::kill(self, nth);
     }
 
     fn restart(&mut self, nth: usize) {
-        Nodes::restart(self, nth);
+        BenchCluster::restart(self, nth);
     }
 }
 
@@ -159,7 +161,7 @@ impl Endpoint for Vec<Connector> {
     }
 }
 
-impl Members for Etcd {
+impl FailoverCluster for Etcd {
     type Endpoint = tokio_rustls::TlsConnector;
 
     fn endpoint(&self) -> tokio_rustls::TlsConnector {
@@ -187,7 +189,7 @@ impl Endpoint for tokio_rustls::TlsConnector {
     }
 
     async fn write(connection: &mut grpc::Connection, client: usize, number: usize) -> bool {
-        connection.call(etcd::PUT, &etcd::put(client, number)).await.is_ok()
+        connection.call(etcd::PUT, &etcd::put_request(client, number)).await.is_ok()
     }
 }
 
@@ -200,7 +202,8 @@ mod tests {
         let zero = Instant::now();
         let at = |ms: u64| zero + Duration::from_millis(ms);
         let gap = |successes: &[u64]| {
-            longest(successes.iter().copied().map(at).collect(), at(3_000), at(5_000)).as_millis()
+            longest_gap(successes.iter().copied().map(at).collect(), at(3_000), at(5_000))
+                .as_millis()
         };
         assert_eq!(gap(&[0, 2_990, 4_990, 4_200]), 1_210);
         // A response that was in flight at the kill does not end the outage.

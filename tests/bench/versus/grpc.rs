@@ -83,7 +83,7 @@ fn check_status(headers: &HeaderMap) -> Result<(), String> {
 }
 
 /// A field of bytes.
-pub fn field(number: u8, value: &[u8]) -> Vec<u8> {
+pub fn encode_field(number: u8, value: &[u8]) -> Vec<u8> {
     let mut out = vec![number << 3 | 2];
     let mut length = value.len();
     while length >= 0x80 {
@@ -96,7 +96,7 @@ pub fn field(number: u8, value: &[u8]) -> Vec<u8> {
 }
 
 /// The numbers and the messages at the top of a message, by field.
-pub fn fields(mut bytes: &[u8]) -> Vec<(u64, u64, Vec<u8>)> {
+pub fn decode_fields(mut bytes: &[u8]) -> Vec<(u64, u64, Vec<u8>)> {
     let mut found = Vec::new();
     while let Some(tag) = varint(&mut bytes) {
         match tag & 7 {

@@ -70,7 +70,7 @@ struct Arguments {
 
 /// One turn of each system, and the disk's raw rate just before.
 struct Round {
-    disk: disk::Raw,
+    disk: disk::DiskSyncStats,
     ours: Measurement,
     /// CPU time per job that the nodes spent on job files after the load.
     job_files_cpu_ms: f64,
@@ -92,24 +92,24 @@ async fn main() {
         etcd_program = Some(program);
     }
     std::fs::create_dir_all(&folder).expect("the folder can be made");
-    let mut ours = nodes::Nodes::start(&folder).await;
-    ours.fill(arguments.lines).await;
+    let mut ours = nodes::BenchCluster::start(&folder).await;
+    ours.fill_config(arguments.lines).await;
     let mut theirs = match etcd_program {
         Some(program) => Some(etcd::Etcd::start(program, &folder).await),
         None => None,
     };
     println!("idle RSS of our nodes, MB: {:?}", ours.rss_mb());
     println!("idle CPU of our nodes over 10 s, percent: {:?}", ours.idle_cpu().await);
-    rows(&arguments, &folder, &ours, theirs.as_ref()).await;
+    run_workloads(&arguments, &folder, &ours, theirs.as_ref()).await;
     println!("RSS at the end, MB: ours {:?}", ours.rss_mb());
     if arguments.away > 0 {
         late::run(&mut ours, arguments.away).await;
     }
     if arguments.kills > 0 {
-        gap::print("tiebeam", gap::of(&mut ours, arguments.kills).await);
+        gap::print("tiebeam", gap::measure(&mut ours, arguments.kills).await);
         if let Some(theirs) = &mut theirs {
             ours.wait_for_job_files().await;
-            gap::print("etcd", gap::of(theirs, arguments.kills).await);
+            gap::print("etcd", gap::measure(theirs, arguments.kills).await);
         }
     }
     drop((ours, theirs));
@@ -118,10 +118,10 @@ async fn main() {
     }
 }
 
-async fn rows(
+async fn run_workloads(
     arguments: &Arguments,
     folder: &std::path::Path,
-    ours: &nodes::Nodes,
+    ours: &nodes::BenchCluster,
     theirs: Option<&etcd::Etcd>,
 ) {
     let length = Duration::from_secs(arguments.seconds);

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 const PASSWORD: &str = "bench-password";
 /// How long anything may take to come up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The nodes, by place 0 to 2.
-pub struct Nodes {
+pub struct BenchCluster {
     program: PathBuf,
     folder: PathBuf,
     processes: Vec<Process>,
@@ -26,20 +26,20 @@ fn address(nth: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 78, 11 + nth as u8], 20003))
 }
 
-impl Nodes {
+impl BenchCluster {
     /// Makes and starts them.
-    pub async fn start(folder: &Path) -> Nodes {
+    pub async fn start(folder: &Path) -> BenchCluster {
         let program = std::env::current_exe().expect("a path").with_file_name("tiebeamd");
         let password = folder.join("password");
         std::fs::write(&password, PASSWORD).expect("the folder is writable");
-        let mut nodes = Nodes {
+        let mut nodes = BenchCluster {
             program,
             folder: folder.to_owned(),
             processes: Vec::new(),
             connectors: Vec::new(),
         };
-        nodes.make(0, &["init", "--cluster", "bench", "--admin-password-file"], &password);
-        nodes.add(0).await;
+        nodes.init_node(0, &["init", "--cluster", "bench", "--admin-password-file"], &password);
+        nodes.start_node(0).await;
         for nth in 1..3 {
             let mut connection = nodes.connectors[0].connect().await;
             let made = connection.call("job_exec", json!(["node_token", {}])).await;
@@ -47,8 +47,8 @@ impl Nodes {
             let file = folder.join("token");
             std::fs::write(&file, token).expect("the folder is writable");
             let master = address(0).to_string();
-            nodes.make(nth, &["join", "--master", &master, "--token-file"], &file);
-            nodes.add(nth).await;
+            nodes.init_node(nth, &["join", "--master", &master, "--token-file"], &file);
+            nodes.start_node(nth).await;
         }
         nodes.wait_for_voters().await;
         nodes
@@ -58,7 +58,7 @@ impl Nodes {
         self.folder.join(format!("n{}", 11 + nth))
     }
 
-    fn make(&self, nth: usize, first: &[&str], last: &Path) {
+    fn init_node(&self, nth: usize, first: &[&str], last: &Path) {
         let id = (11 + nth).to_string();
         let made = Command::new(&self.program)
             .args(first)
@@ -71,12 +71,12 @@ impl Nodes {
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     }
 
-    async fn add(&mut self, nth: usize) {
+    async fn start_node(&mut self, nth: usize) {
         self.processes.push(self.spawn(nth));
         self.connectors.push(Connector::new(address(nth), &self.data(nth), PASSWORD));
         let begin = Instant::now();
         while self.connectors[nth].try_connect().await.is_err() {
-            assert!(begin.elapsed() < PATIENCE, "node {nth} does not listen");
+            assert!(begin.elapsed() < STARTUP_TIMEOUT, "node {nth} does not listen");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -97,7 +97,7 @@ impl Nodes {
             if members.is_some_and(|all| all.values().filter(|m| *m == "voter").count() == 3) {
                 return;
             }
-            assert!(begin.elapsed() < PATIENCE, "the nodes do not all vote: {info}");
+            assert!(begin.elapsed() < STARTUP_TIMEOUT, "the nodes do not all vote: {info}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -113,7 +113,7 @@ impl Nodes {
                     return (nth, connection);
                 }
             }
-            assert!(begin.elapsed() < PATIENCE, "there is no master");
+            assert!(begin.elapsed() < STARTUP_TIMEOUT, "there is no master");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -134,7 +134,7 @@ impl Nodes {
     }
 
     /// Fills the configuration with this many lines, and sets the key that reads ask for.
-    pub async fn fill(&self, lines: usize) {
+    pub async fn fill_config(&self, lines: usize) {
         let mut connection = self.leader().await.1;
         let mut services = serde_json::Map::new();
         for line in 0..lines {

@@ -8,7 +8,7 @@ use super::workspace::{self, SourceFile};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The daemon's folders, lowest first: each imports its own files and lower folders.
-const DAEMON: [&str; 10] = [
+const DAEMON_LAYERS: [&str; 10] = [
     "local",
     "auth",
     "state",
@@ -21,9 +21,9 @@ const DAEMON: [&str; 10] = [
     "program",
 ];
 /// The command line's folders, in the same way.
-const COMMAND_LINE: [&str; 4] = ["output", "args", "session", "commands"];
+const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 /// Two of them that do not see each other.
-const APART: [&str; 2] = ["auth", "state"];
+const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// What of the jobs' crate every group may import; a group imports no other group.
 const SHARED_BY_JOBS: [&str; 7] = ["batch", "error", "job", "reserved", "run", "select", "world"];
@@ -49,7 +49,7 @@ fn imports(src: &str, files: &[SourceFile]) -> Imports {
         if ["lib", "main"].contains(&module) {
             continue;
         }
-        for other in named(&rust::without_tests(&file.text), depth) {
+        for other in used_root_names(&rust::without_tests(&file.text), depth) {
             if other != module {
                 let pair = (module.to_owned(), other);
                 found.entry(pair).or_default().insert(file.path.clone());
@@ -69,7 +69,7 @@ fn modules(src: &str, files: &[SourceFile]) -> BTreeSet<String> {
 }
 
 /// The names at the crate's root that a module names, which lies `depth` below it.
-fn named(masked: &str, depth: usize) -> BTreeSet<String> {
+fn used_root_names(masked: &str, depth: usize) -> BTreeSet<String> {
     let up = "super::".repeat(depth);
     let mut found = BTreeSet::new();
     for root in ["crate::", up.as_str()] {
@@ -80,8 +80,8 @@ fn named(masked: &str, depth: usize) -> BTreeSet<String> {
             }
             let rest = &masked[at + root.len()..];
             match rest.strip_prefix('{') {
-                Some(group) => found.extend(heads(group)),
-                None => found.extend(word(rest)),
+                Some(group) => found.extend(first_segments(group)),
+                None => found.extend(first_segment(rest)),
             }
         }
     }
@@ -89,13 +89,13 @@ fn named(masked: &str, depth: usize) -> BTreeSet<String> {
 }
 
 /// The first word of a path.
-fn word(path: &str) -> Option<String> {
+fn first_segment(path: &str) -> Option<String> {
     let word: String = path.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
     (!word.is_empty()).then_some(word)
 }
 
 /// The first word of each path in `a::b, c::{d, e}}`, up to the brace that closes the group.
-fn heads(group: &str) -> Vec<String> {
+fn first_segments(group: &str) -> Vec<String> {
     let (mut depth, mut begins, mut found) = (0, true, Vec::new());
     for (at, c) in group.char_indices() {
         match c {
@@ -104,7 +104,7 @@ fn heads(group: &str) -> Vec<String> {
             '}' => depth -= 1,
             ',' if depth == 0 => begins = true,
             c if begins && c.is_alphabetic() => {
-                found.extend(word(&group[at..]));
+                found.extend(first_segment(&group[at..]));
                 begins = false;
             }
             _ => {}
@@ -114,20 +114,20 @@ fn heads(group: &str) -> Vec<String> {
 }
 
 /// Whether a folder of the daemon may import another one.
-fn daemon_may(from: &str, to: &str) -> bool {
-    let place = |name: &str| DAEMON.iter().position(|folder| *folder == name);
-    let are_apart = APART.contains(&from) && APART.contains(&to);
-    !are_apart && place(to).is_some() && place(to) < place(from)
+fn daemon_can_import(from: &str, to: &str) -> bool {
+    let layer = |name: &str| DAEMON_LAYERS.iter().position(|folder| *folder == name);
+    let are_apart = INDEPENDENT.contains(&from) && INDEPENDENT.contains(&to);
+    !are_apart && layer(to).is_some() && layer(to) < layer(from)
 }
 
-fn jobs_may(from: &str, to: &str) -> bool {
+fn jobs_can_import(from: &str, to: &str) -> bool {
     from == LIST_OF_JOBS
         || (to == "devices" && BUILT_ON_DEVICES.contains(&from))
         || (SHARED_BY_JOBS.contains(&to) && to != LIST_OF_JOBS)
 }
 
 /// Modules from which an import leads back to them.
-fn in_circles(imports: &Imports) -> BTreeSet<String> {
+fn modules_in_cycles(imports: &Imports) -> BTreeSet<String> {
     let reaches = |from: &str| {
         let (mut seen, mut waiting) = (BTreeSet::new(), vec![from.to_owned()]);
         while let Some(module) = waiting.pop() {
@@ -141,11 +141,15 @@ fn in_circles(imports: &Imports) -> BTreeSet<String> {
 }
 
 /// The imports of a crate that its order forbids; prints what the crate looks like.
-fn against(src: &str, files: &[SourceFile], may: fn(&str, &str) -> bool) -> Vec<String> {
+fn layer_violations(
+    src: &str,
+    files: &[SourceFile],
+    can_import: fn(&str, &str) -> bool,
+) -> Vec<String> {
     let imports = imports(src, files);
     let wrong: Vec<String> = imports
         .iter()
-        .filter(|((from, to), _)| !may(from, to))
+        .filter(|((from, to), _)| !can_import(from, to))
         .map(|((from, to), files)| format!("{from} must not import {to}: {files:?}"))
         .collect();
     println!(
@@ -153,16 +157,16 @@ fn against(src: &str, files: &[SourceFile], may: fn(&str, &str) -> bool) -> Vec<
         modules(src, files).len(),
         imports.len(),
         wrong.len(),
-        in_circles(&imports).len()
+        modules_in_cycles(&imports).len()
     );
     wrong
 }
 
 #[test]
-fn folders_import_lower_ones_only() {
+fn modules_import_only_lower_layers() {
     let files = workspace::sources();
-    let of_daemon = against("daemon/src/", &files, daemon_may);
-    let of_jobs = against("daemon/jobs/src/", &files, jobs_may);
+    let of_daemon = layer_violations("daemon/src/", &files, daemon_can_import);
+    let of_jobs = layer_violations("daemon/jobs/src/", &files, jobs_can_import);
     super::assert_none("imports against the order", [of_daemon, of_jobs].concat());
 }
 
@@ -175,23 +179,26 @@ fn the_command_line_has_four_folders_without_a_cycle() {
     let sources = workspace::sources();
     let files = sources.iter().filter(|file| file.path != "client/src/cli/mod.rs");
     let files: Vec<SourceFile> = files.map(within_cli).collect();
-    assert_eq!(modules("client/src/cli/", &files), COMMAND_LINE.map(str::to_owned).into());
+    assert_eq!(modules("client/src/cli/", &files), CLI_LAYERS.map(str::to_owned).into());
     let may_import = |from: &str, to: &str| {
-        let position = |name: &str| COMMAND_LINE.iter().position(|folder| *folder == name);
+        let position = |name: &str| CLI_LAYERS.iter().position(|folder| *folder == name);
         position(to) < position(from)
     };
-    super::assert_none("imports against the order", against("client/src/cli/", &files, may_import));
+    super::assert_none(
+        "imports against the order",
+        layer_violations("client/src/cli/", &files, may_import),
+    );
 }
 
 #[test]
-fn no_loose_file_stands_beside_the_daemons_folders() {
+fn every_top_level_daemon_module_has_a_layer() {
     let folders = modules("daemon/src/", &workspace::sources());
-    let known = DAEMON.iter().map(|folder| (*folder).to_owned()).collect();
+    let known = DAEMON_LAYERS.iter().map(|folder| (*folder).to_owned()).collect();
     assert_eq!(folders, known);
 }
 
 #[test]
-fn an_import_against_the_order_is_found_however_it_is_written() {
+fn layer_violations_are_found_in_every_import_syntax() {
     let file = |path: &str, text: &str| SourceFile { path: path.to_owned(), text: text.to_owned() };
     let rest = [file("x/src/service/mod.rs", ""), file("x/src/local/mod.rs", "")];
     for text in [
@@ -202,7 +209,7 @@ fn an_import_against_the_order_is_found_however_it_is_written() {
     ] {
         let files =
             [file("x/src/local/disk.rs", text)].into_iter().chain(rest.each_ref().map(copy));
-        let found = against("x/src/", &files.collect::<Vec<_>>(), daemon_may);
+        let found = layer_violations("x/src/", &files.collect::<Vec<_>>(), daemon_can_import);
         assert_eq!(found.len(), 1, "{text}: {found:?}");
     }
     for text in [
@@ -212,12 +219,12 @@ fn an_import_against_the_order_is_found_however_it_is_written() {
     ] {
         let files =
             [file("x/src/local/disk.rs", text)].into_iter().chain(rest.each_ref().map(copy));
-        let found = against("x/src/", &files.collect::<Vec<_>>(), daemon_may);
+        let found = layer_violations("x/src/", &files.collect::<Vec<_>>(), daemon_can_import);
         assert!(found.is_empty(), "{text}: {found:?}");
     }
-    assert!(!daemon_may("auth", "state") && !daemon_may("state", "auth"));
-    assert!(jobs_may("users", "select") && !jobs_may("users", "cluster"));
-    assert!(jobs_may("catalogue", "users") && !jobs_may("select", "users"));
+    assert!(!daemon_can_import("auth", "state") && !daemon_can_import("state", "auth"));
+    assert!(jobs_can_import("users", "select") && !jobs_can_import("users", "cluster"));
+    assert!(jobs_can_import("catalogue", "users") && !jobs_can_import("select", "users"));
 }
 
 fn copy(file: &SourceFile) -> SourceFile {

@@ -7,24 +7,24 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offender {
     /// `path:function`, or `path` for a whole file.
-    place: String,
+    location: String,
     lines: usize,
 }
 
 impl Offender {
     /// A function, or the file itself, with its size in lines.
     pub fn new(path: &str, function: Option<&str>, lines: usize) -> Offender {
-        let place = match function {
+        let location = match function {
             Some(name) => format!("{path}:{name}"),
             None => path.to_owned(),
         };
-        Offender { place, lines }
+        Offender { location, lines }
     }
 }
 
 impl fmt::Display for Offender {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} {}", self.place, self.lines)
+        write!(out, "{} {}", self.location, self.lines)
     }
 }
 
@@ -39,7 +39,7 @@ pub fn compare(list: &str, found: &[Offender]) -> Vec<String> {
         }
     }
     for offender in found {
-        match listed.remove(offender.place.as_str()) {
+        match listed.remove(offender.location.as_str()) {
             None => wrong.push(format!("{offender} lines: too long")),
             Some(lines) if offender.lines > lines => {
                 wrong.push(format!("{offender} lines: it may shrink, not grow (was {lines})"));
@@ -55,7 +55,7 @@ pub fn compare(list: &str, found: &[Offender]) -> Vec<String> {
 }
 
 #[test]
-fn the_ratchet_turns_one_way() {
+fn any_difference_from_the_offender_list_is_reported() {
     let list = "# a comment\n\nb.rs:f 80\n";
     let at = |lines| [Offender::new("b.rs", Some("f"), lines)];
     assert!(compare(list, &at(80)).is_empty());

@@ -7,7 +7,7 @@ fn mask(source: &str) -> String {
     while let Some(c) = rest.chars().next() {
         let (length, fill) = match c {
             '#' => (rest.find('\n').unwrap_or(rest.len()), Some(' ')),
-            '"' | '\'' => (text_length(rest, c), Some('"')),
+            '"' | '\'' => (string_length(rest, c), Some('"')),
             _ => (c.len_utf8(), None),
         };
         let keep = |c: char| if c == '\n' { c } else { fill.unwrap_or(c) };
@@ -18,7 +18,7 @@ fn mask(source: &str) -> String {
 }
 
 /// The bytes of the text that starts here, quotes included.
-fn text_length(rest: &str, quote: char) -> usize {
+fn string_length(rest: &str, quote: char) -> usize {
     let triple = quote.to_string().repeat(3);
     let end = if rest.starts_with(&triple) { triple } else { quote.to_string() };
     let mut at = end.len();
@@ -42,11 +42,11 @@ pub fn functions(source: &str) -> Vec<(String, usize)> {
     let masked = mask(source);
     let lines: Vec<&str> = masked.lines().collect();
     let mut found = Vec::new();
-    let mut seen = std::collections::BTreeMap::new();
+    let mut name_counts = std::collections::BTreeMap::new();
     for (at, line) in lines.iter().enumerate() {
         let declaration = line.trim_start().trim_start_matches("async ").strip_prefix("def ");
         let Some(name) = declaration.and_then(|rest| rest.split('(').next()) else { continue };
-        let count = seen.entry(name.to_owned()).and_modify(|n| *n += 1).or_insert(1);
+        let count = name_counts.entry(name.to_owned()).and_modify(|n| *n += 1).or_insert(1);
         let name = if *count == 1 { name.to_owned() } else { format!("{name}({count})") };
         found.push((name, function_lines(&lines[at..])));
     }

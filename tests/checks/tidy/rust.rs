@@ -7,7 +7,7 @@ pub fn mask(source: &str) -> String {
     let mut out = String::with_capacity(source.len());
     let mut at = 0;
     while at < chars.len() {
-        let (length, fill) = piece(&chars, at);
+        let (length, fill) = scan_token(&chars, at);
         let keep = |c: char| if c == '\n' { c } else { fill.unwrap_or(c) };
         out.extend(chars[at..at + length].iter().copied().map(keep));
         at += length;
@@ -16,16 +16,16 @@ pub fn mask(source: &str) -> String {
 }
 
 /// How long the piece that starts here is, and what hides it.
-fn piece(chars: &[char], at: usize) -> (usize, Option<char>) {
+fn scan_token(chars: &[char], at: usize) -> (usize, Option<char>) {
     let next = chars.get(at + 1).copied();
     match chars[at] {
-        '/' if next == Some('/') => (until(chars, at, "\n"), Some(' ')),
-        '/' if next == Some('*') => (block_comment(chars, at), Some(' ')),
-        '"' => (quoted(chars, at, '"'), Some('"')),
+        '/' if next == Some('/') => (length_until(chars, at, "\n"), Some(' ')),
+        '/' if next == Some('*') => (block_comment_length(chars, at), Some(' ')),
+        '"' => (quoted_length(chars, at, '"'), Some('"')),
         '\'' if next == Some('\\') || chars.get(at + 2) == Some(&'\'') => {
-            (quoted(chars, at, '\''), Some('"'))
+            (quoted_length(chars, at, '\''), Some('"'))
         }
-        'r' if !follows_a_word(chars, at) => match raw_text(chars, at) {
+        'r' if !follows_a_word(chars, at) => match raw_string_length(chars, at) {
             Some(length) => (length, Some('"')),
             None => (1, None),
         },
@@ -44,12 +44,12 @@ fn follows_a_word(chars: &[char], at: usize) -> bool {
 }
 
 /// Characters up to and without `end`, or to the end of the source.
-fn until(chars: &[char], at: usize, end: &str) -> usize {
+fn length_until(chars: &[char], at: usize, end: &str) -> usize {
     let end: Vec<char> = end.chars().collect();
     (at..chars.len()).find(|&from| chars[from..].starts_with(&end)).unwrap_or(chars.len()) - at
 }
 
-fn block_comment(chars: &[char], at: usize) -> usize {
+fn block_comment_length(chars: &[char], at: usize) -> usize {
     let (mut depth, mut end) = (0_usize, at);
     while end < chars.len() {
         match (chars[end], chars.get(end + 1)) {
@@ -64,7 +64,7 @@ fn block_comment(chars: &[char], at: usize) -> usize {
     end.min(chars.len()) - at
 }
 
-fn quoted(chars: &[char], at: usize, quote: char) -> usize {
+fn quoted_length(chars: &[char], at: usize, quote: char) -> usize {
     let mut end = at + 1;
     while end < chars.len() && chars[end] != quote {
         end += if chars[end] == '\\' { 2 } else { 1 };
@@ -72,14 +72,14 @@ fn quoted(chars: &[char], at: usize, quote: char) -> usize {
     (end + 1).min(chars.len()) - at
 }
 
-fn raw_text(chars: &[char], at: usize) -> Option<usize> {
+fn raw_string_length(chars: &[char], at: usize) -> Option<usize> {
     let hashes = chars[at + 1..].iter().take_while(|c| **c == '#').count();
     let open = at + 1 + hashes;
     if chars.get(open) != Some(&'"') {
         return None;
     }
     let end = format!("\"{}", "#".repeat(hashes));
-    let length = until(chars, open + 1, &end);
+    let length = length_until(chars, open + 1, &end);
     Some((open + 1 + length + end.len()).min(chars.len()) - at)
 }
 
@@ -87,12 +87,12 @@ fn raw_text(chars: &[char], at: usize) -> Option<usize> {
 pub fn functions(source: &str) -> Vec<(String, usize)> {
     let masked: Vec<char> = mask(source).chars().collect();
     let mut found: Vec<(String, usize)> = Vec::new();
-    let mut seen = std::collections::BTreeMap::new();
+    let mut name_counts = std::collections::BTreeMap::new();
     for at in 0..masked.len() {
         let Some(name) = function_name(&masked, at) else { continue };
         let Some(end) = body_end(&masked, at) else { continue };
         let lines = masked[at..end].iter().filter(|c| **c == '\n').count() + 1;
-        let count = seen.entry(name.clone()).and_modify(|n| *n += 1).or_insert(1);
+        let count = name_counts.entry(name.clone()).and_modify(|n| *n += 1).or_insert(1);
         let name = if *count == 1 { name } else { format!("{name}({count})") };
         found.push((name, lines));
     }
@@ -191,7 +191,7 @@ pub fn modules(source: &str) -> Vec<(String, Option<String>)> {
 }
 
 #[test]
-fn texts_and_comments_hide_what_is_in_them() {
+fn strings_and_comments_are_masked() {
     for (source, masked) in [
         ("a // {\nb", "a     \nb"),
         ("a /* { /* } */ { */ b", "a                   b"),

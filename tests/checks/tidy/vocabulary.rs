@@ -20,7 +20,7 @@ const PRIVATE_WORDS: [(&str, &str); 9] = [
 const TUPLE_LETS_MAX: usize = 730;
 
 /// The jobs on devices and firmware have none of the dense forms.
-const UNPACKED: [&str; 2] = ["daemon/jobs/src/devices/", "daemon/jobs/src/firmware/"];
+const STRICT_FOLDERS: [&str; 2] = ["daemon/jobs/src/devices/", "daemon/jobs/src/firmware/"];
 
 /// Each Rust source with its code, in which comments and literals are blank.
 fn rust_code() -> Vec<(SourceFile, String)> {
@@ -86,7 +86,7 @@ fn a_private_word_is_found_in_every_case_style() {
 }
 
 #[test]
-fn dense_forms_only_become_fewer() {
+fn tuple_lets_and_other_dense_forms_stay_within_their_limits() {
     assert_eq!(tuple_lets("let (a, b) =\n (1, 2); let (c, d) = pair();"), 1);
     let mut count = 0;
     let mut found = Vec::new();
@@ -94,7 +94,7 @@ fn dense_forms_only_become_fewer() {
         let in_file = tuple_lets(&code);
         count += in_file;
         let is_dense = in_file > 0 || code.contains(".and(Ok(") || code.contains("master().1");
-        if is_dense && UNPACKED.iter().any(|folder| file.path.starts_with(folder)) {
+        if is_dense && STRICT_FOLDERS.iter().any(|folder| file.path.starts_with(folder)) {
             found.push(file.path);
         }
     }

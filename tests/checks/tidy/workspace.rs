@@ -35,8 +35,9 @@ fn root() -> PathBuf {
 
 /// The text of a file, by its path from the root.
 pub fn read(path: &str) -> String {
-    let whole = root().join(path);
-    fs::read_to_string(&whole).unwrap_or_else(|error| panic!("{}: {error}", whole.display()))
+    let full_path = root().join(path);
+    fs::read_to_string(&full_path)
+        .unwrap_or_else(|error| panic!("{}: {error}", full_path.display()))
 }
 
 /// Every Rust and Python file, sorted by path.
@@ -82,7 +83,7 @@ pub struct Manifest {
 impl Manifest {
     /// Where the dependencies of a section of the manifest belong: `dependencies`,
     /// `build-dependencies`, `target.'…'.dependencies`, or one of them with `dev-`.
-    fn depends_by(&mut self, section: &str) -> &mut Vec<String> {
+    fn dependency_list(&mut self, section: &str) -> &mut Vec<String> {
         let kind = section.rsplit('.').next().unwrap_or(section);
         if kind == "dev-dependencies" { &mut self.dev_dependencies } else { &mut self.dependencies }
     }
@@ -108,10 +109,10 @@ pub fn manifests() -> Vec<Manifest> {
     let members = workspace.lines().find_map(|line| line.strip_prefix("members = "));
     let members = members.expect("the workspace names its members in one line");
     let folders = members.split('"').skip(1).step_by(2);
-    folders.map(|folder| manifest(folder, &read(&format!("{folder}/Cargo.toml")))).collect()
+    folders.map(|folder| parse_manifest(folder, &read(&format!("{folder}/Cargo.toml")))).collect()
 }
 
-fn manifest(folder: &str, text: &str) -> Manifest {
+fn parse_manifest(folder: &str, text: &str) -> Manifest {
     let mut section = "";
     let mut found = Manifest {
         name: String::new(),
@@ -126,7 +127,7 @@ fn manifest(folder: &str, text: &str) -> Manifest {
             if let Some((kind, name)) = section.rsplit_once('.')
                 && kind.ends_with("dependencies")
             {
-                found.depends_by(kind).push(name.to_owned());
+                found.dependency_list(kind).push(name.to_owned());
             }
             continue;
         }
@@ -139,7 +140,7 @@ fn manifest(folder: &str, text: &str) -> Manifest {
             }
             (section, key) if section.ends_with("dependencies") => {
                 let name = key.split('.').next().unwrap_or(key);
-                found.depends_by(section).push(name.to_owned());
+                found.dependency_list(section).push(name.to_owned());
             }
             _ => {}
         }
@@ -148,7 +149,7 @@ fn manifest(folder: &str, text: &str) -> Manifest {
 }
 
 /// `a/b/../c` as `a/c`: how the list of all files names it.
-fn without_steps_up(path: &str) -> String {
+fn normalize_path(path: &str) -> String {
     let mut names: Vec<&str> = Vec::new();
     for name in path.split('/') {
         if name == ".." {
@@ -175,7 +176,7 @@ pub fn module_files(root_file: &str) -> BTreeSet<String> {
             None => file.trim_end_matches(".rs").to_owned(),
         };
         for (name, path) in rust::modules(&read(&file)) {
-            let named = path.map(|path| without_steps_up(&format!("{folder}/{path}")));
+            let named = path.map(|path| normalize_path(&format!("{folder}/{path}")));
             let usual = [format!("{within}/{name}.rs"), format!("{within}/{name}/mod.rs")];
             waiting.extend(named.into_iter().chain(usual).map(|file| (file, false)));
         }
@@ -184,8 +185,8 @@ pub fn module_files(root_file: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_manifest_is_read_in_every_spelling() {
-    let read = manifest(
+fn every_dependency_syntax_in_a_manifest_is_parsed() {
+    let read = parse_manifest(
         "x",
         "[package]\nname = \"x\"\n[dependencies]\na.workspace = true\n# b = \"1\"\nc = { path = \
          \"y\" }\n[dev-dependencies.d]\nversion = \"1\"\n[target.'cfg(unix)'.dependencies]\ne = \

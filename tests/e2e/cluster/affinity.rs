@@ -6,7 +6,7 @@ use tiebeam_tests::Options;
 use tiebeam_tests::cluster::TestCluster;
 
 #[test]
-fn the_master_s_place_comes_back_to_the_node_that_is_wanted_most() {
+fn leadership_returns_to_the_node_with_the_highest_affinity() {
     let options =
         Options::default().set("raft.election_ticks", "10").set("raft.heartbeat_ticks", "2");
     let mut cluster = TestCluster::start(3, &options);

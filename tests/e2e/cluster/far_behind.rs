@@ -16,7 +16,7 @@ const CHANGES: usize = 30_000;
 const WRITERS: usize = 4;
 const BATCH: usize = 100;
 
-fn write(node: &TestNode, number: usize) {
+fn write_changes(node: &TestNode, number: usize) {
     let (mut wire, login) = (node.connect(), node.admin());
     for round in 0..CHANGES / WRITERS / BATCH {
         let calls: Vec<Value> = (0..BATCH)
@@ -37,7 +37,7 @@ fn write(node: &TestNode, number: usize) {
 }
 
 #[test]
-fn a_node_that_missed_everything_catches_up_with_a_whole_history() {
+fn a_node_far_behind_catches_up_by_snapshot_and_backfills_its_history() {
     // Three times the default: the load on a busy machine is to make no election.
     let options = Options::default().set("raft.election_ticks", "60");
     let mut cluster = TestCluster::start(3, &options);
@@ -47,7 +47,7 @@ fn a_node_that_missed_everything_catches_up_with_a_whole_history() {
     thread::scope(|scope| {
         for number in 0..WRITERS {
             let node = &cluster.nodes[master];
-            scope.spawn(move || write(node, number));
+            scope.spawn(move || write_changes(node, number));
         }
     });
     let missed = cluster.exec("config_set", json!({"path": "app/late", "value": 1}));

@@ -7,7 +7,7 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::prerequisites::{self, need};
 use tiebeam_tests::program::command;
-use tiebeam_tests::{Login, Options, Wire, gauge, may_sleep, run};
+use tiebeam_tests::{Login, Options, Wire, gauge, options_allowing_sleep, run};
 
 fn forwarding() -> Options {
     Options::default().set("rpc.on_follower", "forward")
@@ -82,8 +82,9 @@ fn every_forwarded_call_is_answered_while_the_master_is_killed() {
 }
 
 #[test]
-fn calls_that_a_draining_node_passed_on_are_answered_as_its_own() {
-    let mut cluster = TestCluster::start(3, &may_sleep().set("rpc.on_follower", "forward"));
+fn a_draining_node_answers_forwarded_calls_like_local_ones() {
+    let mut cluster =
+        TestCluster::start(3, &options_allowing_sleep().set("rpc.on_follower", "forward"));
     let (at, master, admin) = (follower(&cluster), cluster.master(), cluster.admin());
     let follow = json!([{"kinds": ["master"]}]);
     let subscription = cluster.nodes[at].call(&admin, "subscribe", follow).expect("an id");
@@ -135,7 +136,7 @@ fn the_unix_socket_of_a_follower_never_redirects() {
 }
 
 #[test]
-fn root_of_another_node_is_nobody_where_the_master_says_so() {
+fn root_on_a_follower_is_forbidden_when_remote_root_is_off() {
     if !nix::unistd::Uid::effective().is_root() {
         return prerequisites::not_run("unix socket of a follower", "it takes root");
     }

@@ -10,14 +10,14 @@ use tiebeam_tests::cluster::TestCluster;
 
 /// The nodes on which a command for all of them ran.
 #[track_caller]
-fn ran_on(cluster: &TestCluster) -> Vec<String> {
+fn run_on_all(cluster: &TestCluster) -> Vec<String> {
     let params = json!({"argv": ["/bin/sh", "-c", "echo here"], "nodes": "all"});
     let output = cluster.output("command_run", params);
     output.as_object().expect("an output by node").keys().cloned().collect()
 }
 
 /// What is in an archive of `debug_collect`, by the headers of the tar file: `n11/health.json`.
-fn archived(file: &Value) -> BTreeSet<String> {
+fn archive_entries(file: &Value) -> BTreeSet<String> {
     let file = std::fs::File::open(file.as_str().expect("a path")).expect("the archive is there");
     let tar = zstd::decode_all(file).expect("it is whole");
     let headers = tar.chunks(512).filter(|block| block.get(257..262) == Some(b"ustar"));
@@ -28,7 +28,7 @@ fn archived(file: &Value) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_node_is_suspended_demoted_and_back() {
+fn a_node_can_be_suspended_resumed_demoted_and_promoted() {
     let cluster = commands::start();
     let at = follower(&cluster);
     let node = 11 + at;
@@ -37,12 +37,12 @@ fn a_node_is_suspended_demoted_and_back() {
     assert_eq!(cluster.output("node_state", json!({}))[node.to_string()], "suspended");
     let others: Vec<String> =
         [11, 12, 13].iter().filter(|one| **one != node).map(ToString::to_string).collect();
-    assert_eq!(ran_on(&cluster), others);
+    assert_eq!(run_on_all(&cluster), others);
     let alone = json!({"argv": ["/bin/sh", "-c", "echo here"], "nodes": [node]});
     let refused = cluster.exec("command_run", alone);
     assert!(refused["result_desc"].to_string().contains("is suspended"), "{refused}");
     assert_eq!(cluster.output("node_resume", json!({"nid": "all"})), json!({"suspended": []}));
-    assert_eq!(ran_on(&cluster), ["11", "12", "13"]);
+    assert_eq!(run_on_all(&cluster), ["11", "12", "13"]);
 
     let demoted = cluster.output("node_demote", json!({"nid": node}));
     assert_eq!(demoted, json!({"nid": node, "voters": 2}));
@@ -54,7 +54,7 @@ fn a_node_is_suspended_demoted_and_back() {
 
     let collected = cluster.output("debug_collect", json!({}));
     assert_eq!(collected["nodes"], json!({"11": "ok", "12": "ok", "13": "ok"}));
-    let names = archived(&collected["file"]);
+    let names = archive_entries(&collected["file"]);
     for file in ["facts.json", "log.txt", "metrics.txt", "tiebeamd.yaml", "cluster.yaml"] {
         let of_all = [11, 12, 13].iter().all(|node| names.contains(&format!("n{node}/{file}")));
         assert!(of_all, "{file}: {names:?}");
@@ -63,7 +63,7 @@ fn a_node_is_suspended_demoted_and_back() {
 }
 
 #[test]
-fn a_node_that_is_off_is_named_and_its_locks_are_let_go_by_hand() {
+fn an_offline_node_is_reported_and_its_locks_can_be_released_manually() {
     let cluster = commands::start();
     let at = follower(&cluster);
     let node = 11 + at;

@@ -12,7 +12,7 @@ fn roles(cluster: &TestCluster) -> Value {
     cluster.output("cluster_info", json!({}))["members"].clone()
 }
 
-fn set(cluster: &TestCluster, value: &str) {
+fn set_config(cluster: &TestCluster, value: &str) {
     let result = cluster.exec("config_set", json!({"path": "app/step", "value": value}));
     assert_eq!(result["result_code"], 0, "{result}");
 }
@@ -21,10 +21,10 @@ fn set(cluster: &TestCluster, value: &str) {
 fn a_cluster_grows_to_five_and_shrinks_to_three() {
     let options = Options::default();
     let mut cluster = TestCluster::start(1, &options);
-    set(&cluster, "alone");
+    set_config(&cluster, "alone");
     for count in 2..=5 {
-        cluster.grow(&options);
-        set(&cluster, &format!("{count} nodes"));
+        cluster.add_node(&options);
+        set_config(&cluster, &format!("{count} nodes"));
     }
     let learners = json!({"11": "voter", "12": "voter", "13": "voter",
                           "14": "learner", "15": "learner"});
@@ -37,21 +37,22 @@ fn a_cluster_grows_to_five_and_shrinks_to_three() {
     let master = cluster.master();
     let away: Vec<usize> = (0..5).filter(|at| *at != master).take(2).collect();
     away.iter().for_each(|at| cluster.nodes[*at].kill9());
-    set(&cluster, "two away");
+    set_config(&cluster, "two away");
     away.iter().for_each(|at| cluster.nodes[*at].run());
     // The master may be one of those that go: it goes last, and hands over first.
     let removed = cluster.exec("node_remove", json!({"nid": [11, 12]}));
     assert_eq!(removed["result_code"], 0, "{removed}");
     assert!(removed.get("result_revision").is_none(), "its parts make the revisions: {removed}");
     for node in ["11", "12"] {
-        let told = &removed["result_output"][node];
-        assert_eq!(told["result"], "ok", "{removed}");
-        let info = cluster.call(&cluster.admin(), "job_info", json!([told["job"]])).expect("a job");
-        let whole = removed["result_jobid"].as_str().expect("an id");
-        assert_eq!(info["reason"], format!("part of {whole}"), "{info}");
+        let child = &removed["result_output"][node];
+        assert_eq!(child["result"], "ok", "{removed}");
+        let info =
+            cluster.call(&cluster.admin(), "job_info", json!([child["job"]])).expect("a job");
+        let parent = removed["result_jobid"].as_str().expect("an id");
+        assert_eq!(info["reason"], format!("part of {parent}"), "{info}");
         assert!(info["result"]["result_revision"].is_number(), "{info}");
     }
-    set(&cluster, "without 11 and 12");
+    set_config(&cluster, "without 11 and 12");
     assert_eq!(roles(&cluster), json!({"13": "voter", "14": "voter", "15": "voter"}));
     cluster.nodes.drain(..2);
     let compared =
@@ -60,23 +61,23 @@ fn a_cluster_grows_to_five_and_shrinks_to_three() {
 }
 
 #[test]
-fn a_member_is_swapped_and_the_removed_one_says_that_it_is_none() {
+fn a_member_is_replaced_and_the_old_node_reports_its_removal() {
     let options = Options::default();
     let mut cluster = TestCluster::start(3, &options);
-    set(&cluster, "before");
-    cluster.grow(&options);
+    set_config(&cluster, "before");
+    cluster.add_node(&options);
     let gone = (0..3).find(|at| *at != cluster.master()).expect("a follower");
     let gone_id = 11 + gone as u64;
     cluster.output("node_promote", json!({"nid": 14}));
     cluster.output("node_remove", json!({"nid": gone_id}));
     assert!(!cluster.voters().contains(&gone_id));
-    set(&cluster, "after");
+    set_config(&cluster, "after");
     let mut removed = cluster.nodes.remove(gone);
-    is_out(&removed);
+    assert_removed(&removed);
     removed.terminate();
-    removed.begin();
-    is_out(&removed);
-    set(&cluster, "much later");
+    removed.start_without_wait();
+    assert_removed(&removed);
+    set_config(&cluster, "much later");
     let compared =
         consistency::stop_and_compare(&mut cluster).expect("they come to the same index");
     assert_eq!(compared.findings, Vec::<String>::new());
@@ -85,7 +86,7 @@ fn a_member_is_swapped_and_the_removed_one_says_that_it_is_none() {
 /// The master ends while the removal of two nodes goes on: whatever the log has of it by then, the
 /// next one goes on with it, and each node is removed by one job.
 #[test]
-fn removals_go_on_under_the_next_master() {
+fn node_removal_resumes_on_the_next_master() {
     let options = Options::default();
     let mut cluster = TestCluster::start(5, &options);
     for node in [14, 15] {
@@ -93,35 +94,35 @@ fn removals_go_on_under_the_next_master() {
     }
     for round in 0..3 {
         let gone: Vec<u64> = vec![14 + 2 * round as u64, 15 + 2 * round as u64];
-        let master = master_that_stays(&cluster);
+        let master = ensure_master_remains(&cluster);
         let staying = |at: &usize| *at != master;
         let kwargs = json!({"params": {"nid": gone}});
         let started = cluster.call(&cluster.admin(), "job_start", json!(["node_remove", kwargs]));
-        let whole = started.expect("a job").as_str().expect("an id").to_owned();
+        let parent = started.expect("a job").as_str().expect("an id").to_owned();
         // So many of its parts have begun when everybody but the master stands still.
         // A pause between polls could miss that moment.
         let begun = Instant::now();
-        while jobs_of(&cluster, &whole).len() < round && !has_ended(&cluster, &whole) {
+        while child_jobs(&cluster, &parent).len() < round && !has_ended(&cluster, &parent) {
             assert!(begun.elapsed() < PATIENCE, "{round} child jobs: not within {PATIENCE:?}");
         }
         let others: Vec<usize> = (0..cluster.nodes.len()).filter(staying).collect();
         others.iter().for_each(|at| cluster.nodes[*at].signal(Signal::SIGSTOP));
         cluster.nodes[master].kill9();
         others.iter().for_each(|at| cluster.nodes[*at].signal(Signal::SIGCONT));
-        let removed = cluster.result(&whole);
+        let removed = cluster.result(&parent);
         assert_eq!(removed["result_code"], 0, "{removed}");
-        let parts: Vec<Value> = gone.iter().map(|node| part(&removed, *node)).collect();
+        let children: Vec<Value> = gone.iter().map(|node| removal_job(&removed, *node)).collect();
         // A record is found when all members have applied it, or were waited for.
-        cluster.wait_for("both parts are found", |cluster| jobs_of(cluster, &whole).len() > 1);
-        let made = jobs_of(&cluster, &whole);
+        cluster.wait_for("both parts are found", |cluster| child_jobs(cluster, &parent).len() > 1);
+        let made = child_jobs(&cluster, &parent);
         assert_eq!(made.len(), 2, "{removed}: {made:?}");
-        assert!(parts.iter().all(|part| made.contains(part)), "{removed}: {made:?}");
-        println!("{whole} removed {gone:?} by {made:?}; its master was {}", 11 + master);
+        assert!(children.iter().all(|part| made.contains(part)), "{removed}: {made:?}");
+        println!("{parent} removed {gone:?} by {made:?}; its master was {}", 11 + master);
         cluster.nodes[master].run();
         assert_eq!(cluster.voters(), [11, 12, 13]);
         cluster.nodes.truncate(3);
         if round < 2 {
-            regrow(&mut cluster, 16 + 2 * round as u32, &options);
+            add_two_voters(&mut cluster, 16 + 2 * round as u32, &options);
         }
     }
     let compared =
@@ -132,7 +133,7 @@ fn removals_go_on_under_the_next_master() {
 /// A node that is to vote is seated by the master itself once it has caught up; who promotes it at
 /// that moment finds it done.
 #[test]
-fn a_node_that_is_promoted_while_it_is_seated_ends_the_job() {
+fn node_promote_finishes_when_it_races_with_automatic_promotion() {
     let options = Options::default();
     let mut cluster = TestCluster::start(3, &options);
     let master = cluster.master();
@@ -140,7 +141,7 @@ fn a_node_that_is_promoted_while_it_is_seated_ends_the_job() {
         let token = cluster.output("node_token", json!({"role": "voter"}));
         let token = token["token"].as_str().expect("a token");
         let mut node = TestNode::join_with(&cluster.nodes[master], id, token, options.clone());
-        node.begin();
+        node.start_without_wait();
         node.signal(Signal::SIGSTOP);
         let kwargs = json!({"params": {"nid": id}});
         let started = cluster.call(&cluster.admin(), "job_start", json!(["node_promote", kwargs]));
@@ -158,15 +159,15 @@ fn a_node_that_is_promoted_while_it_is_seated_ends_the_job() {
 
 /// The job that removed this node, which must have gone well.
 #[track_caller]
-fn part(removed: &Value, node: u64) -> Value {
-    let told = &removed["result_output"][node.to_string()];
-    assert_eq!(told["result"], "ok", "{removed}");
-    told["job"].clone()
+fn removal_job(removed: &Value, node: u64) -> Value {
+    let child = &removed["result_output"][node.to_string()];
+    assert_eq!(child["result"], "ok", "{removed}");
+    child["job"].clone()
 }
 
 /// The master, which is made one of the three that are not removed.
 #[track_caller]
-fn master_that_stays(cluster: &TestCluster) -> usize {
+fn ensure_master_remains(cluster: &TestCluster) -> usize {
     if cluster.master() > 2 {
         cluster.output("master_change", json!({"nids": [11]}));
     }
@@ -180,26 +181,26 @@ fn has_ended(cluster: &TestCluster, job: &str) -> bool {
 
 /// The ids of all jobs that are a part of this one.
 #[track_caller]
-fn jobs_of(cluster: &TestCluster, whole: &str) -> Vec<Value> {
+fn child_jobs(cluster: &TestCluster, parent: &str) -> Vec<Value> {
     let filter = json!({"name": "node_remove", "limit": 100});
     let page = cluster.call(&cluster.admin(), "job_history", json!([filter])).expect("a page");
     let records = page["records"].as_array().expect("records").iter();
-    let of = format!("part of {whole}");
-    records.filter(|one| one["reason"] == of.as_str()).map(|one| one["job"].clone()).collect()
+    let reason = format!("part of {parent}");
+    records.filter(|one| one["reason"] == reason.as_str()).map(|one| one["job"].clone()).collect()
 }
 
 /// Two voters more, with numbers that no removed node had.
 #[track_caller]
-fn regrow(cluster: &mut TestCluster, first: u32, options: &Options) {
+fn add_two_voters(cluster: &mut TestCluster, first: u32, options: &Options) {
     for id in [first, first + 1] {
-        cluster.grow_by(id, options);
+        cluster.add_node_with_id(id, options);
         cluster.output("node_promote", json!({"nid": id}));
     }
 }
 
 /// The node serves nobody and says why.
 #[track_caller]
-fn is_out(node: &TestNode) {
+fn assert_removed(node: &TestNode) {
     let problems = eventually("it says that it is no member", || {
         let mut wire = tiebeam_tests::Wire::unix(&node.socket()).ok()?;
         let reply = wire.request("GET", "/health/ready", &Login::None, &[], b"").ok()?;

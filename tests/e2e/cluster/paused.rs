@@ -22,41 +22,41 @@ const SLACK: Duration = Duration::from_secs(3);
 /// Clients that write meanwhile.
 const WRITERS: usize = 8;
 /// How long they write before the node is paused: what their calls take then is what is normal.
-const NORMAL: Duration = Duration::from_secs(2);
+const BASELINE_TIME: Duration = Duration::from_secs(2);
 /// The setting `raft.election_ticks`: 3 s, so that the load on a busy machine makes no election.
 const ELECTION_TICKS: &str = "60";
 /// From so long after its last word on the node is offline for certain: one election timeout, and
 /// more for a busy machine.
-const SILENT: Duration = Duration::from_secs(5);
+const OFFLINE_AFTER: Duration = Duration::from_secs(5);
 /// What was answered so long before the node woke has its record without it.
-const STAMPED: Duration = Duration::from_secs(1);
+const RECORD_MARGIN: Duration = Duration::from_secs(1);
 
 /// A call that was answered.
-struct Answered {
+struct TimedCall {
     begun: Instant,
     took: Duration,
     result: Value,
 }
 
-impl Answered {
+impl TimedCall {
     fn is_within(&self, from: Instant, to: Instant) -> bool {
         self.begun > from && self.begun + self.took < to
     }
 }
 
 /// The calls of that time, and what half of them took at most.
-fn median(answered: &[Answered], from: Instant, to: Instant) -> (usize, Duration) {
+fn median(answered: &[TimedCall], from: Instant, to: Instant) -> (usize, Duration) {
     let then = answered.iter().filter(|one| one.is_within(from, to));
     let mut times: Vec<Duration> = then.map(|one| one.took).collect();
     times.sort();
     (times.len(), *times.get(times.len() / 2).expect("calls were answered then"))
 }
 
-fn write(
+fn spawn_writer(
     node: &TestNode,
     number: usize,
     stop: &Arc<AtomicBool>,
-) -> std::thread::JoinHandle<Vec<Answered>> {
+) -> std::thread::JoinHandle<Vec<TimedCall>> {
     let (mut wire, login, stop) = (node.connect(), node.admin(), stop.clone());
     std::thread::spawn(move || {
         let mut answered = Vec::new();
@@ -65,45 +65,45 @@ fn write(
             let begun = Instant::now();
             let result = wire.call(&login, "job_exec", json!(["config_set", {"params": params}]));
             let result = result.expect("the master stays the master");
-            answered.push(Answered { begun, took: begun.elapsed(), result });
+            answered.push(TimedCall { begun, took: begun.elapsed(), result });
         }
         answered
     })
 }
 
 #[test]
-fn nobody_waits_for_a_node_that_stands_still_and_every_record_names_it() {
+fn changes_do_not_wait_for_a_paused_node_and_records_list_it() {
     let options = Options::default().set("raft.election_ticks", ELECTION_TICKS);
     let mut cluster = TestCluster::start(3, &options);
     let (master, still) = (cluster.master(), follower(&cluster));
     let node_id = 11 + still as u64;
     let stop = Arc::new(AtomicBool::new(false));
     let writing: Vec<_> =
-        (0..WRITERS).map(|number| write(&cluster.nodes[master], number, &stop)).collect();
+        (0..WRITERS).map(|number| spawn_writer(&cluster.nodes[master], number, &stop)).collect();
     let begun = Instant::now();
-    std::thread::sleep(NORMAL);
+    std::thread::sleep(BASELINE_TIME);
     let paused = Instant::now();
     cluster.nodes[still].signal(Signal::SIGSTOP);
-    an_answer_stays(&cluster.nodes[master]);
+    assert_result_is_stable(&cluster.nodes[master]);
     std::thread::sleep(PAUSE);
     let woken = Instant::now();
     cluster.nodes[still].signal(Signal::SIGCONT);
     std::thread::sleep(Duration::from_millis(500));
     stop.store(true, Ordering::Relaxed);
-    let answered: Vec<Answered> =
+    let answered: Vec<TimedCall> =
         writing.into_iter().flat_map(|one| one.join().expect("a writer")).collect();
     let longest = answered.iter().map(|one| one.took).max().expect("calls");
     assert!(longest < COMMIT_WAIT + SLACK, "a call took {longest:?}");
     assert!(answered.iter().all(|one| one.result["result_code"] == 0));
     let (_, before) = median(&answered, begun, paused);
-    let (count, during) = median(&answered, paused + SILENT, woken);
+    let (count, during) = median(&answered, paused + OFFLINE_AFTER, woken);
     println!("median {before:?}, {during:?} of {count} without the node; at most {longest:?}");
     // Others use the machine, too; but who waits for the node waits for all of that time.
     assert!(during < COMMIT_WAIT / 2, "half of them took {during:?}, {before:?} before");
-    for one in answered.iter().filter(|one| one.is_within(paused + SILENT, woken)) {
-        assert!(names(&one.result["result_nodes_pending"], node_id), "{}", one.result);
+    for one in answered.iter().filter(|one| one.is_within(paused + OFFLINE_AFTER, woken)) {
+        assert!(contains_node(&one.result["result_nodes_pending"], node_id), "{}", one.result);
     }
-    records_name_it(&cluster.nodes[master], &answered, node_id, paused..woken);
+    assert_records_list_node(&cluster.nodes[master], &answered, node_id, paused..woken);
     eventually("a call that awaits all three", || {
         let result = cluster.exec("config_set", json!({"path": "app/last", "value": "all"}));
         result["result_nodes_pending"].as_array().is_none_or(Vec::is_empty).then_some(())
@@ -114,17 +114,17 @@ fn nobody_waits_for_a_node_that_stands_still_and_every_record_names_it() {
 }
 
 /// Whether the node is among them; on a busy machine another one may lag, too.
-fn names(nodes: &Value, node: u64) -> bool {
+fn contains_node(nodes: &Value, node: u64) -> bool {
     nodes.as_array().is_some_and(|nodes| nodes.contains(&json!(node)))
 }
 
 /// What was waited for long enough is committed for whoever asks next.
-fn an_answer_stays(master: &TestNode) {
+fn assert_result_is_stable(master: &TestNode) {
     let (mut wire, login) = (master.connect(), master.admin());
     let change = json!(["config_set", {"params": {"path": "app/stays", "value": 1}}]);
-    let told = wire.call(&login, "job_exec", change).expect("a result");
-    let again = wire.call(&login, "job_result", json!([told["result_jobid"]])).expect("a result");
-    assert_eq!((&told["result_code"], &again), (&json!(0), &told));
+    let first = wire.call(&login, "job_exec", change).expect("a result");
+    let again = wire.call(&login, "job_result", json!([first["result_jobid"]])).expect("a result");
+    assert_eq!((&first["result_code"], &again), (&json!(0), &first));
 }
 
 /// The records of jobs, in their order.
@@ -142,21 +142,27 @@ fn records(node: &TestNode, ids: &[&Value]) -> Vec<Value> {
 /// Every record of that time names the node: as one that lags until it was silent for an election
 /// timeout, then as one that is offline.
 #[track_caller]
-fn records_name_it(master: &TestNode, answered: &[Answered], node: u64, time: Range<Instant>) {
-    let then = answered.iter().filter(|one| one.is_within(time.start, time.end - STAMPED));
-    let (late, early): (Vec<_>, Vec<_>) = then.partition(|one| one.begun > time.start + SILENT);
-    let of = |calls: &[&Answered]| {
+fn assert_records_list_node(
+    master: &TestNode,
+    answered: &[TimedCall],
+    node: u64,
+    time: Range<Instant>,
+) {
+    let then = answered.iter().filter(|one| one.is_within(time.start, time.end - RECORD_MARGIN));
+    let (late, early): (Vec<_>, Vec<_>) =
+        then.partition(|one| one.begun > time.start + OFFLINE_AFTER);
+    let records_for = |calls: &[&TimedCall]| {
         let ids: Vec<&Value> = calls.iter().map(|one| &one.result["result_jobid"]).collect();
         records(master, &ids)
     };
     let reason = |record: &Value| record["nodes"]["reasons"][node.to_string()].clone();
-    for record in of(&early) {
+    for record in records_for(&early) {
         // What was on its way as the node was paused may have reached it.
         let reason = reason(&record);
         assert!(reason.is_null() || reason == "lagging" || reason == "offline", "{record}");
     }
-    for record in of(&late) {
-        assert!(names(&record["nodes"]["pending"], node), "{record}");
+    for record in records_for(&late) {
+        assert!(contains_node(&record["nodes"]["pending"], node), "{record}");
         assert_eq!(reason(&record), "offline", "{record}");
     }
     println!("{} records while it fell silent, {} without it", early.len(), late.len());

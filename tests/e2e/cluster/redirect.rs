@@ -17,20 +17,20 @@ fn multicall(methods: &[&str]) -> Value {
 }
 
 #[track_caller]
-fn is_redirect(reply: &Reply, to: &str) {
+fn assert_redirect(reply: &Reply, to: &str) {
     assert_eq!((reply.status, reply.header("location")), (302, Some(to)), "{}", reply.text());
     assert!(reply.body.is_empty(), "{}", reply.text());
 }
 
 #[track_caller]
-fn is_answered_here(reply: &Reply) {
+fn assert_served_locally(reply: &Reply) {
     assert_eq!(reply.status, 200, "{}", reply.text());
     let applied = reply.header("tiebeam-applied").and_then(|value| value.parse::<u64>().ok());
     assert!(applied.is_some_and(|index| index > 0), "{:?}", reply.headers);
 }
 
 #[test]
-fn a_follower_points_to_the_master_and_answers_what_needs_no_state() {
+fn a_follower_redirects_to_the_master_and_serves_stateless_calls() {
     let cluster = TestCluster::start(3, &Options::default());
     let (master, follower) = (cluster.master(), follower(&cluster));
     let (master, follower) = (&cluster.nodes[master], &cluster.nodes[follower]);
@@ -41,27 +41,32 @@ fn a_follower_points_to_the_master_and_answers_what_needs_no_state() {
             _ => node_list(),
         };
         let to = format!("{}{path}", master.url);
-        is_redirect(&post(follower, &admin, path, &body), &to);
+        assert_redirect(&post(follower, &admin, path, &body), &to);
         // Who it is, is the master's to verify; that somebody says who, is not.
-        is_redirect(&post(follower, &Login::basic("admin", "wrong"), path, &body), &to);
+        assert_redirect(&post(follower, &Login::basic("admin", "wrong"), path, &body), &to);
         let nobody = post(follower, &Login::None, path, &body);
         assert_eq!((nobody.status, nobody.header("location")), (401, None), "{path}");
         assert_eq!(post(master, &admin, path, &body).status, 200, "{path}");
     }
     let root = format!("{}/", master.url);
     let login = request("user_login", json!(["admin", follower.password]));
-    is_redirect(&post(follower, &Login::None, "/", &login), &root);
+    assert_redirect(&post(follower, &Login::None, "/", &login), &root);
     let here = request("job_list", json!([]));
-    is_answered_here(&post(follower, &admin, "/", &here));
+    assert_served_locally(&post(follower, &admin, "/", &here));
     assert_eq!(post(follower, &Login::basic("admin", "wrong"), "/", &here).status, 401);
     for method in ["system.listMethods", "system.getCapabilities", "rpc.discover"] {
-        is_answered_here(&post(follower, &admin, "/", &request(method, json!([]))));
+        assert_served_locally(&post(follower, &admin, "/", &request(method, json!([]))));
     }
-    is_answered_here(&post(follower, &admin, "/", &request("job_desc", json!(["config_set"]))));
-    is_answered_here(&post(follower, &admin, "/", &json!([here, here])));
-    is_redirect(&post(follower, &admin, "/", &json!([here, node_list()])), &root);
-    is_answered_here(&post(follower, &admin, "/", &multicall(&["job_list", "rpc.discover"])));
-    is_redirect(&post(follower, &admin, "/", &multicall(&["job_list", "user_state"])), &root);
+    assert_served_locally(&post(
+        follower,
+        &admin,
+        "/",
+        &request("job_desc", json!(["config_set"])),
+    ));
+    assert_served_locally(&post(follower, &admin, "/", &json!([here, here])));
+    assert_redirect(&post(follower, &admin, "/", &json!([here, node_list()])), &root);
+    assert_served_locally(&post(follower, &admin, "/", &multicall(&["job_list", "rpc.discover"])));
+    assert_redirect(&post(follower, &admin, "/", &multicall(&["job_list", "user_state"])), &root);
 }
 
 fn probe(node: &TestNode, path: &str) -> (u16, String) {
@@ -97,11 +102,11 @@ fn every_node_knows_the_master_and_without_a_majority_there_is_none() {
     assert_eq!((refused.status, refused.header("retry-after")), (503, Some("1")));
     assert_eq!(probe(last, "/is_master"), (503, "false".to_owned()));
     eventually("nobody is called the master", || (probe(last, "/master").0 == 503).then_some(()));
-    is_answered_here(&post(last, &admin, "/", &request("job_list", json!([]))));
+    assert_served_locally(&post(last, &admin, "/", &request("job_list", json!([]))));
     assert_eq!(last.get(&Login::None, "/health/live").status, 200);
     assert_eq!(last.get(&Login::None, "/health/ready").status, 503);
     for at in (0..3).filter(|at| *at != master) {
-        cluster.nodes[at].begin();
+        cluster.nodes[at].start_without_wait();
     }
     cluster.nodes.iter_mut().for_each(TestNode::wait_ready);
     assert_eq!(

@@ -5,27 +5,27 @@ use std::fs::read_to_string;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
-use tiebeamd::local::ca::{self, Authority};
-use tiebeamd::local::certificate::{Summary, summaries_from_pem};
+use tiebeamd::local::ca::{self, CertificateAuthority};
+use tiebeamd::local::certificate::{CertSummary, summaries_from_pem};
 use tiebeamd::local::clock::wall_now as now;
 use tiebeamd::local::identity::Identity;
 use tiebeamd::local::secret::Secret;
 
 const DAY_US: i64 = 86_400 * 1_000_000;
 
-fn certificate(node: &TestNode) -> Summary {
+fn certificate(node: &TestNode) -> CertSummary {
     let pem = ca::read_certificate(&node.data, ca::NODE_CERTIFICATE).expect("it is there");
     summaries_from_pem(&pem).expect("a certificate").remove(0)
 }
 
 /// Gives a stopped node the certificate that it would have had if it had been issued days ago.
-fn age(cluster: &TestCluster, at: usize, days: i64) -> Summary {
+fn backdate(cluster: &TestCluster, at: usize, days: i64) -> CertSummary {
     let node = &cluster.nodes[at];
     let secret = |node: &TestNode, name: &str| {
         Secret::new(read_to_string(node.data.join("keys").join(name)).expect("a key"))
     };
     let authority = read_to_string(&node.ca_file).expect("the authority's certificate");
-    let authority = Authority::new(&authority, &secret(&cluster.nodes[0], "ca.key"));
+    let authority = CertificateAuthority::new(&authority, &secret(&cluster.nodes[0], "ca.key"));
     let identity = Identity::read(&node.data).expect("an identity");
     let key = ca::public_key(&secret(node, "node.key")).expect("a key");
     let hosts = [node.address.ip().to_string()];
@@ -43,10 +43,10 @@ fn certificates_are_renewed_at_two_thirds_of_their_life_and_after_it() {
         assert_eq!(node.terminate(), 0);
     }
     // Due, expired, and one that is good for long.
-    let old: Vec<Summary> =
-        [(0, 300), (1, 400), (2, 100)].map(|(at, d)| age(&cluster, at, d)).into();
+    let old: Vec<CertSummary> =
+        [(0, 300), (1, 400), (2, 100)].map(|(at, d)| backdate(&cluster, at, d)).into();
     assert!(old[1].not_after < now(), "{}", old[1].not_after);
-    cluster.nodes.iter_mut().for_each(TestNode::begin);
+    cluster.nodes.iter_mut().for_each(TestNode::start_without_wait);
     cluster.nodes.iter_mut().for_each(TestNode::wait_ready);
     for (at, old) in old.iter().enumerate().take(2) {
         let new = eventually("a new certificate", || {
@@ -65,11 +65,11 @@ fn certificates_are_renewed_at_two_thirds_of_their_life_and_after_it() {
         assert!(log.contains("certificate renewed"), "{log}");
     }
     assert_eq!(certificate(&cluster.nodes[2]), old[2], "it has time");
-    changes_are_applied(&cluster);
+    assert_changes_apply(&cluster);
 }
 
 #[track_caller]
-fn changes_are_applied(cluster: &TestCluster) {
+fn assert_changes_apply(cluster: &TestCluster) {
     let result = cluster.exec("config_set", json!({"path": "app/x", "value": 1}));
     assert_eq!(result["result_code"], 0, "{result}");
     assert!(result["result_warnings"].is_null(), "all three have applied it: {result}");
@@ -78,23 +78,23 @@ fn changes_are_applied(cluster: &TestCluster) {
 /// The key of the authority comes from whoever has it, for the master may not: here it led before
 /// it was given the key, and the others' certificates end.
 #[test]
-fn a_master_without_the_key_of_the_authority_gets_it_from_a_follower() {
+fn a_master_without_the_ca_key_fetches_it_from_a_follower() {
     let mut cluster = TestCluster::start(3, &Options::default());
     for node in &mut cluster.nodes {
         assert_eq!(node.terminate(), 0);
     }
-    let old = age(&cluster, 1, 300);
+    let old = backdate(&cluster, 1, 300);
     // Only the first node keeps the key, and never leads.
     for node in &cluster.nodes[1..] {
         let key = node.data.join("keys/ca.key");
         assert!(!key.exists() || std::fs::remove_file(&key).is_ok(), "{}", key.display());
     }
     for node in &mut cluster.nodes[1..] {
-        node.begin();
+        node.start_without_wait();
     }
     cluster.nodes[1..].iter_mut().for_each(TestNode::wait_ready);
     assert_ne!(cluster.master(), 0);
-    cluster.nodes[0].begin();
+    cluster.nodes[0].start_without_wait();
     cluster.nodes[0].wait_ready();
     let new = eventually("a new certificate", || {
         let new = certificate(&cluster.nodes[1]);
@@ -102,5 +102,5 @@ fn a_master_without_the_key_of_the_authority_gets_it_from_a_follower() {
     });
     assert_eq!(new.key_hash, old.key_hash);
     assert_ne!(cluster.master(), 0, "the one with the key does not lead");
-    changes_are_applied(&cluster);
+    assert_changes_apply(&cluster);
 }

@@ -6,7 +6,7 @@ use tiebeam_tests::Options;
 use tiebeam_tests::cluster::TestCluster;
 
 #[test]
-fn a_key_is_the_first_job_on_every_master() {
+fn a_request_id_returns_the_original_job_across_failovers() {
     let mut cluster = TestCluster::start(3, &Options::default());
     let admin = cluster.admin();
     let start = |cluster: &TestCluster, value: i64| {
@@ -34,7 +34,7 @@ fn a_key_is_the_first_job_on_every_master() {
 }
 
 #[test]
-fn a_master_that_is_stopped_in_order_hands_over_and_answers_who_waits() {
+fn graceful_shutdown_transfers_leadership_and_answers_waiting_calls() {
     let mut cluster = TestCluster::start(3, &Options::default());
     let (master, admin) = (cluster.master(), cluster.admin());
     let node = &cluster.nodes[master];

@@ -9,11 +9,11 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Login, Options, TestNode, run};
-use tiebeamd::local::keys::Keys;
+use tiebeamd::local::keys::NodeKeys;
 use tiebeamd::program::offline_state::OfflineState;
 
-fn newest(node: &TestNode) -> u32 {
-    Keys::load(&node.data).map_or(0, |keys| keys.cluster.newest())
+fn newest_key(node: &TestNode) -> u32 {
+    NodeKeys::load(&node.data).map_or(0, |keys| keys.cluster.newest_number())
 }
 
 fn set_secret(cluster: &TestCluster, name: &str) {
@@ -23,13 +23,13 @@ fn set_secret(cluster: &TestCluster, name: &str) {
 }
 
 /// The number of the key that seals `app/NAME` in a stopped node's State, and what it opens to.
-fn opened(data: &Path, name: &str) -> (u32, String) {
-    let state = OfflineState::read(data).expect("a folder").everything().expect("a State").state;
+fn decrypt_secret(data: &Path, name: &str) -> (u32, String) {
+    let state = OfflineState::read(data).expect("a folder").replay_all().expect("a State").state;
     let at = At::parse("app/s").expect("a path").child(name);
     let sealed = state.config.get(&at).expect("it is there").to_sealed_value();
     let sealed = tiebeam_core::tree::sealed_text(&sealed).expect("it is sealed").to_owned();
     let number = sealed.split('.').nth(1).and_then(|number| number.parse().ok());
-    let keys = Keys::load(data).unwrap_or_else(|error| panic!("{error}"));
+    let keys = NodeKeys::load(data).unwrap_or_else(|error| panic!("{error}"));
     let plain = keys.cluster.open(&sealed).unwrap_or_else(|error| panic!("{name}: {error}"));
     let plain: String = serde_json::from_slice(plain.expose()).expect("a text");
     (number.expect("a number"), plain)
@@ -47,7 +47,7 @@ fn status(node: &TestNode, login: &Login) -> u16 {
 }
 
 #[test]
-fn a_removed_node_leaves_a_new_key_behind() {
+fn removing_a_node_rotates_the_cluster_key() {
     let mut cluster = TestCluster::start(4, &Options::default());
     let schema = json!({"properties": {"before": {"secret": true}, "after": {"secret": true}}});
     cluster.output("config_schema_set", json!({"path": "app/s", "schema": schema}));
@@ -62,10 +62,10 @@ fn a_removed_node_leaves_a_new_key_behind() {
     let login_since = log_in(&cluster);
     let gone = cluster.nodes.remove(gone);
     eventually("those that run have the new key", || {
-        cluster.nodes[..2].iter().all(|node| newest(node) == 2).then_some(())
+        cluster.nodes[..2].iter().all(|node| newest_key(node) == 2).then_some(())
     });
-    assert_eq!(newest(&gone), 1, "it has no part in it");
-    assert_eq!(newest(&cluster.nodes[2]), 1, "it was away");
+    assert_eq!(newest_key(&gone), 1, "it has no part in it");
+    assert_eq!(newest_key(&cluster.nodes[2]), 1, "it was away");
     eventually("the new key is used", || {
         set_secret(&cluster, "after");
         (status(&cluster.nodes[cluster.master()], &old_login) == 401).then_some(())
@@ -74,21 +74,23 @@ fn a_removed_node_leaves_a_new_key_behind() {
     assert_eq!(status(&cluster.nodes[cluster.master()], &log_in(&cluster)), 200);
     set_secret(&cluster, "after");
     cluster.nodes[2].run();
-    eventually("who was away has fetched it", || (newest(&cluster.nodes[2]) == 2).then_some(()));
+    eventually("who was away has fetched it", || {
+        (newest_key(&cluster.nodes[2]) == 2).then_some(())
+    });
     // Its token was derived from the key that the removed node has.
     let text = join["token"].as_str().expect("a text").to_owned();
-    let place = TestNode::init(Options::default());
+    let new_node = TestNode::init(Options::default());
     let mut join = tiebeamd_command();
-    join.arg("join").arg("--data").arg(place.folder.join("new")).args(["--node-id", "19"]);
-    join.args(["--name", "n19", "--listen", &place.address.to_string(), "--token", "-"]);
+    join.arg("join").arg("--data").arg(new_node.folder.join("new")).args(["--node-id", "19"]);
+    join.args(["--name", "n19", "--listen", &new_node.address.to_string(), "--token", "-"]);
     let master = cluster.nodes[cluster.master()].address.to_string();
     let refused = run(join.args(["--master", &master]), &text);
     assert!(refused.code != 0 && refused.err.contains("the token is wrong"), "{}", refused.err);
-    consistency::same_index(&cluster.nodes).expect("they come to the same index");
+    consistency::wait_for_same_index(&cluster.nodes).expect("they come to the same index");
     for node in &mut cluster.nodes {
         assert_eq!(node.terminate(), 0);
         let data = &node.data;
-        assert_eq!(opened(data, "before"), (1, "secret of before".to_owned()));
-        assert_eq!(opened(data, "after"), (2, "secret of after".to_owned()));
+        assert_eq!(decrypt_secret(data, "before"), (1, "secret of before".to_owned()));
+        assert_eq!(decrypt_secret(data, "after"), (2, "secret of after".to_owned()));
     }
 }

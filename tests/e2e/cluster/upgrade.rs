@@ -8,7 +8,7 @@ use tiebeam_core::state::FEATURE_LEVEL;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
-use tiebeam_tests::program::{command_of, next_program};
+use tiebeam_tests::program::{daemon_command_for, next_program};
 use tiebeam_tests::{Options, TestNode, run};
 
 /// The level of the version under test.
@@ -36,13 +36,13 @@ fn set_old_name(cluster: &TestCluster, number: usize) -> i64 {
 
 /// What a stopped node held at an index.
 fn digest(program: &Path, node: &TestNode, index: u64) -> String {
-    let mut check = command_of(program);
+    let mut check = daemon_command_for(program);
     check.arg("check").arg("--data").arg(&node.data);
     run(check.args(["--digest", "--at", &index.to_string()]), "").ok()
 }
 
 #[track_caller]
-fn is_still_old(cluster: &TestCluster, number: usize) {
+fn assert_old_level(cluster: &TestCluster, number: usize) {
     assert_eq!((level(cluster), set_old_name(cluster, number)), (OLD, 0), "step {number}");
     let new = cluster.call(&cluster.admin(), "job_start", json!(["level_probe", {}]));
     let code = new.expect_err("there is no such job yet")["code"].clone();
@@ -59,19 +59,19 @@ fn the_level_rises_when_the_last_member_is_upgraded() {
     let next = next_program();
     let mut cluster = TestCluster::start(3, &Options::default());
     for at in 0..3 {
-        is_still_old(&cluster, 2 * at);
+        assert_old_level(&cluster, 2 * at);
         assert_eq!(cluster.nodes[at].terminate(), 0);
-        cluster.nodes[at].install(&next);
+        cluster.nodes[at].set_program(&next);
         if at == 2 {
             // The last one is away: it has not said yet what it supports.
             std::thread::sleep(Duration::from_secs(3));
         }
-        is_still_old(&cluster, 2 * at + 1);
+        assert_old_level(&cluster, 2 * at + 1);
         if at < 2 {
             cluster.nodes[at].run();
         }
     }
-    let before = consistency::same_index(&cluster.nodes[..2]).expect("two that run");
+    let before = consistency::wait_for_same_index(&cluster.nodes[..2]).expect("two that run");
     cluster.nodes[2].run();
     eventually("the level rises", || (level(&cluster) == NEXT).then_some(()));
     assert_ne!(set_old_name(&cluster, 9), 0, "a rule of the new level");
@@ -80,7 +80,7 @@ fn the_level_rises_when_the_last_member_is_upgraded() {
     eventually("every node has the new job", || {
         cluster.nodes.iter().all(lists_the_new_job).then_some(())
     });
-    let after = consistency::same_index(&cluster.nodes).expect("all run");
+    let after = consistency::wait_for_same_index(&cluster.nodes).expect("all run");
     for node in &mut cluster.nodes {
         assert_eq!(node.terminate(), 0);
     }
@@ -91,10 +91,10 @@ fn the_level_rises_when_the_last_member_is_upgraded() {
     }
     // There is no way back.
     let old = tiebeam_tests::program::tiebeamd_program();
-    let mut start = command_of(&old);
+    let mut start = daemon_command_for(&old);
     let ended = run(start.arg("run").arg("--data").arg(&cluster.nodes[0].data), "");
-    let said = format!("{}{}", ended.out, ended.err);
-    assert_ne!(ended.code, 0, "{said}");
+    let printed = format!("{}{}", ended.out, ended.err);
+    assert_ne!(ended.code, 0, "{printed}");
     let why = format!("the cluster has feature level {NEXT}; this version supports");
-    assert!(said.contains(&why), "{said}");
+    assert!(printed.contains(&why), "{printed}");
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use tiebeam_tests::TestNode;
 
 /// The bytes of an output, piece by piece.
-fn bytes(node: &TestNode, job: &Value) -> Vec<u8> {
+fn fetch_output(node: &TestNode, job: &Value) -> Vec<u8> {
     use base64::Engine;
     let (mut all, mut from) = (Vec::new(), json!(0));
     while !from.is_null() {
@@ -21,7 +21,7 @@ fn bytes(node: &TestNode, job: &Value) -> Vec<u8> {
 }
 
 #[test]
-fn bytes_that_are_no_text_are_kept() {
+fn binary_output_is_preserved() {
     let node = start();
     let long = [b"\xff".repeat(3 << 20), b"end".to_vec()].concat();
     for (printf, expected) in [
@@ -33,12 +33,12 @@ fn bytes_that_are_no_text_are_kept() {
         let mut params = script(printf);
         params["output_bytes_max"] = json!(8 << 20);
         let (result, _) = sh(&node, params);
-        assert!(bytes(&node, &result["result_jobid"]) == expected, "{printf}: {result}");
+        assert!(fetch_output(&node, &result["result_jobid"]) == expected, "{printf}: {result}");
     }
 }
 
 #[test]
-fn an_environment_of_numbers_and_arguments_of_lines_arrive() {
+fn non_string_env_values_and_multiline_arguments_are_passed() {
     let node = start();
     let params = json!({
         "argv": ["/bin/sh", "-c", "printf '%s|' \"$1\" $PORT $DEBUG $MODE", "sh", "two\nlines\t!"],
@@ -49,7 +49,7 @@ fn an_environment_of_numbers_and_arguments_of_lines_arrive() {
 }
 
 #[test]
-fn a_script_that_windows_saved_is_told_from_one_that_is_missing() {
+fn crlf_scripts_and_missing_interpreters_get_distinct_errors() {
     use tiebeam_tests::Options;
     let folder = std::env::temp_dir().join(format!("tiebeam-scripts-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a new folder");
@@ -73,9 +73,9 @@ fn a_script_that_windows_saved_is_told_from_one_that_is_missing() {
             std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).expect("it is ours");
         }
         let (result, of_node) = sh(&node, json!({"argv": [path]}));
-        let said = result["result_desc"].as_str().unwrap_or_default();
+        let message = result["result_desc"].as_str().unwrap_or_default();
         assert_eq!(of_node["output"], if word.is_empty() { "hi\n" } else { "" }, "{result}");
-        assert!(said.contains(word), "{name}: {result}");
+        assert!(message.contains(word), "{name}: {result}");
     }
     std::fs::remove_dir_all(&folder).expect("the test's own folder");
 }

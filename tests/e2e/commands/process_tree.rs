@@ -5,10 +5,10 @@ use tiebeam_testkit::eventually;
 
 /// Says `ready` and waits, with children that left its session: one that takes no notice of
 /// SIGTERM, and one whose parent has gone. Six processes.
-pub const FAMILY: &str = "setsid sh -c 'trap \"\" TERM; sleep 600; sleep 600' & \
+pub const TREE_SCRIPT: &str = "setsid sh -c 'trap \"\" TERM; sleep 600; sleep 600' & \
     (setsid sh -c 'sleep 600; sleep 600' &); echo ready; sleep 600; sleep 600";
-/// The processes of [`FAMILY`].
-pub const FAMILY_SIZE: usize = 6;
+/// The processes of [`TREE_SCRIPT`].
+pub const TREE_SIZE: usize = 6;
 
 /// The variable by which the processes of one command are known: children inherit it.
 const MARK: &str = "TIEBEAM_TEST_MARK";
@@ -17,13 +17,13 @@ const MARK: &str = "TIEBEAM_TEST_MARK";
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// A mark that no other command has.
-pub struct Mark(String);
+pub struct ProcessTag(String);
 
-impl Mark {
+impl ProcessTag {
     /// A new one.
-    pub fn new() -> Mark {
+    pub fn new() -> ProcessTag {
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        Mark(format!("{}-{count}", std::process::id()))
+        ProcessTag(format!("{}-{count}", std::process::id()))
     }
 
     /// The `env` of `command_run`.

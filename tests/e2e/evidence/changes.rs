@@ -1,6 +1,6 @@
 //! What can be done to a copy of a folder `jobs`.
 
-use crate::full::incidents::Seed;
+use crate::full::incidents::IncidentRng;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ const CHAIN: &str = "chain.jsonl";
 const PROOF: &str = "proof.jsonl";
 
 /// What is done, whether it is harmless, and how it is done.
-type Change = (&'static str, bool, fn(&mut Folder, &mut Seed));
+type Change = (&'static str, bool, fn(&mut JobsDirCopy, &mut IncidentRng));
 
 pub const CHANGES: [Change; 28] = [
     ("a record is erased whole, and its addendum stays", false, |folder, seed| {
@@ -20,10 +20,10 @@ pub const CHANGES: [Change; 28] = [
         });
     }),
     ("a value of a record is edited", false, |folder, seed| {
-        folder.edit(&folder.job(seed), |file| spoil(&mut file.record, seed));
+        folder.edit(&folder.random_job(seed), |file| corrupt(&mut file.record, seed));
     }),
     ("a member of a record is removed", false, |folder, seed| {
-        folder.edit(&folder.job(seed), |file| {
+        folder.edit(&folder.random_job(seed), |file| {
             let members = file.record.as_object_mut().expect("a map");
             let name = seed.one_of(&members.keys().cloned().collect::<Vec<_>>());
             members.remove(&name);
@@ -31,47 +31,47 @@ pub const CHANGES: [Change; 28] = [
     }),
     ("a member is added, or is there twice", false, |folder, seed| {
         let line = seed.one_of(&["approved: true\n", "user: mallory\n"]);
-        folder.text(&folder.job(seed)).insert_str(0, line);
+        folder.text(&folder.random_job(seed)).insert_str(0, line);
     }),
     ("an output is forged", false, |folder, seed| {
         let member = seed.one_of(&["output", "salt", "output_bytes"]);
         let path = seed.one_of(&folder.files_with(" salt: "));
-        folder.forge(&path, |record| spoil(&mut record["commands"][0][member], seed));
+        folder.forge(&path, |record| corrupt(&mut record["commands"][0][member], seed));
     }),
     ("an addendum is edited", false, |folder, seed| {
         let path = seed.one_of(&folder.files_with("\naddenda:"));
-        folder.edit(&path, |file| spoil(&mut file.addenda[0], seed));
+        folder.edit(&path, |file| corrupt(&mut file.addenda[0], seed));
     }),
     ("a record is forged", false, |folder, seed| {
-        folder.forge(&folder.job(seed), |record| spoil(record, seed));
+        folder.forge(&folder.random_job(seed), |record| corrupt(record, seed));
     }),
     ("a record is forged with its digest", false, |folder, seed| {
-        let path = folder.job(seed);
+        let path = folder.random_job(seed);
         let digest = |file: JobFile| proof::digest(&canonical::to_vec(&file.record));
         let old = digest(folder.parsed(&path));
         folder.forge(&path, |record| record["user"] = json!("mallory"));
         folder.replace(&chain::to_text(&old), &chain::to_text(&digest(folder.parsed(&path))));
     }),
     ("a record is forged, and the second chain begins behind it", false, |folder, seed| {
-        let path = folder.job(seed);
+        let path = folder.random_job(seed);
         let index = folder.index(&path);
         folder.forge(&path, |record| drop(record.as_object_mut().expect("a map").remove("log")));
         folder.remove_jobs(|other| other < index);
         folder.keep_lines(&[PROOF], |other| other > index);
     }),
     ("two files are swapped", false, |folder, seed| {
-        let one = folder.job(seed);
+        let one = folder.random_job(seed);
         let text = folder.0.remove(&one).expect("a file");
-        let other = std::mem::replace(folder.text(&folder.job(seed)), text);
+        let other = std::mem::replace(folder.text(&folder.random_job(seed)), text);
         folder.0.insert(one, other);
     }),
     ("a job is invented", false, |folder, seed| {
-        let (path, mut other) = (folder.job(seed), folder.clone());
+        let (path, mut other) = (folder.random_job(seed), folder.clone());
         other.forge(&path, |record| record["job"] = json!("11.9999"));
         folder.0.insert(path.with_file_name("11.9999.yaml"), other.0[&path].clone());
     }),
     ("a file is cut short", false, |folder, seed| {
-        let text = folder.text(&folder.job(seed));
+        let text = folder.text(&folder.random_job(seed));
         text.truncate(text.floor_char_boundary(seed.below(text.len() - 2)));
     }),
     ("a hash in a line is edited", false, |folder, seed| {
@@ -97,12 +97,12 @@ pub const CHANGES: [Change; 28] = [
         folder.edit_lines(seed, |lines, at| lines.insert(at, text.to_owned()));
     }),
     ("the end of one chain is cut off", false, |folder, seed| {
-        let end = folder.index(&folder.job(seed)) + 1;
+        let end = folder.index(&folder.random_job(seed)) + 1;
         folder.remove_jobs(|index| index >= end);
         folder.keep_lines(&[seed.one_of(&[CHAIN, PROOF])], |index| index < end);
     }),
     ("the end of everything is cut off", false, |folder, seed| {
-        let end = folder.index(&folder.job(seed)) + 1;
+        let end = folder.index(&folder.random_job(seed)) + 1;
         folder.remove_jobs(|index| index >= end);
         folder.keep_lines(&[CHAIN, PROOF], |index| index < end);
     }),
@@ -111,27 +111,27 @@ pub const CHANGES: [Change; 28] = [
         folder.0.retain(|path, _| !path.ends_with(name));
     }),
     ("the file of a job is removed", false, |folder, seed| {
-        drop(folder.0.remove(&folder.job(seed)))
+        drop(folder.0.remove(&folder.random_job(seed)))
     }),
     ("the files of the oldest jobs are pruned", true, |folder, seed| {
-        let last = folder.index(&folder.job(seed));
+        let last = folder.index(&folder.random_job(seed));
         folder.remove_jobs(|index| index <= last);
         folder.set_bound("files_from", last + 1);
     }),
     ("a record is erased whole", true, |folder, seed| {
-        folder.edit(&folder.job(seed), |file| {
+        folder.edit(&folder.random_job(seed), |file| {
             file.record = json!({"job": file.record["job"], "erased_by": "11.9999"});
             file.addenda.clear();
         });
     }),
     ("the oldest records are given up", true, |folder, seed| {
-        let last = folder.index(&folder.job(seed));
+        let last = folder.index(&folder.random_job(seed));
         folder.remove_jobs(|index| index <= last);
         folder.keep_lines(&[CHAIN, PROOF], |index| index > last);
     }),
     ("a file is spelt in another way", true, |folder, seed| {
         let other = seed.one_of(&["\n# a comment\nuser: ", "\n\nuser:   ", "\n\"user\": "]);
-        let text = folder.text(&folder.job(seed));
+        let text = folder.text(&folder.random_job(seed));
         *text = text.replacen("\nuser: ", other, 1);
     }),
     ("a file is older than its addendum", true, |folder, seed| {
@@ -159,15 +159,15 @@ fn erase(part: &mut Value, names: [&str; 3]) {
 }
 
 /// Changes one value somewhere in this one.
-fn spoil(value: &mut Value, seed: &mut Seed) {
+fn corrupt(value: &mut Value, seed: &mut IncidentRng) {
     match value {
         Value::Object(map) if !map.is_empty() => {
             let at = seed.below(map.len());
-            spoil(map.values_mut().nth(at).expect("a member"), seed);
+            corrupt(map.values_mut().nth(at).expect("a member"), seed);
         }
         Value::Array(items) if !items.is_empty() => {
             let at = seed.below(items.len());
-            spoil(&mut items[at], seed);
+            corrupt(&mut items[at], seed);
         }
         Value::String(text) => text.push(seed.one_of(&['x', ' ', '\n'])),
         other => *other = json!(other.to_string()),
@@ -176,11 +176,11 @@ fn spoil(value: &mut Value, seed: &mut Seed) {
 
 /// The texts of all files, by their paths below `jobs`.
 #[derive(Clone, PartialEq)]
-pub struct Folder(BTreeMap<PathBuf, String>);
+pub struct JobsDirCopy(BTreeMap<PathBuf, String>);
 
-impl Folder {
+impl JobsDirCopy {
     /// Leaves out files that go meanwhile.
-    pub fn read(jobs: &Path) -> Folder {
+    pub fn read(jobs: &Path) -> JobsDirCopy {
         let (mut files, mut paths) = (BTreeMap::new(), vec![jobs.to_owned()]);
         while let Some(path) = paths.pop() {
             if let Ok(entries) = std::fs::read_dir(&path) {
@@ -189,7 +189,7 @@ impl Folder {
                 files.insert(path.strip_prefix(jobs).expect("it is below").to_owned(), text);
             }
         }
-        Folder(files)
+        JobsDirCopy(files)
     }
 
     pub fn write(&self, to: &Path) -> PathBuf {
@@ -222,7 +222,7 @@ impl Folder {
     }
 
     /// Whether the bounds demand every job file that is there.
-    pub fn is_settled(&self) -> bool {
+    pub fn has_current_bounds(&self) -> bool {
         let newest = self.files_with("").iter().map(|path| self.index(path)).max();
         self.bounds()["files_to"].as_u64() >= newest
     }
@@ -238,7 +238,7 @@ impl Folder {
         self.0.insert(jobfile::bounds::NAME.into(), bounds.to_string());
     }
 
-    fn job(&self, seed: &mut Seed) -> PathBuf {
+    fn random_job(&self, seed: &mut IncidentRng) -> PathBuf {
         seed.one_of(&self.files_with(""))
     }
 
@@ -285,7 +285,7 @@ impl Folder {
     /// Changes the longest file of one chain at a line between two others; gives the file's name.
     fn edit_lines(
         &mut self,
-        seed: &mut Seed,
+        seed: &mut IncidentRng,
         change: impl FnOnce(&mut Vec<String>, usize),
     ) -> &'static str {
         let name = seed.one_of(&[CHAIN, PROOF]);

@@ -5,7 +5,7 @@
 mod plant;
 pub(crate) mod search;
 
-use plant::Planted;
+use plant::PlantedSecrets;
 use search::Haystack;
 use serde_json::{Value, json};
 use tiebeam_tests::{Login, Options, TestNode, Wire};
@@ -13,7 +13,7 @@ use tiebeam_tests::{Login, Options, TestNode, Wire};
 /// A text of the reason of a job: kept in the record by contract, and nowhere else.
 const REASON: &str = "canary-reason-6d1e77";
 
-fn node() -> TestNode {
+fn start_node() -> TestNode {
     let options = Options::default()
         .set("log.level", "debug")
         .set("exec.enabled", "true")
@@ -59,8 +59,8 @@ fn records(wire: &mut Wire, login: &Login) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn no_secret_is_left_anywhere() {
-    let mut node = node();
-    let planted = Planted::plant(&node);
+    let mut node = start_node();
+    let planted = PlantedSecrets::plant(&node);
     let login = node.admin();
     let mut wire = node.connect();
 
@@ -72,7 +72,7 @@ fn no_secret_is_left_anywhere() {
     }
     hay.add_log(&node);
     // By contract the reason is in records alone.
-    hay.holds_none(&[("reason", REASON.to_owned())]);
+    hay.assert_absent(&[("reason", REASON.to_owned())]);
 
     for (name, answer) in records(&mut wire, &login) {
         hay.add(&name, answer);
@@ -93,8 +93,8 @@ fn no_secret_is_left_anywhere() {
     // It is in the data folder; what tells of the node is made for strangers to read.
     node.output("debug_collect", json!({}));
     hay.add_folder(&node.data);
-    hay.holds_none(&planted.secrets);
-    assert!(hay.finds("n11/health.json"), "the archive is unfolded");
+    hay.assert_absent(&planted.secrets);
+    assert!(hay.contains("n11/health.json"), "the archive is unfolded");
 
     // Again after a clean end, when everything is on disk, and after the offline check.
     assert_eq!(node.terminate(), 0);
@@ -104,14 +104,14 @@ fn no_secret_is_left_anywhere() {
     hay.add("check", format!("{}{}", checked.out, checked.err).into_bytes());
     hay.add_log(&node);
     hay.add_folder(&node.data);
-    hay.holds_none(&planted.secrets);
-    assert!(hay.finds(REASON), "the search finds what is there");
-    assert!(hay.finds("canary_user"), "the search finds what is there");
+    hay.assert_absent(&planted.secrets);
+    assert!(hay.contains(REASON), "the search finds what is there");
+    assert!(hay.contains("canary_user"), "the search finds what is there");
 }
 
 #[test]
 fn secrets_are_in_no_arguments_and_no_environment() {
-    let node = node();
+    let node = start_node();
     let (login, stdin) = (node.admin(), "canary-stdin-of-a-process-11");
     let params = json!({"argv": ["/bin/sleep", "20"], "stdin": stdin, "timeout_s": 30,
                         "env": {"CANARY": "canary-env-of-a-process-12"}});

@@ -1,6 +1,6 @@
 //! The security table of HTTP: every door × every person.
 
-use super::principals::{Crowd, Rank};
+use super::principals::{AccessLevel, PrincipalFixture};
 use serde_json::json;
 use std::fmt::Write;
 use tiebeam_tests::raw_connection::RawEndpoint;
@@ -11,77 +11,77 @@ use tiebeam_tests::{Login, Options, TestNode};
 struct HttpEndpoint {
     method: &'static str,
     path: &'static str,
-    status: fn(Rank) -> u16,
+    status: fn(AccessLevel) -> u16,
 }
 
 /// Only with a good login; 200 then.
-fn login(rank: Rank) -> u16 {
+fn login_status(rank: AccessLevel) -> u16 {
     match rank {
-        Rank::NoLogin | Rank::BadLogin => 401,
-        Rank::Stranger => 403,
+        AccessLevel::NoLogin | AccessLevel::BadLogin => 401,
+        AccessLevel::Stranger => 403,
         _ => 200,
     }
 }
 
-/// As [`login`], but what is asked for is a WebSocket.
-fn no_upgrade(rank: Rank) -> u16 {
-    match login(rank) {
+/// As [`login_status`], but what is asked for is a WebSocket.
+fn no_upgrade(rank: AccessLevel) -> u16 {
+    match login_status(rank) {
         200 => 400,
         status => status,
     }
 }
 
 /// For administrators and monitors.
-fn monitoring(rank: Rank) -> u16 {
+fn monitor_status(rank: AccessLevel) -> u16 {
     match rank {
-        Rank::Plain | Rank::Auditor => 403,
-        rank => login(rank),
+        AccessLevel::Plain | AccessLevel::Auditor => 403,
+        rank => login_status(rank),
     }
 }
 
 /// Whoever is let through learns that there is no such device or job.
-const fn missing(status: u16) -> u16 {
+const fn or_not_found(status: u16) -> u16 {
     if status == 200 { 404 } else { status }
 }
 
 /// An act on a device that does not exist.
-fn acting(rank: Rank) -> u16 {
-    if rank == Rank::Monitor { 403 } else { looking(rank) }
+fn act_status(rank: AccessLevel) -> u16 {
+    if rank == AccessLevel::Monitor { 403 } else { probe_status(rank) }
 }
 
 /// A look at a device that does not exist.
-fn looking(rank: Rank) -> u16 {
-    missing(monitoring(rank))
+fn probe_status(rank: AccessLevel) -> u16 {
+    or_not_found(monitor_status(rank))
 }
 
 const ENDPOINTS: [HttpEndpoint; 34] = [
-    HttpEndpoint { method: "POST", path: "/", status: login },
-    HttpEndpoint { method: "POST", path: "/rpc2", status: login },
-    HttpEndpoint { method: "POST", path: "/RPC2", status: login },
-    HttpEndpoint { method: "POST", path: "/rpc", status: login },
-    HttpEndpoint { method: "POST", path: "/rest", status: login },
-    HttpEndpoint { method: "GET", path: "/metrics", status: monitoring },
-    HttpEndpoint { method: "GET", path: "/api/v1/status", status: monitoring },
-    HttpEndpoint { method: "GET", path: "/api/v1/group-list", status: monitoring },
-    HttpEndpoint { method: "GET", path: "/api/v1/openapi.json", status: login },
+    HttpEndpoint { method: "POST", path: "/", status: login_status },
+    HttpEndpoint { method: "POST", path: "/rpc2", status: login_status },
+    HttpEndpoint { method: "POST", path: "/RPC2", status: login_status },
+    HttpEndpoint { method: "POST", path: "/rpc", status: login_status },
+    HttpEndpoint { method: "POST", path: "/rest", status: login_status },
+    HttpEndpoint { method: "GET", path: "/metrics", status: monitor_status },
+    HttpEndpoint { method: "GET", path: "/api/v1/status", status: monitor_status },
+    HttpEndpoint { method: "GET", path: "/api/v1/group-list", status: monitor_status },
+    HttpEndpoint { method: "GET", path: "/api/v1/openapi.json", status: login_status },
     HttpEndpoint { method: "POST", path: "/api/v1/status", status: |_| 405 },
     HttpEndpoint {
         method: "POST",
         path: "/api/v1/jobs?tc_worker_id=a&task_name=ping",
-        status: looking,
+        status: probe_status,
     },
     HttpEndpoint {
         method: "POST",
         path: "/api/v1/jobs?tc_worker_id=a&task_name=ipmi_on",
-        status: acting,
+        status: act_status,
     },
-    HttpEndpoint { method: "POST", path: "/api/v1/reboot?h=a", status: acting },
-    HttpEndpoint { method: "POST", path: "/api/v2/reboot?h=a", status: acting },
-    HttpEndpoint { method: "POST", path: "/api/v1/advice?h=a&rule=b", status: looking },
+    HttpEndpoint { method: "POST", path: "/api/v1/reboot?h=a", status: act_status },
+    HttpEndpoint { method: "POST", path: "/api/v2/reboot?h=a", status: act_status },
+    HttpEndpoint { method: "POST", path: "/api/v1/advice?h=a&rule=b", status: probe_status },
     HttpEndpoint {
         method: "DELETE",
         path: "/api/v1/jobs/11.9999",
-        status: |rank| missing(login(rank)),
+        status: |rank| or_not_found(login_status(rank)),
     },
     HttpEndpoint { method: "GET", path: "/api/v1/reboot?h=a", status: |_| 405 },
     HttpEndpoint { method: "GET", path: "/master", status: |_| 200 },
@@ -105,8 +105,8 @@ const ENDPOINTS: [HttpEndpoint; 34] = [
 ];
 
 #[test]
-fn every_http_endpoint_for_every_principal() {
-    let crowd = Crowd::gather(TestNode::start(Options::default()));
+fn http_endpoints_enforce_access_for_every_principal() {
+    let crowd = PrincipalFixture::new(TestNode::start(Options::default()));
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "job_list"}).to_string();
     let mut wrong = Vec::new();
     for person in &crowd.people {
@@ -129,12 +129,12 @@ fn every_http_endpoint_for_every_principal() {
         println!("{line}");
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    peers_only(&crowd.node);
+    assert_peers_only(&crowd.node);
 }
 
 /// The protocol of the members is for members: without a certificate, and with a user's, the
 /// connection ends before anything is answered.
-fn peers_only(node: &TestNode) {
+fn assert_peers_only(node: &TestNode) {
     let (chain, key) = super::principals::user_certificate(node, "u_exausers");
     for own in [None, Some(Certificate { chain: &chain, key: &key })] {
         let endpoint =

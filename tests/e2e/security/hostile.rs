@@ -15,7 +15,7 @@ use tiebeam_tests::{Login, Options, Reply, TestNode};
 const FORGED: &str = "FORGED";
 
 /// Texts where a name, a path or a line belongs.
-const POISON: [&str; 12] = [
+const PAYLOADS: [&str; 12] = [
     "../../../../etc/shadow",
     "a\0b",
     "ok\nFORGED 2026-11-20T00:00:00Z ERROR all is lost",
@@ -30,7 +30,7 @@ const POISON: [&str; 12] = [
     "'\"`\\",
 ];
 
-fn node() -> TestNode {
+fn start_node() -> TestNode {
     TestNode::start(Options::default().set("log.level", "debug"))
 }
 
@@ -39,8 +39,8 @@ fn endpoint(node: &TestNode) -> RawEndpoint {
 }
 
 /// The node is the same process and answers; every line of its log is one that it wrote.
-fn is_well(node: &mut TestNode) {
-    assert_eq!(node.ended(), None, "the node is up");
+fn assert_healthy(node: &mut TestNode) {
+    assert_eq!(node.exit_code(), None, "the node is up");
     let state = node.call(&node.admin(), "user_state", json!([])).expect("it answers");
     assert_eq!(state["user"], "admin");
     let log = std::fs::read(node.log_file()).expect("its log");
@@ -82,7 +82,7 @@ fn nested_xml(depth: usize) -> Vec<u8> {
     xml(&format!("<param>{open}{close}</param>"))
 }
 
-fn entities() -> Vec<u8> {
+fn xml_entity_bomb() -> Vec<u8> {
     let mut text =
         String::from("<?xml version=\"1.0\"?><!DOCTYPE lolz [<!ENTITY a \"aaaaaaaaaa\">");
     for (this, next) in "abcdefgh".chars().zip("bcdefghi".chars()) {
@@ -99,8 +99,8 @@ fn multicall(calls: usize) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_too_much_or_too_deep_is_refused_by_code() {
-    let mut node = node();
+fn oversized_or_deeply_nested_requests_get_an_error_code() {
+    let mut node = start_node();
     let batch = json!(vec![json!(1); 100_000]).to_string().into_bytes();
     let calls = json!({"jsonrpc": "2.0", "method": "system.multicall", "id": 1,
                        "params": [vec![json!({"methodName": "job_list"}); 30_000]]});
@@ -114,7 +114,7 @@ fn what_is_too_much_or_too_deep_is_refused_by_code() {
         ("JSON objects open only", b"{\"a\":".repeat(100_000), -32700),
         ("XML nested 10^4", nested_xml(10_000), -32700),
         ("XML tags open only", b"<a>".repeat(100_000), -32600),
-        ("entities", entities(), -32700),
+        ("entities", xml_entity_bomb(), -32700),
         ("an external entity", external.into_bytes(), -32700),
         ("an unknown entity", xml("<param><value>&nothing;</value></param>"), -32700),
         ("a batch of 10^5", batch, -32009),
@@ -135,12 +135,12 @@ fn what_is_too_much_or_too_deep_is_refused_by_code() {
             assert!(!text.contains("-32603"), "{name} {path}: {text}");
         }
     }
-    is_well(&mut node);
+    assert_healthy(&mut node);
 }
 
 #[test]
-fn a_body_over_the_limit_is_413_and_nobody_is_asked_twice() {
-    let mut node = node();
+fn oversized_body_gets_413_or_401_if_unauthenticated() {
+    let mut node = start_node();
     for size in [(1 << 20) + 1, 3 << 20, 16 << 20] {
         let mut wire = node.connect();
         let answered = wire.request("POST", "/", &node.admin(), &[], &vec![b' '; size]);
@@ -170,12 +170,12 @@ fn a_body_over_the_limit_is_413_and_nobody_is_asked_twice() {
     let mut wire = node.connect();
     let reply = wire.request("POST", "/", &Login::None, &[], login.as_bytes());
     assert_eq!(reply.expect("an answer").status, 401, "a login has at most 4 KiB");
-    is_well(&mut node);
+    assert_healthy(&mut node);
 }
 
 #[test]
-fn plain_http_foreign_origins_and_foreign_hosts_are_turned_away() {
-    let mut node = node();
+fn plain_http_foreign_origins_and_foreign_hosts_are_rejected() {
+    let mut node = start_node();
     let mut tcp = endpoint(&node).tcp().expect("a connection");
     tcp.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").expect("it is open");
     let mut hint = String::new();
@@ -219,12 +219,12 @@ fn plain_http_foreign_origins_and_foreign_hosts_are_turned_away() {
     let reply = reply.expect("an answer");
     assert_eq!(reply.status, 401);
     assert!(!reply.header("www-authenticate").unwrap_or_default().contains("Basic"));
-    is_well(&mut node);
+    assert_healthy(&mut node);
 }
 
 #[test]
-fn broken_heads_and_logins_are_refused() {
-    let mut node = node();
+fn malformed_headers_and_credentials_are_rejected() {
+    let mut node = start_node();
     let heads: [&[u8]; 8] = [
         b"GET /\0 HTTP/1.1\r\nHost: n11\r\n\r\n",
         b"POST / HTTP/1.1\r\nHost: n11\r\nContent-Length: -1\r\n\r\n",
@@ -266,16 +266,16 @@ fn broken_heads_and_logins_are_refused() {
     for value in values {
         let headers = [("Authorization", value)];
         let reply = endpoint(&node)
-            .entered_from(super::principals::new_network())
+            .with_source(super::principals::new_network())
             .open()
             .and_then(|mut wire| wire.request("POST", "/", &Login::None, &headers, b"{}"));
         assert_eq!(reply.expect("an answer").status, 401, "{value:?}");
     }
-    for user in POISON.iter().chain(&["", "root:", "ADMIN", "admin "]) {
+    for user in PAYLOADS.iter().chain(&["", "root:", "ADMIN", "admin "]) {
         let login = Login::basic(user, &node.password);
-        let wire = endpoint(&node).entered_from(super::principals::new_network()).open();
+        let wire = endpoint(&node).with_source(super::principals::new_network()).open();
         let reply = wire.and_then(|mut wire| wire.request("POST", "/", &login, &[], b"{}"));
         assert_eq!(reply.expect("an answer").status, 401, "{user:?}");
     }
-    is_well(&mut node);
+    assert_healthy(&mut node);
 }

@@ -14,47 +14,47 @@ use tiebeam_tests::{Login, Options, TestNode};
 /// asserted is four times as long.
 const REFUSED_WITHIN: Duration = Duration::from_secs(8);
 /// The slow-down of the fourth failure in a row, less what a clock may differ.
-const SLOWED: Duration = Duration::from_millis(1700);
+const THROTTLE_DELAY_MIN: Duration = Duration::from_millis(1700);
 
 fn endpoint(node: &TestNode) -> RawEndpoint {
     RawEndpoint::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
 }
 
 /// The status of a call with this login from this address, and how long it took.
-fn knock(endpoint: &RawEndpoint, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
-    let mut wire = endpoint.entered_from(source).open().expect("a connection");
+fn try_login(endpoint: &RawEndpoint, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
+    let mut wire = endpoint.with_source(source).open().expect("a connection");
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_state"}).to_string();
     let began = Instant::now();
     let reply = wire.request("POST", "/", login, &[], body.as_bytes()).expect("an answer");
     (reply.status, began.elapsed())
 }
 
-/// As [`knock`], from networks that were not used before, and again while too many logins wait to
+/// As [`try_login`], from networks that were not used before, and again while too many logins wait to
 /// be verified: that is 503 and says nothing about this one.
-fn knock_until_heard(endpoint: &RawEndpoint, login: &Login) -> (u16, Duration) {
+fn try_login_with_retry(endpoint: &RawEndpoint, login: &Login) -> (u16, Duration) {
     let began = Instant::now();
     loop {
-        let (status, _) = knock(endpoint, new_network(), login);
+        let (status, _) = try_login(endpoint, new_network(), login);
         if status != 503 || began.elapsed() > REFUSED_WITHIN {
             return (status, began.elapsed());
         }
     }
 }
 
-fn is_in(node: &TestNode, login: &Login) -> bool {
-    knock(&endpoint(node), new_network(), login).0 == 200
+fn can_log_in(node: &TestNode, login: &Login) -> bool {
+    try_login(&endpoint(node), new_network(), login).0 == 200
 }
 
 /// The audit records that `admin` is shown: their words and users.
-pub(super) fn audits(node: &TestNode) -> Vec<(String, String)> {
+pub(super) fn list_audit_records(node: &TestNode) -> Vec<(String, String)> {
     let (mut found, mut cursor) = (Vec::new(), Value::Null);
     loop {
         let filter = json!([{"limit": 200, "cursor": cursor}]);
         let page = node.call(&node.admin(), "job_history", filter).expect("a page");
         for record in page["records"].as_array().expect("records") {
-            if let Some(word) = record["audit"].as_str() {
+            if let Some(kind) = record["audit"].as_str() {
                 let user = record["user"].as_str().unwrap_or_default();
-                found.push((word.to_owned(), user.to_owned()));
+                found.push((kind.to_owned(), user.to_owned()));
             }
         }
         cursor = page["cursor"].clone();
@@ -66,7 +66,7 @@ pub(super) fn audits(node: &TestNode) -> Vec<(String, String)> {
 
 /// Failed logins of a user from one address, as the history of the stopped node has them: there
 /// are few records, 10 s apart, and nobody is left out.
-fn check_collected(node: &TestNode, user: &str, source: Ipv4Addr, failures: u64) {
+fn assert_failures_aggregated(node: &TestNode, user: &str, source: Ipv4Addr, failures: u64) {
     let source = source.to_string();
     let records: Vec<Value> = audit_records(&node.data)
         .into_iter()
@@ -94,25 +94,25 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
     let (wrong, guesser) = (Login::basic("admin", "a-guess-that-is-wrong"), new_network());
     let slow: Vec<Duration> = (0..4)
         .map(|_| {
-            let (status, took) = knock(&endpoint, guesser, &wrong);
+            let (status, took) = try_login(&endpoint, guesser, &wrong);
             assert_eq!(status, 401);
             assert!(took < REFUSED_WITHIN, "{took:?}");
             took
         })
         .collect();
-    assert!(slow[3] >= SLOWED, "each failure in a row is slower: {slow:?}");
+    assert!(slow[3] >= THROTTLE_DELAY_MIN, "each failure in a row is slower: {slow:?}");
     let mut failures = slow.len() as u64;
     std::thread::scope(|scope| {
         let burst: Vec<_> = (0..64)
             .map(|number| {
                 let (endpoint, guess) = (&endpoint, format!("guess-number-{number}"));
-                scope.spawn(move || knock(endpoint, guesser, &Login::basic("admin", &guess)))
+                scope.spawn(move || try_login(endpoint, guesser, &Login::basic("admin", &guess)))
             })
             .collect();
         std::thread::sleep(Duration::from_millis(100));
         // From elsewhere the right password is right, at once and all the time.
         for _ in 0..3 {
-            let (status, took) = knock_until_heard(&endpoint, &node.admin());
+            let (status, took) = try_login_with_retry(&endpoint, &node.admin());
             assert_eq!(status, 200);
             assert!(took < REFUSED_WITHIN, "{took:?}");
         }
@@ -124,19 +124,19 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
         }
     });
     // And from the guesser's own network, once it is quiet there.
-    assert_eq!(knock(&endpoint, guesser, &node.admin()).0, 200);
+    assert_eq!(try_login(&endpoint, guesser, &node.admin()).0, 200);
     assert_eq!(node.terminate(), 0);
-    check_collected(&node, "admin", guesser, failures);
+    assert_failures_aggregated(&node, "admin", guesser, failures);
 }
 
 #[test]
-fn who_is_not_there_looks_like_who_mistyped() {
+fn unknown_user_is_indistinguishable_from_wrong_password() {
     let node = TestNode::start(Options::default());
-    let alice = node.user("alice", 3001, "exausers");
+    let alice = node.create_user("alice", 3001, "exausers");
     node.output("user_create", json!({"username": "nopass", "userid": 3002, "group": "exausers"}));
     node.output("user_modify", json!({"username": "alice", "login_enabled": false}));
     let ask = |login: &Login| {
-        let mut wire = endpoint(&node).entered_from(new_network()).open().expect("a connection");
+        let mut wire = endpoint(&node).with_source(new_network()).open().expect("a connection");
         let reply = wire.request("POST", "/", login, &[], b"{}").expect("an answer");
         let headers: Vec<_> =
             reply.headers.iter().filter(|(name, _)| name != "date").cloned().collect();
@@ -165,7 +165,7 @@ fn the_first_password_is_set_once_with_the_secret() {
     let init = |secret: &str, password: &str| {
         let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_init",
                           "params": ["dora", secret, password]});
-        let mut wire = endpoint(&node).entered_from(new_network()).open().expect("a connection");
+        let mut wire = endpoint(&node).with_source(new_network()).open().expect("a connection");
         let reply = wire.request("POST", "/", &Login::None, &[], body.to_string().as_bytes());
         let reply = reply.expect("an answer");
         match reply.status {
@@ -174,13 +174,13 @@ fn the_first_password_is_set_once_with_the_secret() {
         }
     };
     let login = Login::basic("dora", "a-password-of-dora");
-    assert!(!is_in(&node, &login));
-    assert!(!is_in(&node, &Login::basic("dora", &secret)), "the secret is no password");
+    assert!(!can_log_in(&node, &login));
+    assert!(!can_log_in(&node, &Login::basic("dora", &secret)), "the secret is no password");
     assert_eq!(init("not-the-secret", "a-password-of-dora"), json!(401));
     assert_eq!(init(&secret, "a-password-of-dora"), json!(true));
-    assert!(is_in(&node, &login));
+    assert!(can_log_in(&node, &login));
     assert_eq!(init(&secret, "another-one-of-dora"), json!(401), "it is used up");
-    assert!(is_in(&node, &login));
+    assert!(can_log_in(&node, &login));
     // A password that is set ends a secret that was not used.
     let params = json!({"username": "emil", "userid": 3002, "group": "exausers"});
     let made = node.output("user_create", params);
@@ -191,11 +191,11 @@ fn the_first_password_is_set_once_with_the_secret() {
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_init", "params": params});
     let reply = node.connect().request("POST", "/", &Login::None, &[], body.to_string().as_bytes());
     assert_eq!(reply.expect("an answer").status, 401);
-    assert!(is_in(&node, &Login::basic("emil", "a-password-of-emil")));
+    assert!(can_log_in(&node, &Login::basic("emil", "a-password-of-emil")));
 }
 
 #[test]
-fn a_token_lives_as_long_as_it_says_and_no_longer_than_its_user_allows() {
+fn token_is_invalidated_by_expiry_logout_or_a_change_of_its_user() {
     let node = TestNode::start(Options::default());
     for (ttl, code) in [(json!(0), -32602), (json!(86_401), -32602), (json!(-1), -32602)] {
         let error = node.call(&Login::None, "user_login", json!(["admin", node.password, ttl]));
@@ -205,20 +205,20 @@ fn a_token_lives_as_long_as_it_says_and_no_longer_than_its_user_allows() {
         let made = node.call(&Login::None, "user_login", json!(["admin", node.password, ttl]));
         assert!(made.expect("a token")["token"].is_string());
     }
-    node.user("frida", 3001, "exausers");
+    node.create_user("frida", 3001, "exausers");
     let fresh = || Login::Bearer(token(&node, "frida", 600));
 
     let mut short = Login::Bearer(token(&node, "frida", 6));
-    assert!(is_in(&node, &short));
+    assert!(can_log_in(&node, &short));
     std::thread::sleep(Duration::from_millis(6500));
-    assert!(!is_in(&node, &short), "its time is over");
+    assert!(!can_log_in(&node, &short), "its time is over");
 
     let (one, other) = (fresh(), fresh());
     let Login::Bearer(text) = &one else { panic!("a token") };
     let admin = node.call(&node.admin(), "user_logout", json!([text])).expect_err("not theirs");
     assert_eq!(admin["code"], -32003, "nobody ends another's token");
     assert_eq!(node.call(&other, "user_logout", json!([text])), Ok(json!(true)));
-    assert!(!is_in(&node, &one) && is_in(&node, &other), "only that one ended");
+    assert!(!can_log_in(&node, &one) && can_log_in(&node, &other), "only that one ended");
 
     short = fresh();
     let changes: [(&str, Value); 4] = [
@@ -228,27 +228,27 @@ fn a_token_lives_as_long_as_it_says_and_no_longer_than_its_user_allows() {
         ("user_modify", json!({"username": "frida", "login_enabled": false})),
     ];
     for (job, params) in changes {
-        assert!(is_in(&node, &short), "before {job} {params}");
+        assert!(can_log_in(&node, &short), "before {job} {params}");
         node.output(job, params.clone());
-        assert!(!is_in(&node, &short), "after {job} {params}");
+        assert!(!can_log_in(&node, &short), "after {job} {params}");
         if params["login_enabled"] != json!(false) {
             short = fresh();
         }
     }
     // Enabled again, the old token stays dead; so it does when the user is made again.
     node.output("user_modify", json!({"username": "frida", "login_enabled": true}));
-    assert!(!is_in(&node, &short));
+    assert!(!can_log_in(&node, &short));
     let last = fresh();
     node.output("user_delete", json!({"username": "frida"}));
-    assert!(!is_in(&node, &last));
-    node.user("frida", 3001, "exausers");
-    assert!(!is_in(&node, &last), "a new user of an old name");
+    assert!(!can_log_in(&node, &last));
+    node.create_user("frida", 3001, "exausers");
+    assert!(!can_log_in(&node, &last), "a new user of an old name");
 }
 
 #[test]
-fn an_open_socket_and_a_long_poll_end_with_the_login() {
+fn revoking_a_login_ends_its_websocket_and_long_poll() {
     let node = TestNode::start(Options::default());
-    node.user("gina", 3001, "exausers");
+    node.create_user("gina", 3001, "exausers");
     let login = Login::Bearer(token(&node, "gina", 600));
     let mut wire = node.connect();
     assert_eq!(wire.upgrade(&login).expect("an answer").status, 101);
@@ -263,7 +263,7 @@ fn an_open_socket_and_a_long_poll_end_with_the_login() {
         std::thread::sleep(Duration::from_millis(300));
         let began = Instant::now();
         node.output("user_modify", json!({"username": "gina", "login_enabled": false}));
-        assert!(wire.closed(), "the WebSocket is closed");
+        assert!(wire.wait_for_close(), "the WebSocket is closed");
         let answer = poll.join().expect("no panic").expect("an answer");
         println!("the long poll: {answer:?} after {:?}", began.elapsed());
         assert!([200, 401].contains(&answer.status), "{}", answer.status);
@@ -276,5 +276,5 @@ fn an_open_socket_and_a_long_poll_end_with_the_login() {
     let mut wire = node.connect();
     assert_eq!(wire.upgrade(&login).expect("an answer").status, 101);
     assert_eq!(node.call(&login, "user_logout", json!([text])), Ok(json!(true)));
-    assert!(wire.closed(), "the WebSocket is closed");
+    assert!(wire.wait_for_close(), "the WebSocket is closed");
 }

@@ -1,6 +1,6 @@
 //! Everybody who may stand before the door: who they say they are, how they come, what they are.
 
-use super::protocols::Lines;
+use super::protocols::RpcTestSession;
 use serde_json::{Value, json};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -16,16 +16,16 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire, need};
-use tiebeamd::local::ca::{self, Authority};
+use tiebeamd::local::ca::{self, CertificateAuthority};
 use tiebeamd::local::identity::Identity;
-use tiebeamd::local::keys::{self, Keys};
+use tiebeamd::local::keys::{self, NodeKeys};
 
 /// An operating system user who is no user of the cluster: `nobody`.
-const STRANGER: u32 = 65534;
+const NOBODY_UID: u32 = 65534;
 
 /// What a person is to the cluster, which decides everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rank {
+pub(super) enum AccessLevel {
     /// Shows nothing.
     NoLogin,
     /// Shows something that is not or no longer good.
@@ -44,21 +44,21 @@ pub(super) enum Rank {
     Plain,
 }
 
-impl Rank {
-    pub(super) fn is_in(self) -> bool {
-        !matches!(self, Rank::NoLogin | Rank::BadLogin | Rank::Stranger)
+impl AccessLevel {
+    pub(super) fn is_authenticated(self) -> bool {
+        !matches!(self, AccessLevel::NoLogin | AccessLevel::BadLogin | AccessLevel::Stranger)
     }
 
-    pub(super) fn sees_all(self) -> bool {
-        matches!(self, Rank::Root | Rank::Administrator | Rank::Auditor)
+    pub(super) fn can_see_all_jobs(self) -> bool {
+        matches!(self, AccessLevel::Root | AccessLevel::Administrator | AccessLevel::Auditor)
     }
 
-    pub(super) fn administers(self) -> bool {
-        matches!(self, Rank::Root | Rank::Administrator)
+    pub(super) fn is_admin(self) -> bool {
+        matches!(self, AccessLevel::Root | AccessLevel::Administrator)
     }
 }
 
-enum Way {
+enum CallerTransport {
     Tls(RawEndpoint),
     Unix(PathBuf),
     /// A process of another user that passes bytes on to the socket.
@@ -66,16 +66,16 @@ enum Way {
 }
 
 /// One of them.
-pub(super) struct Person {
+pub(super) struct TestPrincipal {
     /// For the table.
     pub(super) title: &'static str,
     /// The user, if there is one.
     pub(super) user: &'static str,
-    pub(super) rank: Rank,
+    pub(super) rank: AccessLevel,
     pub(super) login: Login,
     /// Failed logins are slowed per source: who fails comes from a new network each time.
-    moves: bool,
-    way: Way,
+    rotates_source: bool,
+    transport: CallerTransport,
 }
 
 static NETWORK: AtomicU32 = AtomicU32::new(0);
@@ -86,88 +86,93 @@ pub(super) fn new_network() -> Ipv4Addr {
     Ipv4Addr::new(127, 32 + ((number >> 8) & 0x3f) as u8, (number & 0xff) as u8, 9)
 }
 
-impl Person {
+impl TestPrincipal {
     /// A connection of this person.
     pub(super) fn connect(&self) -> io::Result<Wire> {
-        match &self.way {
-            Way::Tls(endpoint) if self.moves => endpoint.entered_from(new_network()).open(),
-            Way::Tls(endpoint) => endpoint.open(),
-            Way::Unix(socket) => Wire::unix(socket),
-            Way::Relay(address) => Wire::plain(*address),
+        match &self.transport {
+            CallerTransport::Tls(endpoint) if self.rotates_source => {
+                endpoint.with_source(new_network()).open()
+            }
+            CallerTransport::Tls(endpoint) => endpoint.open(),
+            CallerTransport::Unix(socket) => Wire::unix(socket),
+            CallerTransport::Relay(address) => Wire::plain(*address),
         }
     }
 
     /// What to make calls with: one set of connections, or for who moves a new one each time.
-    pub(super) fn lines(&self) -> Lines<'_> {
-        Lines::new(&self.login, || self.connect())
+    pub(super) fn session(&self) -> RpcTestSession<'_> {
+        RpcTestSession::new(&self.login, || self.connect())
     }
 
-    pub(super) fn moves(&self) -> bool {
-        self.moves
+    pub(super) fn rotates_source(&self) -> bool {
+        self.rotates_source
     }
 }
 
 /// A node with everybody.
-pub(super) struct Crowd {
+pub(super) struct PrincipalFixture {
     pub(super) node: TestNode,
-    pub(super) people: Vec<Person>,
+    pub(super) people: Vec<TestPrincipal>,
     _relay: Option<Relay>,
     /// Before which they stand, if it is not the node itself.
     _follower: Option<TestNode>,
 }
 
 /// The titles of the users of the default groups, in the order of [`BUILT_IN_GROUPS`].
-const GROUPS: [(&str, &str, Rank); 8] = [
-    ("root", "root", Rank::Root),
-    ("exausers", "u_exausers", Rank::Plain),
-    ("exaadm", "u_exaadm", Rank::Administrator),
-    ("exadbadm", "u_exadbadm", Rank::Plain),
-    ("exastoradm", "u_exastoradm", Rank::Plain),
-    ("exabfsadm", "u_exabfsadm", Rank::Plain),
-    ("monitor", "u_monitor", Rank::Monitor),
-    ("auditor", "u_auditor", Rank::Auditor),
+const GROUPS: [(&str, &str, AccessLevel); 8] = [
+    ("root", "root", AccessLevel::Root),
+    ("exausers", "u_exausers", AccessLevel::Plain),
+    ("exaadm", "u_exaadm", AccessLevel::Administrator),
+    ("exadbadm", "u_exadbadm", AccessLevel::Plain),
+    ("exastoradm", "u_exastoradm", AccessLevel::Plain),
+    ("exabfsadm", "u_exabfsadm", AccessLevel::Plain),
+    ("monitor", "u_monitor", AccessLevel::Monitor),
+    ("auditor", "u_auditor", AccessLevel::Auditor),
 ];
 
-impl Crowd {
+impl PrincipalFixture {
     /// Makes everybody, before the doors of this node.
-    pub(super) fn gather(node: TestNode) -> Crowd {
-        let (people, relay) = gather_before(&node, &node);
-        Crowd { node, people, _relay: relay, _follower: None }
+    pub(super) fn new(node: TestNode) -> PrincipalFixture {
+        let (people, relay) = create_principals(&node, &node);
+        PrincipalFixture { node, people, _relay: relay, _follower: None }
     }
 
     /// Makes everybody, before the doors of a member that is not the master and passes calls on.
-    pub(super) fn gather_before_a_follower() -> Crowd {
+    pub(super) fn via_follower() -> PrincipalFixture {
         let options = Options::default().set("rpc.on_follower", "forward");
         let mut cluster = TestCluster::start(2, &options);
         let node = cluster.nodes.remove(cluster.master());
         let follower = cluster.nodes.pop().expect("two nodes");
-        let (people, relay) = gather_before(&node, &follower);
-        Crowd { node, people, _relay: relay, _follower: Some(follower) }
+        let (people, relay) = create_principals(&node, &follower);
+        PrincipalFixture { node, people, _relay: relay, _follower: Some(follower) }
     }
 }
 
 /// Makes everybody on `node`, the master; they come to `front`.
-fn gather_before(node: &TestNode, front: &TestNode) -> (Vec<Person>, Option<Relay>) {
+fn create_principals(node: &TestNode, front: &TestNode) -> (Vec<TestPrincipal>, Option<Relay>) {
     let endpoint =
         RawEndpoint::new(front.address, &front.ca_file, "http/1.1", None).expect("a door");
     let names: Vec<&str> = BUILT_IN_GROUPS.iter().map(|(name, _)| *name).collect();
     let titles: Vec<&str> = GROUPS.iter().map(|(title, _, _)| *title).collect();
     assert_eq!(titles, names, "each default group has its user here");
 
-    let person = |title, user, rank, login| Person {
+    let person = |title, user, rank, login| TestPrincipal {
         title,
         user,
         rank,
         login,
-        moves: false,
-        way: Way::Tls(endpoint.clone()),
+        rotates_source: false,
+        transport: CallerTransport::Tls(endpoint.clone()),
     };
-    let mut people = vec![person("none", "", Rank::NoLogin, Login::None)];
+    let mut people = vec![person("none", "", AccessLevel::NoLogin, Login::None)];
     let wrong = Login::basic("admin", "this-is-not-the-password");
-    people.push(Person { moves: true, ..person("wrong", "", Rank::BadLogin, wrong) });
-    people.extend(dead_logins(node).map(|(title, login)| Person {
-        moves: title == "disabled",
-        ..person(title, "", Rank::BadLogin, login)
+    people.push(TestPrincipal {
+        rotates_source: true,
+        ..person("wrong", "", AccessLevel::BadLogin, wrong)
+    });
+    people.extend(invalidated_logins(node).map(|(title, login)| TestPrincipal {
+        rotates_source: title == "disabled",
+        ..person(title, "", AccessLevel::BadLogin, login)
     }));
     let has_root = need("security: the user root", &["sh", "-c", "[ $(id -u) = 0 ]"]);
     if has_root {
@@ -177,22 +182,25 @@ fn gather_before(node: &TestNode, front: &TestNode) -> (Vec<Person>, Option<Rela
         let login = match user {
             "root" if has_root => Login::basic("root", &node.password),
             "root" => continue,
-            user => node.user(user, 2000 + number as u32, title),
+            user => node.create_user(user, 2000 + number as u32, title),
         };
         people.push(person(title, user, rank, login));
     }
     let token = token(node, "u_exaadm", 3600);
-    people.push(person("bearer", "u_exaadm", Rank::Administrator, Login::Bearer(token)));
-    people.extend(holders(node, front, &endpoint));
+    people.push(person("bearer", "u_exaadm", AccessLevel::Administrator, Login::Bearer(token)));
+    people.extend(certificate_principals(node, front, &endpoint));
     if has_root {
-        let way = Way::Unix(front.socket());
-        people.push(Person { way, ..person("unix:0", "root", Rank::Root, Login::None) });
+        let way = CallerTransport::Unix(front.socket());
+        people.push(TestPrincipal {
+            transport: way,
+            ..person("unix:0", "root", AccessLevel::Root, Login::None)
+        });
     }
     let relay = Relay::start(front);
     if let Some(relay) = &relay {
-        let way = Way::Relay(relay.address);
-        let stranger = person("unix:nobody", "", Rank::Stranger, Login::None);
-        people.push(Person { way, ..stranger });
+        let way = CallerTransport::Relay(relay.address);
+        let stranger = person("unix:nobody", "", AccessLevel::Stranger, Login::None);
+        people.push(TestPrincipal { transport: way, ..stranger });
     }
     (people, relay)
 }
@@ -212,9 +220,9 @@ pub(super) fn token(node: &TestNode, user: &str, ttl_s: u64) -> String {
 }
 
 /// Logins that were good once.
-fn dead_logins(node: &TestNode) -> impl Iterator<Item = (&'static str, Login)> {
-    node.user("u_former", 1900, "exaadm");
-    let login = node.user("u_disabled", 1901, "exaadm");
+fn invalidated_logins(node: &TestNode) -> impl Iterator<Item = (&'static str, Login)> {
+    node.create_user("u_former", 1900, "exaadm");
+    let login = node.create_user("u_disabled", 1901, "exaadm");
     node.output("user_modify", json!({"username": "u_disabled", "login_enabled": false}));
     let expired = token(node, "u_former", 1);
     let ended = token(node, "u_former", 3600);
@@ -225,10 +233,14 @@ fn dead_logins(node: &TestNode) -> impl Iterator<Item = (&'static str, Login)> {
 }
 
 /// Who comes with a certificate: a node, whom it logs in as nobody, and a user.
-fn holders(node: &TestNode, front: &TestNode, endpoint: &RawEndpoint) -> Vec<Person> {
+fn certificate_principals(
+    node: &TestNode,
+    front: &TestNode,
+    endpoint: &RawEndpoint,
+) -> Vec<TestPrincipal> {
     let changes = json!({"ssl": {"cert_verify": "optional"}});
     node.output("general_settings", json!({"changes": changes}));
-    let keys = Keys::load(&front.data).expect("the node's keys");
+    let keys = NodeKeys::load(&front.data).expect("the node's keys");
     let node_key = keys.node_key.expose().as_str();
     let node_chain =
         std::fs::read_to_string(front.data.join(keys::FOLDER).join(ca::NODE_CERTIFICATE))
@@ -238,20 +250,28 @@ fn holders(node: &TestNode, front: &TestNode, endpoint: &RawEndpoint) -> Vec<Per
         let own = Some(Certificate { chain, key });
         let endpoint =
             RawEndpoint::new(endpoint.address, &node.ca_file, "http/1.1", own).expect("a door");
-        let way = Way::Tls(endpoint);
-        Person { title, user, rank, login: Login::None, moves: false, way }
+        let way = CallerTransport::Tls(endpoint);
+        TestPrincipal {
+            title,
+            user,
+            rank,
+            login: Login::None,
+            rotates_source: false,
+            transport: way,
+        }
     };
-    let by_node = person("node cert", "", Rank::BadLogin, &node_chain, node_key);
-    let by_user = person("user cert", "u_exausers", Rank::Plain, &user_chain, &user_key);
+    let by_node = person("node cert", "", AccessLevel::BadLogin, &node_chain, node_key);
+    let by_user = person("user cert", "u_exausers", AccessLevel::Plain, &user_chain, &user_key);
     wait_for_certificates(&by_user);
     vec![by_node, by_user]
 }
 
 /// A certificate of the cluster's authority for a user, and its key.
 pub(super) fn user_certificate(node: &TestNode, user: &str) -> (String, String) {
-    let keys = Keys::load(&node.data).expect("the node's keys");
+    let keys = NodeKeys::load(&node.data).expect("the node's keys");
     let authority = std::fs::read_to_string(&node.ca_file).expect("the authority");
-    let authority = Authority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
+    let authority =
+        CertificateAuthority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
     let identity = Identity::read(&node.data).expect("the node's identity");
     let key = rcgen::KeyPair::generate().expect("a key");
     let (public, now) = (key.public_key_pem(), Time(now_us()));
@@ -266,7 +286,7 @@ pub(super) fn now_us() -> i64 {
 }
 
 /// The node asks for certificates a moment after the setting has changed.
-fn wait_for_certificates(holder: &Person) {
+fn wait_for_certificates(holder: &TestPrincipal) {
     let until = Instant::now() + Duration::from_secs(20);
     while Instant::now() < until {
         let mut wire = holder.connect().expect("a connection");
@@ -280,7 +300,7 @@ fn wait_for_certificates(holder: &Person) {
     panic!("a user's certificate does not log in");
 }
 
-/// A process of [`STRANGER`] that passes bytes between a port and the socket.
+/// A process of [`NOBODY_UID`] that passes bytes between a port and the socket.
 struct Relay {
     address: SocketAddr,
     child: Child,
@@ -326,8 +346,8 @@ impl Relay {
             .args(["-c", RELAY, &address.ip().to_string(), &address.port().to_string()])
             .arg(node.socket())
             .current_dir("/")
-            .uid(STRANGER)
-            .gid(STRANGER)
+            .uid(NOBODY_UID)
+            .gid(NOBODY_UID)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
@@ -353,6 +373,6 @@ fn open_to_all(path: &Path, mode: u32) {
 }
 
 /// The parameters of [`Lines::ask`] for a job to its end.
-pub(super) fn job(name: &str, kwargs: Value) -> Value {
+pub(super) fn job_exec_params(name: &str, kwargs: Value) -> Value {
     json!([name, kwargs])
 }

@@ -8,7 +8,7 @@ use tiebeam_tests::{Login, Reply, Wire};
 
 /// How a call is made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Form {
+pub(crate) enum ProtocolForm {
     /// JSON-RPC, alone.
     Single,
     /// JSON-RPC, in a batch with another call.
@@ -26,14 +26,14 @@ pub(crate) enum Form {
 }
 
 /// All of them, in the order in which the table prints them.
-pub(crate) const FORMS: [Form; 7] = [
-    Form::Single,
-    Form::Batch,
-    Form::Xml,
-    Form::Multicall,
-    Form::RestBare,
-    Form::RestEnveloped,
-    Form::WebSocket,
+pub(crate) const FORMS: [ProtocolForm; 7] = [
+    ProtocolForm::Single,
+    ProtocolForm::Batch,
+    ProtocolForm::Xml,
+    ProtocolForm::Multicall,
+    ProtocolForm::RestBare,
+    ProtocolForm::RestEnveloped,
+    ProtocolForm::WebSocket,
 ];
 
 /// What came of a call.
@@ -59,19 +59,27 @@ impl Outcome {
 }
 
 /// One connection, and one for the WebSocket once it was asked for.
-pub(crate) struct Lines<'a> {
+pub(crate) struct RpcTestSession<'a> {
     connect: Box<dyn Fn() -> io::Result<Wire> + 'a>,
     login: Login,
     plain: Option<Wire>,
     socket: Option<Wire>,
 }
 
-impl<'a> Lines<'a> {
-    pub(crate) fn new(login: &Login, connect: impl Fn() -> io::Result<Wire> + 'a) -> Lines<'a> {
-        Lines { connect: Box::new(connect), login: login.clone(), plain: None, socket: None }
+impl<'a> RpcTestSession<'a> {
+    pub(crate) fn new(
+        login: &Login,
+        connect: impl Fn() -> io::Result<Wire> + 'a,
+    ) -> RpcTestSession<'a> {
+        RpcTestSession {
+            connect: Box::new(connect),
+            login: login.clone(),
+            plain: None,
+            socket: None,
+        }
     }
 
-    fn plain(&mut self) -> &mut Wire {
+    fn http_connection(&mut self) -> &mut Wire {
         if self.plain.is_none() {
             self.plain = Some((self.connect)().expect("a connection"));
         }
@@ -80,15 +88,15 @@ impl<'a> Lines<'a> {
 
     fn post(&mut self, path: &str, body: &[u8]) -> Reply {
         let login = self.login.clone();
-        self.plain().request("POST", path, &login, &[], body).expect("an answer")
+        self.http_connection().request("POST", path, &login, &[], body).expect("an answer")
     }
 
     /// Makes a call; again while too many logins wait to be verified, which is 503 and says
     /// nothing about the caller.
-    pub(crate) fn ask(&mut self, form: Form, method: &str, params: &Value) -> Outcome {
+    pub(crate) fn call(&mut self, form: ProtocolForm, method: &str, params: &Value) -> Outcome {
         let until = Instant::now() + Duration::from_secs(60);
         loop {
-            let outcome = self.ask_once(form, method, params);
+            let outcome = self.call_once(form, method, params);
             if outcome != Outcome::Http(503) || Instant::now() > until {
                 return outcome;
             }
@@ -96,33 +104,35 @@ impl<'a> Lines<'a> {
         }
     }
 
-    fn ask_once(&mut self, form: Form, method: &str, params: &Value) -> Outcome {
+    fn call_once(&mut self, form: ProtocolForm, method: &str, params: &Value) -> Outcome {
         let call = json!({"jsonrpc": "2.0", "id": 7, "method": method, "params": params});
         match form {
-            Form::Single => of_json(&self.post("/", call.to_string().as_bytes())),
-            Form::Batch => {
+            ProtocolForm::Single => parse_json_reply(&self.post("/", call.to_string().as_bytes())),
+            ProtocolForm::Batch => {
                 let other = json!({"jsonrpc": "2.0", "id": 8, "method": "system.listMethods"});
-                of_batch(&self.post("/rpc2", json!([other, call]).to_string().as_bytes()))
+                parse_batch_reply(&self.post("/rpc2", json!([other, call]).to_string().as_bytes()))
             }
-            Form::Xml => {
+            ProtocolForm::Xml => {
                 let body = xml::write_call(method, &list(params));
-                of_xml(&self.post("/RPC2", &body), Outcome::Result)
+                parse_xml_reply(&self.post("/RPC2", &body), Outcome::Result)
             }
-            Form::Multicall => {
+            ProtocolForm::Multicall => {
                 let inner = json!([{"methodName": method, "params": params}]);
                 let body = xml::write_call("system.multicall", &[inner]);
-                of_xml(&self.post("/rpc", &body), of_multicall)
+                parse_xml_reply(&self.post("/rpc", &body), parse_multicall)
             }
-            Form::RestBare => {
-                let body = bare(method, params);
-                of_bare(&self.post("/rest", body.to_string().as_bytes()))
+            ProtocolForm::RestBare => {
+                let body = bare_rest_body(method, params);
+                parse_bare_reply(&self.post("/rest", body.to_string().as_bytes()))
             }
-            Form::RestEnveloped => of_json(&self.post("/rest", call.to_string().as_bytes())),
-            Form::WebSocket => self.ask_socket(&call),
+            ProtocolForm::RestEnveloped => {
+                parse_json_reply(&self.post("/rest", call.to_string().as_bytes()))
+            }
+            ProtocolForm::WebSocket => self.call_websocket(&call),
         }
     }
 
-    fn ask_socket(&mut self, call: &Value) -> Outcome {
+    fn call_websocket(&mut self, call: &Value) -> Outcome {
         if self.socket.is_none() {
             let mut wire = (self.connect)().expect("a connection");
             let reply = wire.upgrade(&self.login).expect("an answer");
@@ -134,10 +144,10 @@ impl<'a> Lines<'a> {
         let wire = self.socket.as_mut().expect("it was just made");
         wire.send_frame(&call.to_string()).expect("an open WebSocket");
         loop {
-            let text = wire.frame().expect("an answer on the WebSocket");
+            let text = wire.read_text_frame().expect("an answer on the WebSocket");
             let answer: Value = serde_json::from_str(&text).expect("JSON on the WebSocket");
             if answer["id"] == call["id"] {
-                return of_answer(&answer);
+                return parse_response(&answer);
             }
         }
     }
@@ -148,7 +158,7 @@ fn list(params: &Value) -> Vec<Value> {
 }
 
 /// As ConfD's clients write it: the job beside the method.
-fn bare(method: &str, params: &Value) -> Value {
+fn bare_rest_body(method: &str, params: &Value) -> Value {
     let params = list(params);
     match (method, params.as_slice()) {
         ("job_start" | "job_exec", [job, rest @ ..]) => {
@@ -158,47 +168,47 @@ fn bare(method: &str, params: &Value) -> Value {
     }
 }
 
-fn of_answer(answer: &Value) -> Outcome {
+fn parse_response(answer: &Value) -> Outcome {
     match answer.get("error") {
-        Some(error) => of_error(error),
+        Some(error) => parse_error(error),
         None => Outcome::Result(answer["result"].clone()),
     }
 }
 
-fn of_error(error: &Value) -> Outcome {
+fn parse_error(error: &Value) -> Outcome {
     let text = error["message"].as_str().expect("an error has a message");
     Outcome::Error(error["code"].as_i64().expect("an error has a code"), text.to_owned())
 }
 
-fn of_json(reply: &Reply) -> Outcome {
+fn parse_json_reply(reply: &Reply) -> Outcome {
     match reply.status {
-        200 => of_answer(&reply.json()),
+        200 => parse_response(&reply.json()),
         status => Outcome::Http(status),
     }
 }
 
-fn of_batch(reply: &Reply) -> Outcome {
+fn parse_batch_reply(reply: &Reply) -> Outcome {
     match reply.status {
         200 => {
             let answers = reply.json();
             assert_eq!(answers[0]["id"], 8, "the order of the calls");
-            of_answer(&answers[1])
+            parse_response(&answers[1])
         }
         status => Outcome::Http(status),
     }
 }
 
-fn of_bare(reply: &Reply) -> Outcome {
+fn parse_bare_reply(reply: &Reply) -> Outcome {
     match reply.status {
         200 => match reply.json().get("error") {
-            Some(error) => of_error(error),
+            Some(error) => parse_error(error),
             None => Outcome::Result(reply.json()),
         },
         status => Outcome::Http(status),
     }
 }
 
-fn of_xml(reply: &Reply, of_value: impl Fn(Value) -> Outcome) -> Outcome {
+fn parse_xml_reply(reply: &Reply, of_value: impl Fn(Value) -> Outcome) -> Outcome {
     if reply.status != 200 {
         return Outcome::Http(reply.status);
     }
@@ -209,7 +219,7 @@ fn of_xml(reply: &Reply, of_value: impl Fn(Value) -> Outcome) -> Outcome {
     }
 }
 
-fn of_multicall(value: Value) -> Outcome {
+fn parse_multicall(value: Value) -> Outcome {
     match &value[0] {
         Value::Array(one) => Outcome::Result(one[0].clone()),
         fault => {

@@ -2,17 +2,17 @@
 //! the clock; `tiebeam_tests::shape` by hand with 100,000 jobs and a release build.
 
 use serde_json::json;
-use tiebeam_tests::scaling::{self, Subject};
+use tiebeam_tests::scaling::{self, MeasuredNode};
 use tiebeam_tests::{Options, TestNode};
 
 /// Jobs that are started and never waited for.
 const JOBS: usize = 2_000;
 
 #[test]
-fn jobs_that_nobody_waits_for_leave_no_live_job_behind() {
+fn unawaited_jobs_leave_no_live_job_behind() {
     let node = TestNode::start(Options::default());
     let login = node.admin();
-    let subject = Subject { address: node.address, ca_file: &node.ca_file, login: &login };
+    let subject = MeasuredNode { address: node.address, ca_file: &node.ca_file, login: &login };
     let figures = scaling::measure(subject, JOBS, 8);
     println!("{figures}");
     // All of them have ended and are in the history: none is live.

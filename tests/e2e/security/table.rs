@@ -5,8 +5,8 @@
 //! fails. Nothing is derived from the daemon's own declarations: a right that is widened by mistake
 //! must fail here.
 
-use super::principals::{Crowd, Person, Rank, job};
-use super::protocols::{FORMS, Form, Outcome};
+use super::principals::{AccessLevel, PrincipalFixture, TestPrincipal, job_exec_params};
+use super::protocols::{FORMS, Outcome, ProtocolForm};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -14,7 +14,7 @@ use tiebeam_tests::{Options, TestNode};
 
 /// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rule {
+enum MethodAccess {
     /// Also without a login, alone in its request.
     Everybody,
     /// Whoever is logged in.
@@ -27,7 +27,7 @@ enum Rule {
 
 /// What a caller meets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Met {
+enum AccessResult {
     /// The method ran: a result, or an error about its arguments.
     Ran,
     /// 401.
@@ -40,67 +40,67 @@ enum Met {
     Hidden,
 }
 
-impl Met {
+impl AccessResult {
     const fn letter(self) -> char {
         match self {
-            Met::Ran => '+',
-            Met::NoLogin => '-',
-            Met::Stranger => 'x',
-            Met::Forbidden => 'f',
-            Met::Hidden => 'h',
+            AccessResult::Ran => '+',
+            AccessResult::NoLogin => '-',
+            AccessResult::Stranger => 'x',
+            AccessResult::Forbidden => 'f',
+            AccessResult::Hidden => 'h',
         }
     }
 
-    fn of(outcome: &Outcome) -> Met {
+    fn from_outcome(outcome: &Outcome) -> AccessResult {
         match outcome.code() {
-            401 | -32008 => Met::NoLogin,
-            403 => Met::Stranger,
-            -32003 => Met::Forbidden,
-            -32004 => Met::Hidden,
+            401 | -32008 => AccessResult::NoLogin,
+            403 => AccessResult::Stranger,
+            -32003 => AccessResult::Forbidden,
+            -32004 => AccessResult::Hidden,
             // Every other error but "internal" comes from a method that ran.
-            code if code <= 0 && code != -32603 && code != -32601 => Met::Ran,
+            code if code <= 0 && code != -32603 && code != -32601 => AccessResult::Ran,
             _ => panic!("{outcome:?}"),
         }
     }
 }
 
 /// A method, its rule, and arguments that hurt nobody; `JOB` stands for a job of `admin`.
-type Row = (&'static str, Rule, fn(&str) -> Value);
+type MethodRow = (&'static str, MethodAccess, fn(&str) -> Value);
 
-const METHODS: [Row; 28] = [
-    ("console_code", Rule::LoggedIn, |_| json!([])),
-    ("console_value", Rule::LoggedIn, |_| json!(["80"])),
-    ("events", Rule::LoggedIn, |_| json!(["s0", 0])),
-    ("job_cancel", Rule::CancelsJob, |job| json!([job])),
-    ("job_desc", Rule::LoggedIn, |_| json!(["node_list"])),
-    ("job_exec", Rule::LoggedIn, |_| json!(["node_list"])),
-    ("job_file", Rule::SeesJob, |job| json!([job])),
-    ("job_finished", Rule::SeesJob, |job| json!([job])),
-    ("job_help", Rule::LoggedIn, |_| json!(["node_list"])),
-    ("job_history", Rule::LoggedIn, |_| json!([{"limit": 1}])),
-    ("job_info", Rule::SeesJob, |job| json!([job])),
-    ("job_list", Rule::LoggedIn, |_| json!([])),
-    ("job_output", Rule::SeesJob, |job| json!([job, "run"])),
-    ("job_result", Rule::SeesJob, |job| json!([job])),
-    ("job_start", Rule::LoggedIn, |_| json!(["node_list"])),
-    ("job_wait", Rule::SeesJob, |job| json!([job, 0])),
-    ("rpc.discover", Rule::LoggedIn, |_| json!([])),
-    ("subscribe", Rule::LoggedIn, |_| json!([{}])),
-    ("system.getCapabilities", Rule::LoggedIn, |_| json!([])),
-    ("system.listMethods", Rule::LoggedIn, |_| json!([])),
-    ("system.methodHelp", Rule::LoggedIn, |_| json!(["job_list"])),
-    ("system.methodSignature", Rule::LoggedIn, |_| json!(["job_list"])),
-    ("system.multicall", Rule::LoggedIn, |_| json!([[]])),
-    ("unsubscribe", Rule::LoggedIn, |_| json!(["s0"])),
-    ("user_init", Rule::Everybody, |_| json!([])),
-    ("user_login", Rule::Everybody, |_| json!([])),
-    ("user_logout", Rule::LoggedIn, |_| json!(["no token"])),
-    ("user_state", Rule::LoggedIn, |_| json!([])),
+const METHODS: [MethodRow; 28] = [
+    ("console_code", MethodAccess::LoggedIn, |_| json!([])),
+    ("console_value", MethodAccess::LoggedIn, |_| json!(["80"])),
+    ("events", MethodAccess::LoggedIn, |_| json!(["s0", 0])),
+    ("job_cancel", MethodAccess::CancelsJob, |job| json!([job])),
+    ("job_desc", MethodAccess::LoggedIn, |_| json!(["node_list"])),
+    ("job_exec", MethodAccess::LoggedIn, |_| json!(["node_list"])),
+    ("job_file", MethodAccess::SeesJob, |job| json!([job])),
+    ("job_finished", MethodAccess::SeesJob, |job| json!([job])),
+    ("job_help", MethodAccess::LoggedIn, |_| json!(["node_list"])),
+    ("job_history", MethodAccess::LoggedIn, |_| json!([{"limit": 1}])),
+    ("job_info", MethodAccess::SeesJob, |job| json!([job])),
+    ("job_list", MethodAccess::LoggedIn, |_| json!([])),
+    ("job_output", MethodAccess::SeesJob, |job| json!([job, "run"])),
+    ("job_result", MethodAccess::SeesJob, |job| json!([job])),
+    ("job_start", MethodAccess::LoggedIn, |_| json!(["node_list"])),
+    ("job_wait", MethodAccess::SeesJob, |job| json!([job, 0])),
+    ("rpc.discover", MethodAccess::LoggedIn, |_| json!([])),
+    ("subscribe", MethodAccess::LoggedIn, |_| json!([{}])),
+    ("system.getCapabilities", MethodAccess::LoggedIn, |_| json!([])),
+    ("system.listMethods", MethodAccess::LoggedIn, |_| json!([])),
+    ("system.methodHelp", MethodAccess::LoggedIn, |_| json!(["job_list"])),
+    ("system.methodSignature", MethodAccess::LoggedIn, |_| json!(["job_list"])),
+    ("system.multicall", MethodAccess::LoggedIn, |_| json!([[]])),
+    ("unsubscribe", MethodAccess::LoggedIn, |_| json!(["s0"])),
+    ("user_init", MethodAccess::Everybody, |_| json!([])),
+    ("user_login", MethodAccess::Everybody, |_| json!([])),
+    ("user_logout", MethodAccess::LoggedIn, |_| json!(["no token"])),
+    ("user_state", MethodAccess::LoggedIn, |_| json!([])),
 ];
 
 /// Who may run a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Who {
+enum JobAccess {
     Everybody,
     Administrators,
     /// And the group `monitor`.
@@ -109,118 +109,120 @@ enum Who {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, Who); 99] = [
-    ("cert_info", Who::Administrators),
-    ("cert_update", Who::Administrators),
-    ("clock_accept", Who::Administrators),
-    ("cluster_info", Who::Everybody),
-    ("command_run", Who::Administrators),
-    ("config_blame", Who::Administrators),
-    ("config_delete", Who::Administrators),
-    ("config_diff", Who::Administrators),
-    ("config_get", Who::Administrators),
-    ("config_log", Who::Administrators),
-    ("config_merge", Who::Administrators),
-    ("config_rollback", Who::Administrators),
-    ("config_schema_set", Who::Administrators),
-    ("config_set", Who::Administrators),
-    ("config_undo", Who::Administrators),
-    ("config_wait", Who::Administrators),
-    ("credential_remove", Who::Administrators),
-    ("credential_set", Who::Administrators),
-    ("db_list", Who::Everybody),
-    ("debug_collect", Who::Administrators),
-    ("device_define", Who::Administrators),
-    ("device_discover", Who::Administrators),
-    ("device_hold", Who::Administrators),
-    ("device_import", Who::Administrators),
-    ("device_list", Who::OrMonitors),
-    ("device_power", Who::Administrators),
-    ("device_reboot", Who::Administrators),
-    ("device_release", Who::Administrators),
-    ("device_remove", Who::Administrators),
-    ("device_return", Who::Administrators),
-    ("device_run", Who::Administrators),
-    ("device_set", Who::Administrators),
-    ("device_status", Who::OrMonitors),
-    ("device_trust", Who::Administrators),
-    ("device_undefine", Who::Administrators),
-    ("feed_list", Who::Administrators),
-    ("feed_remove", Who::Administrators),
-    ("feed_set", Who::Administrators),
-    ("feed_test", Who::Administrators),
-    ("firmware_flash", Who::Administrators),
-    ("firmware_full_update", Who::Administrators),
-    ("firmware_image_delete", Who::Administrators),
-    ("firmware_image_load", Who::Administrators),
-    ("firmware_image_set", Who::Administrators),
-    ("firmware_queue_clear", Who::Administrators),
-    ("firmware_snapshot_create", Who::Administrators),
-    ("firmware_snapshot_delete", Who::Administrators),
-    ("firmware_status", Who::OrMonitors),
-    ("firmware_update", Who::Administrators),
-    ("general_settings", Who::Administrators),
-    ("group_create", Who::Administrators),
-    ("group_delete", Who::Administrators),
-    ("group_info", Who::Administrators),
-    ("group_list", Who::Administrators),
-    ("history_verify", Who::Administrators),
-    ("job_retention", Who::Administrators),
-    ("lock_list", Who::Administrators),
-    ("lock_release", Who::Administrators),
-    ("log_collect", Who::Administrators),
-    ("master_change", Who::Administrators),
-    ("node_add", Who::Administrators),
-    ("node_demote", Who::Administrators),
-    ("node_info", Who::Administrators),
-    ("node_label", Who::Administrators),
-    ("node_list", Who::Everybody),
-    ("node_modify", Who::Administrators),
-    ("node_promote", Who::Administrators),
-    ("node_remove", Who::Administrators),
-    ("node_restart", Who::Administrators),
-    ("node_resume", Who::Administrators),
-    ("node_state", Who::Everybody),
-    ("node_suspend", Who::Administrators),
-    ("node_token", Who::Administrators),
-    ("node_wait_offline", Who::Administrators),
-    ("node_wait_ready", Who::Administrators),
-    ("permit_issue", Who::Administrators),
-    ("permit_list", Who::Everybody),
-    ("permit_revoke", Who::Administrators),
-    ("remote_volume_add", Who::Administrators),
-    ("remote_volume_info", Who::Administrators),
-    ("remote_volume_list", Who::Administrators),
-    ("remote_volume_remove", Who::Administrators),
-    ("right_check", Who::Everybody),
-    ("service_list", Who::Administrators),
-    ("service_restart", Who::Administrators),
-    ("service_start", Who::Administrators),
-    ("service_state", Who::Administrators),
-    ("service_stop", Who::Administrators),
-    ("settings_list", Who::Administrators),
-    ("user_create", Who::Administrators),
-    ("user_delete", Who::Administrators),
-    ("user_info", Who::OrSelf("username")),
-    ("user_list", Who::Administrators),
-    ("user_modify", Who::Administrators),
-    ("user_passwd", Who::OrSelf("username")),
-    ("vcenter_remove", Who::Administrators),
-    ("vcenter_set", Who::Administrators),
-    ("vcenter_sync", Who::Administrators),
-    ("what_happened", Who::Everybody),
+const JOBS: [(&str, JobAccess); 99] = [
+    ("cert_info", JobAccess::Administrators),
+    ("cert_update", JobAccess::Administrators),
+    ("clock_accept", JobAccess::Administrators),
+    ("cluster_info", JobAccess::Everybody),
+    ("command_run", JobAccess::Administrators),
+    ("config_blame", JobAccess::Administrators),
+    ("config_delete", JobAccess::Administrators),
+    ("config_diff", JobAccess::Administrators),
+    ("config_get", JobAccess::Administrators),
+    ("config_log", JobAccess::Administrators),
+    ("config_merge", JobAccess::Administrators),
+    ("config_rollback", JobAccess::Administrators),
+    ("config_schema_set", JobAccess::Administrators),
+    ("config_set", JobAccess::Administrators),
+    ("config_undo", JobAccess::Administrators),
+    ("config_wait", JobAccess::Administrators),
+    ("credential_remove", JobAccess::Administrators),
+    ("credential_set", JobAccess::Administrators),
+    ("db_list", JobAccess::Everybody),
+    ("debug_collect", JobAccess::Administrators),
+    ("device_define", JobAccess::Administrators),
+    ("device_discover", JobAccess::Administrators),
+    ("device_hold", JobAccess::Administrators),
+    ("device_import", JobAccess::Administrators),
+    ("device_list", JobAccess::OrMonitors),
+    ("device_power", JobAccess::Administrators),
+    ("device_reboot", JobAccess::Administrators),
+    ("device_release", JobAccess::Administrators),
+    ("device_remove", JobAccess::Administrators),
+    ("device_return", JobAccess::Administrators),
+    ("device_run", JobAccess::Administrators),
+    ("device_set", JobAccess::Administrators),
+    ("device_status", JobAccess::OrMonitors),
+    ("device_trust", JobAccess::Administrators),
+    ("device_undefine", JobAccess::Administrators),
+    ("feed_list", JobAccess::Administrators),
+    ("feed_remove", JobAccess::Administrators),
+    ("feed_set", JobAccess::Administrators),
+    ("feed_test", JobAccess::Administrators),
+    ("firmware_flash", JobAccess::Administrators),
+    ("firmware_full_update", JobAccess::Administrators),
+    ("firmware_image_delete", JobAccess::Administrators),
+    ("firmware_image_load", JobAccess::Administrators),
+    ("firmware_image_set", JobAccess::Administrators),
+    ("firmware_queue_clear", JobAccess::Administrators),
+    ("firmware_snapshot_create", JobAccess::Administrators),
+    ("firmware_snapshot_delete", JobAccess::Administrators),
+    ("firmware_status", JobAccess::OrMonitors),
+    ("firmware_update", JobAccess::Administrators),
+    ("general_settings", JobAccess::Administrators),
+    ("group_create", JobAccess::Administrators),
+    ("group_delete", JobAccess::Administrators),
+    ("group_info", JobAccess::Administrators),
+    ("group_list", JobAccess::Administrators),
+    ("history_verify", JobAccess::Administrators),
+    ("job_retention", JobAccess::Administrators),
+    ("lock_list", JobAccess::Administrators),
+    ("lock_release", JobAccess::Administrators),
+    ("log_collect", JobAccess::Administrators),
+    ("master_change", JobAccess::Administrators),
+    ("node_add", JobAccess::Administrators),
+    ("node_demote", JobAccess::Administrators),
+    ("node_info", JobAccess::Administrators),
+    ("node_label", JobAccess::Administrators),
+    ("node_list", JobAccess::Everybody),
+    ("node_modify", JobAccess::Administrators),
+    ("node_promote", JobAccess::Administrators),
+    ("node_remove", JobAccess::Administrators),
+    ("node_restart", JobAccess::Administrators),
+    ("node_resume", JobAccess::Administrators),
+    ("node_state", JobAccess::Everybody),
+    ("node_suspend", JobAccess::Administrators),
+    ("node_token", JobAccess::Administrators),
+    ("node_wait_offline", JobAccess::Administrators),
+    ("node_wait_ready", JobAccess::Administrators),
+    ("permit_issue", JobAccess::Administrators),
+    ("permit_list", JobAccess::Everybody),
+    ("permit_revoke", JobAccess::Administrators),
+    ("remote_volume_add", JobAccess::Administrators),
+    ("remote_volume_info", JobAccess::Administrators),
+    ("remote_volume_list", JobAccess::Administrators),
+    ("remote_volume_remove", JobAccess::Administrators),
+    ("right_check", JobAccess::Everybody),
+    ("service_list", JobAccess::Administrators),
+    ("service_restart", JobAccess::Administrators),
+    ("service_start", JobAccess::Administrators),
+    ("service_state", JobAccess::Administrators),
+    ("service_stop", JobAccess::Administrators),
+    ("settings_list", JobAccess::Administrators),
+    ("user_create", JobAccess::Administrators),
+    ("user_delete", JobAccess::Administrators),
+    ("user_info", JobAccess::OrSelf("username")),
+    ("user_list", JobAccess::Administrators),
+    ("user_modify", JobAccess::Administrators),
+    ("user_passwd", JobAccess::OrSelf("username")),
+    ("vcenter_remove", JobAccess::Administrators),
+    ("vcenter_set", JobAccess::Administrators),
+    ("vcenter_sync", JobAccess::Administrators),
+    ("what_happened", JobAccess::Everybody),
 ];
 
-fn expected(rule: Rule, rank: Rank, form: Form) -> Met {
-    let needs_login =
-        rule != Rule::Everybody || matches!(form, Form::Batch | Form::Multicall | Form::WebSocket);
+fn expected_access(rule: MethodAccess, rank: AccessLevel, form: ProtocolForm) -> AccessResult {
+    let needs_login = rule != MethodAccess::Everybody
+        || matches!(form, ProtocolForm::Batch | ProtocolForm::Multicall | ProtocolForm::WebSocket);
     match (rank, rule) {
-        (Rank::Stranger, _) => Met::Stranger,
-        (Rank::NoLogin, _) if !needs_login => Met::Ran,
-        (Rank::NoLogin | Rank::BadLogin, _) => Met::NoLogin,
-        (rank, Rule::SeesJob | Rule::CancelsJob) if !rank.sees_all() => Met::Hidden,
-        (rank, Rule::CancelsJob) if !rank.administers() => Met::Forbidden,
-        _ => Met::Ran,
+        (AccessLevel::Stranger, _) => AccessResult::Stranger,
+        (AccessLevel::NoLogin, _) if !needs_login => AccessResult::Ran,
+        (AccessLevel::NoLogin | AccessLevel::BadLogin, _) => AccessResult::NoLogin,
+        (rank, MethodAccess::SeesJob | MethodAccess::CancelsJob) if !rank.can_see_all_jobs() => {
+            AccessResult::Hidden
+        }
+        (rank, MethodAccess::CancelsJob) if !rank.is_admin() => AccessResult::Forbidden,
+        _ => AccessResult::Ran,
     }
 }
 
@@ -228,7 +230,7 @@ fn expected(rule: Rule, rank: Rank, form: Form) -> Met {
 fn every_method_and_every_job_has_a_row() {
     let rows: BTreeSet<&str> = METHODS.iter().map(|(name, _, _)| *name).collect();
     let methods = tiebeamd::service::methods::METHODS.iter().map(|method| method.name);
-    let there: BTreeSet<&str> = methods.chain(tiebeamd_front::dispatch::OWN).collect();
+    let there: BTreeSet<&str> = methods.chain(tiebeamd_front::dispatch::BUILTIN_METHODS).collect();
     assert_eq!(rows, there, "methods");
 
     let rows: Vec<&str> = JOBS.iter().map(|(name, _)| *name).collect();
@@ -236,35 +238,36 @@ fn every_method_and_every_job_has_a_row() {
     assert_eq!(rows, there, "jobs");
     for ((name, who), job) in JOBS.iter().zip(tiebeam_jobs::JOBS) {
         let declared = &job.declaration;
-        assert_eq!(declared.everyone, *who == Who::Everybody, "{name}");
+        assert_eq!(declared.everyone, *who == JobAccess::Everybody, "{name}");
         let own = match who {
-            Who::OrSelf(parameter) => Some(*parameter),
+            JobAccess::OrSelf(parameter) => Some(*parameter),
             _ => None,
         };
         assert_eq!(declared.self_param, own, "{name}");
         if !declared.everyone {
             assert_eq!(declared.users, ["root"], "{name}");
-            let more: &[&str] = if *who == Who::OrMonitors { &["monitor"] } else { &[] };
+            let more: &[&str] = if *who == JobAccess::OrMonitors { &["monitor"] } else { &[] };
             assert_eq!(declared.groups, [&["root", "exaadm"], more].concat(), "{name}");
         }
     }
 }
 
 /// A call that a person made, and what they met instead of what they should.
-type Wrong = String;
+type AccessMismatch = String;
 
 /// One person's column: for each method a letter per form.
-fn column(person: &Person, admins_job: &str) -> (Vec<String>, Vec<Wrong>) {
-    let mut lines = person.lines();
+fn methods_column(person: &TestPrincipal, admins_job: &str) -> (Vec<String>, Vec<AccessMismatch>) {
+    let mut lines = person.session();
     let (mut letters, mut wrong) = (Vec::new(), Vec::new());
     for (method, rule, params) in METHODS {
         let mut cell = String::new();
         for form in FORMS {
-            if person.moves() {
-                lines = person.lines();
+            if person.rotates_source() {
+                lines = person.session();
             }
-            let outcome = lines.ask(form, method, &params(admins_job));
-            let (met, must) = (Met::of(&outcome), expected(rule, person.rank, form));
+            let outcome = lines.call(form, method, &params(admins_job));
+            let (met, must) =
+                (AccessResult::from_outcome(&outcome), expected_access(rule, person.rank, form));
             cell.push(met.letter());
             if met != must {
                 let title = person.title;
@@ -277,31 +280,34 @@ fn column(person: &Person, admins_job: &str) -> (Vec<String>, Vec<Wrong>) {
 }
 
 #[test]
-fn every_method_for_every_person_in_every_form() {
-    every_method_for(&Crowd::gather(TestNode::start(Options::default())));
+fn method_access_is_enforced_for_every_principal_and_protocol() {
+    assert_method_access(&PrincipalFixture::new(TestNode::start(Options::default())));
 }
 
 #[test]
-fn every_method_for_every_person_in_every_form_forwarded() {
-    every_method_for(&Crowd::gather_before_a_follower());
+fn method_access_is_enforced_for_forwarded_calls() {
+    assert_method_access(&PrincipalFixture::via_follower());
 }
 
-fn every_method_for(crowd: &Crowd) {
+fn assert_method_access(crowd: &PrincipalFixture) {
     let started = crowd.node.call(&crowd.node.admin(), "job_start", json!(["node_list"]));
     let admins_job = started.expect("a job").as_str().expect("its id").to_owned();
-    let columns: Vec<(Vec<String>, Vec<Wrong>)> = std::thread::scope(|scope| {
-        let running: Vec<_> =
-            crowd.people.iter().map(|person| scope.spawn(|| column(person, &admins_job))).collect();
+    let columns: Vec<(Vec<String>, Vec<AccessMismatch>)> = std::thread::scope(|scope| {
+        let running: Vec<_> = crowd
+            .people
+            .iter()
+            .map(|person| scope.spawn(|| methods_column(person, &admins_job)))
+            .collect();
         running.into_iter().map(|one| one.join().expect("a column")).collect()
     });
     print_table(&crowd.people, &columns);
-    let wrong: Vec<Wrong> = columns.into_iter().flat_map(|(_, wrong)| wrong).collect();
+    let wrong: Vec<AccessMismatch> = columns.into_iter().flat_map(|(_, wrong)| wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     let listed = crowd.node.call(&crowd.node.admin(), "system.listMethods", json!([]));
     assert_eq!(listed, Ok(json!(METHODS.map(|(name, _, _)| name))));
 }
 
-fn print_table(people: &[Person], columns: &[(Vec<String>, Vec<Wrong>)]) {
+fn print_table(people: &[TestPrincipal], columns: &[(Vec<String>, Vec<AccessMismatch>)]) {
     let mut text = format!("one letter per form, in the order of {FORMS:?}\n");
     text.push_str("+ ran, - 401, x 403, f forbidden, h hidden\n");
     let titles: String = people.iter().map(|person| format!(" {:>11}", person.title)).collect();
@@ -315,28 +321,28 @@ fn print_table(people: &[Person], columns: &[(Vec<String>, Vec<Wrong>)]) {
 }
 
 /// Parameters of a job's first example; about the caller themself if it can be.
-fn example(name: &str, who: Who, user: &str) -> Value {
-    let job = tiebeam_jobs::find(name).expect("it is registered");
+fn example_params(name: &str, who: JobAccess, user: &str) -> Value {
+    let job = tiebeam_jobs::find_job(name).expect("it is registered");
     let mut params = job.declaration.example_values().first().cloned().expect("an example");
-    if let Who::OrSelf(parameter) = who {
+    if let JobAccess::OrSelf(parameter) = who {
         params[parameter] = json!(user);
     }
     params
 }
 
-fn may(who: Who, rank: Rank, about_self: bool) -> bool {
+fn can_run(who: JobAccess, rank: AccessLevel, about_self: bool) -> bool {
     match who {
-        Who::Everybody => true,
-        Who::Administrators => rank.administers(),
-        Who::OrMonitors => rank.administers() || rank == Rank::Monitor,
-        Who::OrSelf(_) => rank.administers() || about_self,
+        JobAccess::Everybody => true,
+        JobAccess::Administrators => rank.is_admin(),
+        JobAccess::OrMonitors => rank.is_admin() || rank == AccessLevel::Monitor,
+        JobAccess::OrSelf(_) => rank.is_admin() || about_self,
     }
 }
 
 /// Jobs are planned only, where they can be; what acts finds nothing that it may start here.
 fn kwargs(name: &str, params: &Value) -> Value {
     let acts =
-        tiebeam_jobs::find(name).expect("a job").declaration.kind == tiebeam_proto::Kind::Act;
+        tiebeam_jobs::find_job(name).expect("a job").declaration.kind == tiebeam_proto::Kind::Act;
     match acts {
         true => json!({"params": params, "wait_s": 0, "deadline_s": 5}),
         false => json!({"params": params, "wait_s": 0, "dry_run": true, "deadline_s": 5}),
@@ -344,21 +350,29 @@ fn kwargs(name: &str, params: &Value) -> Value {
 }
 
 /// One person's column of the jobs: `+` or `f`, by `job_exec` and as a method of `/rest`.
-fn jobs_column(person: &Person) -> (Vec<String>, Vec<Wrong>) {
+fn jobs_column(person: &TestPrincipal) -> (Vec<String>, Vec<AccessMismatch>) {
     let (mut letters, mut wrong) = (Vec::new(), Vec::new());
-    let mut lines = person.lines();
+    let mut lines = person.session();
     for (name, who) in JOBS {
         let mut cell = String::new();
         for about_self in [true, false] {
             let about = if about_self { person.user } else { "u_other" };
-            let kwargs = kwargs(name, &example(name, who, about));
-            let must = if may(who, person.rank, about_self) { Met::Ran } else { Met::Forbidden };
+            let kwargs = kwargs(name, &example_params(name, who, about));
+            let must = if can_run(who, person.rank, about_self) {
+                AccessResult::Ran
+            } else {
+                AccessResult::Forbidden
+            };
             let calls = [
-                lines.ask(Form::Single, "job_exec", &job(name, kwargs.clone())),
-                lines.ask(Form::RestEnveloped, name, &kwargs),
+                lines.call(
+                    ProtocolForm::Single,
+                    "job_exec",
+                    &job_exec_params(name, kwargs.clone()),
+                ),
+                lines.call(ProtocolForm::RestEnveloped, name, &kwargs),
             ];
             for outcome in calls {
-                let met = Met::of(&outcome);
+                let met = AccessResult::from_outcome(&outcome);
                 cell.push(met.letter());
                 if met != must {
                     let title = person.title;
@@ -372,18 +386,19 @@ fn jobs_column(person: &Person) -> (Vec<String>, Vec<Wrong>) {
 }
 
 #[test]
-fn every_job_for_every_user() {
-    every_job_for(&Crowd::gather(TestNode::start(Options::default())));
+fn job_access_is_enforced_for_every_user() {
+    assert_job_access(&PrincipalFixture::new(TestNode::start(Options::default())));
 }
 
 #[test]
-fn every_job_for_every_user_forwarded() {
-    every_job_for(&Crowd::gather_before_a_follower());
+fn job_access_is_enforced_for_forwarded_calls() {
+    assert_job_access(&PrincipalFixture::via_follower());
 }
 
-fn every_job_for(crowd: &Crowd) {
-    let people: Vec<&Person> = crowd.people.iter().filter(|person| person.rank.is_in()).collect();
-    let columns: Vec<(Vec<String>, Vec<Wrong>)> = std::thread::scope(|scope| {
+fn assert_job_access(crowd: &PrincipalFixture) {
+    let people: Vec<&TestPrincipal> =
+        crowd.people.iter().filter(|person| person.rank.is_authenticated()).collect();
+    let columns: Vec<(Vec<String>, Vec<AccessMismatch>)> = std::thread::scope(|scope| {
         let running: Vec<_> =
             people.iter().map(|person| scope.spawn(|| jobs_column(person))).collect();
         running.into_iter().map(|one| one.join().expect("a column")).collect()
@@ -395,7 +410,7 @@ fn every_job_for(crowd: &Crowd) {
             columns.iter().map(|(letters, _)| format!(" {:>11}", letters[at])).collect();
         println!("{name:24}{cells}");
     }
-    let wrong: Vec<Wrong> = columns.into_iter().flat_map(|(_, wrong)| wrong).collect();
+    let wrong: Vec<AccessMismatch> = columns.into_iter().flat_map(|(_, wrong)| wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     // Jobs of the daemon itself are nobody's to start.
     for method in ["job_start", "job_exec"] {

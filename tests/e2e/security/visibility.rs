@@ -8,37 +8,37 @@ use tiebeam_tests::{Login, Options, Reply, TestNode};
 const BY_ID: [&str; 6] =
     ["job_info", "job_result", "job_file", "job_finished", "job_wait", "job_cancel"];
 
-struct Stage {
+struct VisibilityFixture {
     node: TestNode,
     alice: Login,
     bob: Login,
     auditor: Login,
     /// A finished job of alice.
-    hers: String,
+    alice_job: String,
     /// A job of `admin` that runs.
     running: String,
 }
 
-impl Stage {
-    fn set() -> Stage {
+impl VisibilityFixture {
+    fn new() -> VisibilityFixture {
         let options = Options::default()
             .set("exec.enabled", "true")
             .set("exec.allow", "/bin/sleep")
             .set("exec.users", &tiebeam_tests::os_user::command_user());
         let node = TestNode::start(options);
-        let alice = node.user("alice", 3001, "exausers");
-        let bob = node.user("bob", 3002, "exadbadm");
-        let auditor = node.user("carol", 3003, "auditor");
+        let alice = node.create_user("alice", 3001, "exausers");
+        let bob = node.create_user("bob", 3002, "exadbadm");
+        let auditor = node.create_user("carol", 3003, "auditor");
         let hers = start(&node, &alice, "node_list", json!({}));
         let params = json!({"argv": ["/bin/sleep", "120"]});
         let running = start(&node, &node.admin(), "command_run", params);
-        Stage { node, alice, bob, auditor, hers, running }
+        VisibilityFixture { node, alice, bob, auditor, alice_job: hers, running }
     }
 
     /// Lets the running job end, so that the node can.
-    fn clear(&self) {
-        let word = self.node.call(&self.node.admin(), "job_cancel", json!([self.running]));
-        assert_eq!(word, Ok(json!("stopping")));
+    fn cancel_running_job(&self) {
+        let status = self.node.call(&self.node.admin(), "job_cancel", json!([self.running]));
+        assert_eq!(status, Ok(json!("stopping")));
     }
 }
 
@@ -52,7 +52,7 @@ fn params(method: &str, id: &str) -> Value {
 }
 
 /// The whole answer, with the id that was asked for taken out: what is left must be the same.
-fn answer(node: &TestNode, login: &Login, path: &str, method: &str, id: &str) -> String {
+fn masked_response(node: &TestNode, login: &Login, path: &str, method: &str, id: &str) -> String {
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params(method, id)});
     let reply = node.connect().request("POST", path, login, &[], call.to_string().as_bytes());
     let Reply { status, mut headers, body } = reply.expect("an answer");
@@ -62,8 +62,8 @@ fn answer(node: &TestNode, login: &Login, path: &str, method: &str, id: &str) ->
 }
 
 #[test]
-fn a_hidden_job_looks_like_one_that_never_was() {
-    let stage = Stage::set();
+fn hidden_job_is_indistinguishable_from_a_nonexistent_one() {
+    let stage = VisibilityFixture::new();
     let volatile = json!(["node_list", {"params": {}, "volatile": true}]);
     let volatile = stage.node.call(&stage.alice, "job_start", volatile).expect("an id");
     let volatile = volatile.as_str().expect("a text");
@@ -71,26 +71,26 @@ fn a_hidden_job_looks_like_one_that_never_was() {
     let (never, never_volatile) = ("11.987654", "11.v987654");
     for method in BY_ID {
         for path in ["/", "/rest"] {
-            let of = |id: &str| answer(&stage.node, &stage.bob, path, method, id);
-            assert_eq!(of(&stage.hers), of(never), "{method} {path}");
+            let of = |id: &str| masked_response(&stage.node, &stage.bob, path, method, id);
+            assert_eq!(of(&stage.alice_job), of(never), "{method} {path}");
             assert_eq!(of(&stage.running), of(never), "{method} {path}");
             assert_eq!(of(volatile), of(never_volatile), "{method} {path}");
             // The right number under another node's name is no job either.
             assert_eq!(of("12.1"), of(never), "{method} {path}");
         }
-        let error = stage.node.call(&stage.bob, method, params(method, &stage.hers));
+        let error = stage.node.call(&stage.bob, method, params(method, &stage.alice_job));
         assert_eq!(error.expect_err("it is hidden")["code"], -32004, "{method}");
     }
-    let own = stage.node.call(&stage.alice, "job_info", json!([stage.hers])).expect("her job");
+    let own = stage.node.call(&stage.alice, "job_info", json!([stage.alice_job])).expect("her job");
     assert_eq!(own["user"], "alice");
-    stage.clear();
+    stage.cancel_running_job();
 }
 
 #[test]
 fn an_auditor_reads_everything_and_changes_nothing() {
-    let stage = Stage::set();
+    let stage = VisibilityFixture::new();
     let (node, auditor) = (&stage.node, &stage.auditor);
-    for id in [&stage.hers, &stage.running] {
+    for id in [&stage.alice_job, &stage.running] {
         for method in ["job_info", "job_result", "job_file", "job_finished", "job_wait"] {
             assert!(node.call(auditor, method, params(method, id)).is_ok(), "{method} {id}");
         }
@@ -115,15 +115,15 @@ fn an_auditor_reads_everything_and_changes_nothing() {
     // What an auditor reads is itself on record.
     let read = ("auditor_read".to_owned(), "carol".to_owned());
     let until = std::time::Instant::now() + std::time::Duration::from_secs(40);
-    while !super::login::audits(node).contains(&read) {
+    while !super::login::list_audit_records(node).contains(&read) {
         assert!(std::time::Instant::now() < until, "no record of the auditor's reads");
         std::thread::sleep(std::time::Duration::from_millis(500));
     }
-    stage.clear();
+    stage.cancel_running_job();
 }
 
 /// The users of all records that somebody's `job_history` shows, page by page.
-fn history(node: &TestNode, login: &Login, filter: &Value) -> BTreeSet<String> {
+fn history_users(node: &TestNode, login: &Login, filter: &Value) -> BTreeSet<String> {
     let (mut users, mut cursor) = (BTreeSet::new(), Value::Null);
     loop {
         let mut filter = filter.clone();
@@ -141,18 +141,18 @@ fn history(node: &TestNode, login: &Login, filter: &Value) -> BTreeSet<String> {
 }
 
 #[test]
-fn history_shows_everybody_their_own() {
-    let stage = Stage::set();
+fn history_shows_users_only_their_own_jobs() {
+    let stage = VisibilityFixture::new();
     let node = &stage.node;
     let job = start(node, &stage.bob, "node_state", json!({}));
     let only = |name: &str| BTreeSet::from([name.to_owned()]);
-    assert_eq!(history(node, &stage.alice, &json!({})), only("alice"));
-    assert_eq!(history(node, &stage.bob, &json!({})), only("bob"));
+    assert_eq!(history_users(node, &stage.alice, &json!({})), only("alice"));
+    assert_eq!(history_users(node, &stage.bob, &json!({})), only("bob"));
     // Filters narrow what one sees and never widen it.
     let filters = [
         json!({"user": "admin"}),
         json!({"user": "alice"}),
-        json!({"job": stage.hers}),
+        json!({"job": stage.alice_job}),
         json!({"job": stage.running}),
         json!({"name": "command_run"}),
         json!({"name": "user_create"}),
@@ -160,66 +160,66 @@ fn history_shows_everybody_their_own() {
         json!({"stage": "executed"}),
     ];
     for filter in filters {
-        assert_eq!(history(node, &stage.bob, &filter), BTreeSet::new(), "{filter}");
+        assert_eq!(history_users(node, &stage.bob, &filter), BTreeSet::new(), "{filter}");
     }
     for login in [node.admin(), stage.auditor.clone()] {
-        let all = history(node, &login, &json!({}));
+        let all = history_users(node, &login, &json!({}));
         for user in ["admin", "alice", "bob"] {
             assert!(all.contains(user), "{all:?}");
         }
-        assert_eq!(history(node, &login, &json!({"job": job})), only("bob"));
+        assert_eq!(history_users(node, &login, &json!({"job": job})), only("bob"));
     }
-    stage.clear();
+    stage.cancel_running_job();
 }
 
 /// The jobs in the events that somebody is given with this filter, from the beginning.
-fn events(node: &TestNode, login: &Login, jobs: &Value) -> BTreeSet<String> {
+fn polled_job_ids(node: &TestNode, login: &Login, jobs: &Value) -> BTreeSet<String> {
     let filter = json!([{"jobs": jobs, "since": "0.0"}]);
     let id = node.call(login, "subscribe", filter).expect("a subscription");
-    let mut seen = BTreeSet::new();
+    let mut job_ids = BTreeSet::new();
     loop {
         let some = node.call(login, "events", json!([id, 0])).expect("events");
         let some = some.as_array().expect("a list").clone();
         if some.is_empty() {
-            return seen;
+            return job_ids;
         }
-        seen.extend(some.iter().filter_map(|event| event["job"].as_str().map(str::to_owned)));
+        job_ids.extend(some.iter().filter_map(|event| event["job"].as_str().map(str::to_owned)));
     }
 }
 
 /// The same by `/ws`, until the job with this id has shown itself.
-fn pushed(node: &TestNode, login: &Login, jobs: &Value, last: &str) -> BTreeSet<String> {
+fn pushed_job_ids(node: &TestNode, login: &Login, jobs: &Value, last: &str) -> BTreeSet<String> {
     let mut wire = node.connect();
     assert_eq!(wire.upgrade(login).expect("an answer").status, 101);
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": "subscribe",
                       "params": [{"jobs": jobs, "since": "0.0"}]});
     wire.send_frame(&call.to_string()).expect("an open WebSocket");
-    let mut seen = BTreeSet::new();
-    while !seen.contains(last) {
-        let frame: Value =
-            serde_json::from_str(&wire.frame().expect("a frame")).expect("JSON in a frame");
+    let mut job_ids = BTreeSet::new();
+    while !job_ids.contains(last) {
+        let frame: Value = serde_json::from_str(&wire.read_text_frame().expect("a frame"))
+            .expect("JSON in a frame");
         if let Some(job) = frame["params"]["result"]["job"].as_str() {
-            seen.insert(job.to_owned());
+            job_ids.insert(job.to_owned());
         }
     }
-    seen
+    job_ids
 }
 
 #[test]
-fn events_show_everybody_their_own() {
-    let stage = Stage::set();
+fn events_show_users_only_their_own_jobs() {
+    let stage = VisibilityFixture::new();
     let node = &stage.node;
     let bobs = start(node, &stage.bob, "node_state", json!({}));
     let only = BTreeSet::from([bobs.clone()]);
     for jobs in [json!("all"), json!("mine")] {
-        assert_eq!(events(node, &stage.bob, &jobs), only, "{jobs}");
-        assert_eq!(pushed(node, &stage.bob, &jobs, &bobs), only, "{jobs}");
+        assert_eq!(polled_job_ids(node, &stage.bob, &jobs), only, "{jobs}");
+        assert_eq!(pushed_job_ids(node, &stage.bob, &jobs, &bobs), only, "{jobs}");
     }
-    let named = json!([stage.hers, stage.running, bobs]);
-    assert_eq!(events(node, &stage.bob, &named), only);
+    let named = json!([stage.alice_job, stage.running, bobs]);
+    assert_eq!(polled_job_ids(node, &stage.bob, &named), only);
     for login in [node.admin(), stage.auditor.clone()] {
-        let all = events(node, &login, &json!("all"));
-        for job in [&stage.hers, &stage.running, &bobs] {
+        let all = polled_job_ids(node, &login, &json!("all"));
+        for job in [&stage.alice_job, &stage.running, &bobs] {
             assert!(all.contains(job), "{job} in {all:?}");
         }
     }
@@ -229,20 +229,22 @@ fn events_show_everybody_their_own() {
         let never = node.call(&stage.bob, method, json!(["s987654"])).expect_err("none");
         assert_eq!(node.call(&stage.bob, method, json!([id])), Err(never), "{method}");
     }
-    stage.clear();
+    stage.cancel_running_job();
 }
 
 #[test]
-fn rights_that_are_taken_away_hide_what_was_seen() {
-    let stage = Stage::set();
+fn revoking_rights_hides_previously_visible_jobs() {
+    let stage = VisibilityFixture::new();
     let node = &stage.node;
     let id = node.call(&stage.auditor, "subscribe", json!([{"jobs": "all", "since": "0.0"}]));
     let id = id.expect("a subscription");
     node.output("user_modify", json!({"username": "carol", "group": "exausers"}));
     let some = node.call(&stage.auditor, "events", json!([id, 0])).expect("a list");
-    let told = some.as_array().expect("a list").iter().any(|event| event.get("job").is_some());
-    assert!(!told, "rights are looked at when an event is delivered: {some}");
-    let error = node.call(&stage.auditor, "job_info", json!([stage.hers])).expect_err("hidden");
+    let has_job_event =
+        some.as_array().expect("a list").iter().any(|event| event.get("job").is_some());
+    assert!(!has_job_event, "rights are looked at when an event is delivered: {some}");
+    let error =
+        node.call(&stage.auditor, "job_info", json!([stage.alice_job])).expect_err("hidden");
     assert_eq!(error["code"], -32004);
-    stage.clear();
+    stage.cancel_running_job();
 }

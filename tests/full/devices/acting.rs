@@ -1,72 +1,72 @@
 //! What the tests of acts share: beginning a job, and judging its end.
 
-use super::has;
+use super::assert_fields;
 use serde_json::{Value, json};
 use tiebeam_tests::TestNode;
 use tiebeam_tests::cluster::TestCluster;
 
 /// Begins a job, and gives its id.
 #[track_caller]
-pub fn begin(cluster: &TestCluster, job: &str, params: Value) -> String {
-    begin_with(cluster, job, json!({"params": params}))
+pub fn start_job(cluster: &TestCluster, job: &str, params: Value) -> String {
+    start_with_kwargs(cluster, job, json!({"params": params}))
 }
 
 /// Begins to reboot a device, and gives the id of the job.
 #[track_caller]
-pub fn begin_reboot(cluster: &TestCluster, device: &str) -> String {
-    begin(cluster, "device_reboot", json!({"devices": device}))
+pub fn start_reboot(cluster: &TestCluster, device: &str) -> String {
+    start_job(cluster, "device_reboot", json!({"devices": device}))
 }
 
-/// As [`begin_reboot`], with `force` and a reason.
+/// As [`start_reboot`], with `force` and a reason.
 #[track_caller]
-pub fn begin_forced(cluster: &TestCluster, device: &str) -> String {
+pub fn start_forced_reboot(cluster: &TestCluster, device: &str) -> String {
     let call = json!({"params": {"devices": device, "force": true}, "reason": "it cannot wait"});
-    begin_with(cluster, "device_reboot", call)
+    start_with_kwargs(cluster, "device_reboot", call)
 }
 
 #[track_caller]
-fn begin_with(cluster: &TestCluster, job: &str, call: Value) -> String {
+fn start_with_kwargs(cluster: &TestCluster, job: &str, call: Value) -> String {
     let id = cluster.call(&cluster.admin(), "job_start", json!([job, call])).expect("a job");
     id.as_str().expect("an id").to_owned()
 }
 
 /// Calls a method that takes the id of a job.
 #[track_caller]
-pub fn about(cluster: &TestCluster, method: &str, id: &str) -> Value {
+pub fn call_on_job(cluster: &TestCluster, method: &str, id: &str) -> Value {
     cluster.call(&cluster.admin(), method, json!([id])).expect("the job is known")
 }
 
 /// The job ends ok, and this rung has restarted the device. Gives the device's result.
 #[track_caller]
-pub fn worked(cluster: &TestCluster, id: &str, device: &str, by: &str) -> Value {
+pub fn assert_rebooted(cluster: &TestCluster, id: &str, device: &str, by: &str) -> Value {
     let mut result = cluster.result(id);
-    has(&result, json!({"result_code": 0}));
-    has(&result["result_output"][device], json!({"result": "ok", "by": by}));
+    assert_fields(&result, json!({"result_code": 0}));
+    assert_fields(&result["result_output"][device], json!({"result": "ok", "by": by}));
     result["result_output"][device].take()
 }
 
 /// The job was declined with these words.
 #[track_caller]
-pub fn declined(result: &Value, words: &str) {
-    has(result, json!({"result_name": "DECLINED"}));
-    super::mentions(&result["result_desc"], words);
+pub fn assert_declined(result: &Value, words: &str) {
+    assert_fields(result, json!({"result_name": "DECLINED"}));
+    super::assert_mentions(&result["result_desc"], words);
 }
 
 /// No lock is held or in doubt.
 #[track_caller]
-pub fn is_unlocked(cluster: &TestCluster) {
+pub fn assert_no_locks(cluster: &TestCluster) {
     assert_eq!(cluster.output("lock_list", json!({})), json!([]));
 }
 
 /// Waits until the master misses a dead member.
 #[track_caller]
-pub fn wait_until_missed(cluster: &TestCluster, place: usize) {
+pub fn wait_until_offline(cluster: &TestCluster, index: usize) {
     cluster.wait_for("the member is offline", |cluster| {
-        cluster.output("node_state", json!({}))[(11 + place).to_string()] == "offline"
+        cluster.output("node_state", json!({}))[(11 + index).to_string()] == "offline"
     });
 }
 
 /// Ends a cluster at once. Members that lose their majority take seconds to stop in order.
-pub fn halt(mut cluster: TestCluster) {
+pub fn kill_cluster(mut cluster: TestCluster) {
     cluster.nodes.iter_mut().filter(|node| node.is_running()).for_each(TestNode::kill9);
 }

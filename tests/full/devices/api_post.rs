@@ -1,8 +1,8 @@
 //! The routes that start and cancel jobs, asked with curl.
 
-use super::permit_fixture::{School, ends};
-use super::routes::expect;
-use super::{has, mentions, set};
+use super::permit_fixture::{PermitFixture, assert_outcome};
+use super::routes::expect_status;
+use super::{assert_fields, assert_mentions, set_device};
 use serde_json::{Value, json};
 use tiebeam_tests::{Reply, TestNode};
 
@@ -11,21 +11,21 @@ const BOB: [&str; 2] = ["-u", "bob:bob-has-a-password"];
 const ALL: &[&str] = &["device_power", "device_reboot", "device_run"];
 
 /// The member that curl asks: a follower, if there is one.
-fn asked(school: &School) -> &TestNode {
+fn target_node(school: &PermitFixture) -> &TestNode {
     &school.cluster.nodes[(school.master + 1) % school.cluster.nodes.len()]
 }
 
 /// A request of bob, such as `GET /api/v1/status`, that must get this status.
 #[track_caller]
-fn send(school: &School, status: u16, request: &str, more: &[&str]) -> Reply {
+fn send(school: &PermitFixture, status: u16, request: &str, more: &[&str]) -> Reply {
     let (method, path) = request.split_once(' ').expect("a method and a path");
-    expect(asked(school), status, path, &[&BOB, &["-X", method], more].concat())
+    expect_status(target_node(school), status, path, &[&BOB, &["-X", method], more].concat())
 }
 
 /// Posts, and gives the record of the job once that has ended.
 #[track_caller]
-fn finished(school: &School, path: &str) -> Value {
-    let own = format!("Origin: {}", asked(school).url);
+fn post_and_wait(school: &PermitFixture, path: &str) -> Value {
+    let own = format!("Origin: {}", target_node(school).url);
     let reply = send(school, 201, &format!("POST {path}"), &["-H", &own]);
     let id = reply.json()["task_id"].as_str().expect("an id").to_owned();
     assert_eq!(reply.header("location"), Some(format!("/api/v1/jobs/{id}").as_str()));
@@ -35,22 +35,25 @@ fn finished(school: &School, path: &str) -> Value {
 
 #[test]
 fn a_follower_starts_every_task_and_cancels_one() {
-    let Some(school) = School::open(2, 1, &[CURL]) else { return };
-    school.permit(ALL, json!({}));
-    set(school.node(), "t1", json!({"also": ["tc-1"]}));
+    let Some(school) = PermitFixture::open(2, 1, &[CURL]) else { return };
+    school.issue_permit(ALL, json!({}));
+    set_device(school.node(), "t1", json!({"also": ["tc-1"]}));
     let path = |task: &str| format!("/api/v1/jobs?tc_worker_id=tc-1&task_name={task}");
     for task in ["ping", "status", "ipmi_list", "ipmi_off", "ipmi_on"] {
-        has(&finished(&school, &path(task)), json!({"outcome": "ok", "user": "bob"}));
+        assert_fields(
+            &post_and_wait(&school, &path(task)),
+            json!({"outcome": "ok", "user": "bob"}),
+        );
     }
-    assert_eq!(school.bmcs[1].firmware().resets, ["ForceOff", "On"]);
+    assert_eq!(school.bmcs[1].state().resets, ["ForceOff", "On"]);
     let once = path("mark&reason=ticket+4711&request_id=first");
-    let record = finished(&school, &once);
-    mentions(&record, "ticket 4711");
-    assert_eq!(finished(&school, &once)["job"], record["job"]);
-    assert_eq!(school.marks(), ["t1"]);
+    let record = post_and_wait(&school, &once);
+    assert_mentions(&record, "ticket 4711");
+    assert_eq!(post_and_wait(&school, &once)["job"], record["job"]);
+    assert_eq!(school.marked_devices(), ["t1"]);
 
     let started = send(&school, 201, &format!("POST {}", path("wait")), &[]).json();
-    has(&started, json!({"task_name": "wait", "tc_worker_id": "tc-1"}));
+    assert_fields(&started, json!({"task_name": "wait", "tc_worker_id": "tc-1"}));
     let id = started["task_id"].as_str().expect("an id");
     school.wait_for_marks(2);
     // The device is taken, so these end at once and show which call they stand for.
@@ -61,16 +64,16 @@ fn a_follower_starts_every_task_and_cancels_one() {
         ("/api/v1/reboot?h=t1".to_owned(), "device_reboot", id),
         ("/api/v2/reboot?h=t1".to_owned(), "device_reboot", id),
     ] {
-        let record = finished(&school, &path);
-        has(&record, json!({"name": job, "outcome": "declined"}));
-        mentions(&record, part);
+        let record = post_and_wait(&school, &path);
+        assert_fields(&record, json!({"name": job, "outcome": "declined"}));
+        assert_mentions(&record, part);
     }
     let (get, delete) = (format!("GET /api/v1/jobs/{id}"), format!("DELETE /api/v1/jobs/{id}"));
     send(&school, 403, &delete, &["-H", "Origin: https://other.invalid"]);
-    has(&send(&school, 200, &get, &[]).json(), json!({"status": "RUNNING"}));
+    assert_fields(&send(&school, 200, &get, &[]).json(), json!({"status": "RUNNING"}));
     send(&school, 204, &delete, &[]);
-    ends(&school.cluster.result(id), "CANCELLED");
-    has(
+    assert_outcome(&school.cluster.result(id), "CANCELLED");
+    assert_fields(
         &send(&school, 200, &get, &[]).json(),
         json!({"status": "COMPLETE", "outcome": "cancelled"}),
     );
@@ -85,15 +88,15 @@ const POSTS: [&str; 4] = [
 ];
 
 #[test]
-fn a_wrong_post_gets_its_status_and_does_nothing() {
-    let Some(school) = School::open(1, 1, &[CURL]) else { return };
+fn invalid_post_gets_an_error_status_and_has_no_effect() {
+    let Some(school) = PermitFixture::open(1, 1, &[CURL]) else { return };
     let node = school.node();
     school.define("advice", "10-sick", json!({"when": {"state": "partly"}, "do": "device_reboot"}));
     for route in POSTS {
-        expect(node, 401, &format!("{route}=t1"), &["-X", "POST"]);
+        expect_status(node, 401, &format!("{route}=t1"), &["-X", "POST"]);
         send(&school, 403, &format!("POST {route}=t1"), &[]);
     }
-    school.permit(ALL, json!({}));
+    school.issue_permit(ALL, json!({}));
     for route in POSTS {
         let good = format!("POST {route}=t1");
         for header in
@@ -102,7 +105,7 @@ fn a_wrong_post_gets_its_status_and_does_nothing() {
             send(&school, 403, &good, &["-H", header, "-H", "Sec-Fetch-Mode: navigate"]);
         }
         let unknown = send(&school, 400, &format!("{good}&dry_run=true"), &[]);
-        has(&unknown.json()["error"]["data"], json!({"field": "dry_run"}));
+        assert_fields(&unknown.json()["error"]["data"], json!({"field": "dry_run"}));
         send(&school, 400, &good, &["-d", "dry_run=true"]);
         // No name must never stand for all devices.
         let (nameless, _) = route.rsplit_once(['?', '&']).expect("a query");
@@ -113,11 +116,11 @@ fn a_wrong_post_gets_its_status_and_does_nothing() {
         send(&school, hidden, &format!("POST {route}=vault1"), &[]);
         send(&school, hidden, &format!("POST {route}=vault2"), &[]);
         let get = send(&school, 405, &format!("GET {route}=t1"), &[]);
-        mentions(&get.header("allow").expect("the methods"), "POST");
+        assert_mentions(&get.header("allow").expect("the methods"), "POST");
     }
     send(&school, 404, "POST /api/v1/jobs?tc_worker_id=t1&task_name=nothing", &[]);
-    let foreign = school.begin(&node.admin(), "node_list", json!({}));
+    let foreign = school.start_job(&node.admin(), "node_list", json!({}));
     send(&school, 404, &format!("DELETE /api/v1/jobs/{foreign}"), &[]);
     assert_eq!(node.output("lock_list", json!({})), json!([]));
-    assert_eq!((school.resets(), school.marks().len()), (vec![0, 0], 0));
+    assert_eq!((school.resets(), school.marked_devices().len()), (vec![0, 0], 0));
 }

@@ -2,7 +2,7 @@
 
 use super::lab::sshd::{self, Sshd};
 use super::lab::{Lab, PASSWORD, host, store_credential};
-use super::{Rows, set, trust};
+use super::{StatusRows, set_device, trust};
 use serde_json::{Value, json};
 use tiebeam_tests::TestNode;
 
@@ -22,7 +22,7 @@ fn define(node: &TestNode, name: &str, program: Value) {
 }
 
 #[test]
-fn nagios_plug_ins_work_as_they_are() {
+fn nagios_plugins_work_unmodified() {
     let Some(lab) = Lab::open(&[&[CHECK_DUMMY, "0"]]) else { return };
     let _web = lab.listen(host(1), 80);
     let node = member_allowing(&lab, &[CHECK_TCP, CHECK_DUMMY]);
@@ -30,66 +30,66 @@ fn nagios_plug_ins_work_as_they_are() {
     define(&node, "fan", json!({"argv": [CHECK_DUMMY, "{label:status}", "fan of {name}"]}));
     for status in 0..4 {
         let fields = json!({"address": host(status + 1), "labels": {"status": status.to_string()}});
-        set(&node, &format!("m{status}"), fields);
+        set_device(&node, &format!("m{status}"), fields);
     }
-    let rows = Rows::look(&node, "all", &["web", "fan"]);
-    rows.has("m0", json!({"web": "ok", "fan": "ok", "bad": null, "why": null}));
+    let rows = StatusRows::probe(&node, "all", &["web", "fan"]);
+    rows.assert_cells("m0", json!({"web": "ok", "fan": "ok", "bad": null, "why": null}));
     assert!(rows.row("m0")["web.time"].is_number(), "{}", rows.row("m0"));
-    rows.has("m1", json!({"web": "bad", "fan": "bad", "bad": 2}));
-    rows.has("m2", json!({"fan": "bad"}));
-    rows.explains("m2", "CRITICAL: fan of m2");
-    rows.has("m3", json!({"fan": "failed"}));
+    rows.assert_cells("m1", json!({"web": "bad", "fan": "bad", "bad": 2}));
+    rows.assert_cells("m2", json!({"fan": "bad"}));
+    rows.assert_why("m2", "CRITICAL: fan of m2");
+    rows.assert_cells("m3", json!({"fan": "failed"}));
 }
 
 #[test]
 fn a_member_runs_only_what_its_settings_allow_and_as_their_user() {
     let Some(lab) = Lab::open(&[]) else { return };
     let node = member_allowing(&lab, &["/usr/bin/id", "/bin/sleep"]);
-    set(&node, "m1", json!({"address": host(1)}));
+    set_device(&node, "m1", json!({"address": host(1)}));
     define(&node, "who", json!({"argv": ["/usr/bin/id", "-un"], "reads": "text"}));
     define(&node, "slow", json!({"argv": ["/bin/sleep", "100"], "timeout_s": 1}));
     define(&node, "unlisted", json!({"argv": ["/bin/true"]}));
-    let rows = Rows::look(&node, "m1", &["who", "slow", "unlisted"]);
-    rows.has("m1", json!({"who": "nobody", "slow": "silent", "unlisted": "failed"}));
-    rows.explains("m1", "exec.allow");
+    let rows = StatusRows::probe(&node, "m1", &["who", "slow", "unlisted"]);
+    rows.assert_cells("m1", json!({"who": "nobody", "slow": "silent", "unlisted": "failed"}));
+    rows.assert_why("m1", "exec.allow");
 }
 
 #[test]
-fn a_program_reads_its_credential_and_cannot_show_it() {
+fn check_program_gets_its_credential_but_output_is_redacted() {
     let Some(lab) = Lab::open(&[]) else { return };
     let node = member_allowing(&lab, &["/bin/cat", "/bin/grep"]);
     store_credential(&node, "bmc-a", PASSWORD);
-    set(&node, "m1", json!({"address": host(1)}));
+    set_device(&node, "m1", json!({"address": host(1)}));
     define(&node, "tell", json!({"argv": ["/bin/cat"], "reads": "json", "credential": "bmc-a"}));
     let argv = ["/bin/grep", "-c", PASSWORD];
     define(&node, "count", json!({"argv": argv, "reads": "number", "credential": "bmc-a"}));
-    let rows = Rows::look(&node, "m1", &["tell", "count"]);
-    rows.has("m1", json!({"count": 1, "tell.device": "m1", "tell.address": host(1)}));
+    let rows = StatusRows::probe(&node, "m1", &["tell", "count"]);
+    rows.assert_cells("m1", json!({"count": 1, "tell.device": "m1", "tell.address": host(1)}));
     assert!(!rows.row("m1").to_string().contains(PASSWORD), "{}", rows.row("m1"));
 }
 
 #[test]
-fn the_shell_of_a_device_gets_every_word_as_it_is_and_only_with_exec_enabled() {
+fn remote_check_gets_arguments_verbatim_and_needs_exec_enabled() {
     let Some(lab) = Lab::open(&[sshd::PROBE, &["fish", "--version"]]) else { return };
     // Unlike other shells, fish reads backslashes inside single quotes.
     let fish = "ForceCommand fish --no-config -c \"$SSH_ORIGINAL_COMMAND\"";
     let _sshds = [Sshd::start(&lab, host(1)), Sshd::start_with(&lab, host(2), fish)];
     let (words, note) = ("it's \"a\" $HOME; `id` \\ * | #", "'$(id)' & b");
     let argv = ["/usr/bin/printf", "<%s>", words, "", "{label:note}"];
-    let look = |node: TestNode| {
+    let probe = |node: TestNode| {
         sshd::store_key(&lab, &node, sshd::KEY);
         let fields = json!({"address": host(1), "ssh": sshd::login(), "labels": {"note": note}});
-        set(&node, "m1,m2", fields);
-        set(&node, "m2", json!({"address": host(2)}));
+        set_device(&node, "m1,m2", fields);
+        set_device(&node, "m2", json!({"address": host(2)}));
         trust(&node, "all");
         define(&node, "words", json!({"argv": argv, "on": "device", "reads": "text"}));
-        Rows::look(&node, "all", &["words"])
+        StatusRows::probe(&node, "all", &["words"])
     };
-    let rows = look(member_allowing(&lab, &["/bin/true"]));
+    let rows = probe(member_allowing(&lab, &["/bin/true"]));
     for device in ["m1", "m2"] {
-        rows.has(device, json!({"words": format!("<{words}><><{note}>")}));
+        rows.assert_cells(device, json!({"words": format!("<{words}><><{note}>")}));
     }
-    let rows = look(lab.member());
-    rows.has("m1", json!({"words": "failed"}));
-    rows.explains("m1", "exec.enabled");
+    let rows = probe(lab.start_node());
+    rows.assert_cells("m1", json!({"words": "failed"}));
+    rows.assert_why("m1", "exec.enabled");
 }

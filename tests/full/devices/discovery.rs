@@ -1,8 +1,8 @@
 //! Finding BMCs, and reading what real ones say of themselves.
 
-use super::lab::redfish::Redfish;
-use super::lab::{Lab, PASSWORD, bmc, store_credential, with_bmc};
-use super::{has, set, trust};
+use super::lab::redfish::MockRedfishBmc;
+use super::lab::{Lab, PASSWORD, bmc, device_fields, store_credential};
+use super::{assert_fields, set_device, trust};
 use serde_json::{Value, json};
 use std::path::Path;
 use tiebeam_tests::node::read;
@@ -63,12 +63,12 @@ fn cell(value: &Value) -> String {
 fn the_recorded_trees_of_seven_bmcs_are_read_right() {
     let Some(folder) = std::env::var_os(TREES) else { return };
     let Some(lab) = Lab::open(&[]) else { return };
-    let node = lab.member();
+    let node = lab.start_node();
     println!("tree | {}", COLUMNS.join(" | "));
     for (machine, (name, expected)) in (1..).zip(RECORDED) {
         let tree = read(&Path::new(&folder).join(format!("{name}.json")));
-        let recorded = Redfish::start(&lab, machine);
-        recorded.firmware().tree = serde_json::from_str(&tree).expect("JSON");
+        let recorded = MockRedfishBmc::start(&lab, machine);
+        recorded.state().tree = serde_json::from_str(&tree).expect("JSON");
         let params = json!({"addresses": bmc(machine), "credentials": ["bmc-a"]});
         let found = node.output("device_discover", params);
         let line = |system: &Value| COLUMNS.map(|column| cell(&system[column])).join(" | ");
@@ -81,12 +81,12 @@ fn the_recorded_trees_of_seven_bmcs_are_read_right() {
 #[test]
 fn discovery_tries_credentials_only_on_redfish_and_registers_nothing() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let [_known, new, printer] = [1, 2, 3].map(|machine| Redfish::start(&lab, machine));
-    printer.firmware().tree = json!({"/redfish/v1": {"toner": "low"}});
+    let [_known, new, printer] = [1, 2, 3].map(|machine| MockRedfishBmc::start(&lab, machine));
+    printer.state().tree = json!({"/redfish/v1": {"toner": "low"}});
     lab.silence(&[bmc(4)]);
-    let node = lab.member();
+    let node = lab.start_node();
     store_credential(&node, "factory", "factory-default");
-    set(&node, "m1", with_bmc(1, "redfish"));
+    set_device(&node, "m1", device_fields(1, "redfish"));
     trust(&node, "m1");
     let before = node.output("config_get", json!({}));
 
@@ -97,12 +97,15 @@ fn discovery_tries_credentials_only_on_redfish_and_registers_nothing() {
     let [first, second] = &found["systems"].as_array().expect("rows")[..] else {
         panic!("not two systems: {found}")
     };
-    has(first, json!({"address": bmc(1), "device": "m1", "serial": "S0001"}));
-    has(second, json!({"address": bmc(2), "device": null, "credential": "bmc-a", "power": "on"}));
+    assert_fields(first, json!({"address": bmc(1), "device": "m1", "serial": "S0001"}));
+    assert_fields(
+        second,
+        json!({"address": bmc(2), "device": null, "credential": "bmc-a", "power": "on"}),
+    );
     assert_eq!(first["pin"], node.output("config_get", json!({"path": "devices/m1/pins/bmc"})));
-    assert_eq!(new.firmware().passwords[..2], ["factory-default", PASSWORD]);
-    assert!(!printer.firmware().requests.is_empty());
-    assert!(printer.firmware().passwords.is_empty());
+    assert_eq!(new.state().passwords[..2], ["factory-default", PASSWORD]);
+    assert!(!printer.state().requests.is_empty());
+    assert!(printer.state().passwords.is_empty());
     assert_eq!(node.output("config_get", json!({})), before);
 
     ["third", "fourth"].iter().for_each(|name| store_credential(&node, name, name));
@@ -110,5 +113,5 @@ fn discovery_tries_credentials_only_on_redfish_and_registers_nothing() {
         json!({"addresses": bmc(2), "credentials": ["factory", "bmc-a", "third", "fourth"]});
     let answer =
         node.call(&node.admin(), "job_exec", json!(["device_discover", {"params": params}]));
-    has(&answer.expect_err("three at most")["data"], json!({"field": "credentials"}));
+    assert_fields(&answer.expect_err("three at most")["data"], json!({"field": "credentials"}));
 }

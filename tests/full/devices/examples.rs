@@ -5,7 +5,7 @@ use super::lab::slurm::{self, Slurm};
 use super::lab::sshd::{self, Sshd};
 use super::lab::sushy::{self, Sushy};
 use super::lab::{Lab, PASSWORD, bmc, host};
-use super::{Rows, mentions};
+use super::{StatusRows, assert_mentions};
 use crate::e2e::command_line::Shell;
 use crate::e2e::terminal::screen;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use tiebeam_tests::TestNode;
 
 /// Runs `tiebeam` into a pipe and prints the transcript. `values` follow the words of `line`.
 #[track_caller]
-fn piped(node: &TestNode, line: &str, values: &[&str]) -> String {
+fn run_piped(node: &TestNode, line: &str, values: &[&str]) -> String {
     let arguments: Vec<&str> = line.split(' ').chain(values.iter().copied()).collect();
     let ended = Shell::new(node).run(&arguments, "");
     let quoted: String = values.iter().map(|value| format!(" '{value}'")).collect();
@@ -23,7 +23,7 @@ fn piped(node: &TestNode, line: &str, values: &[&str]) -> String {
 
 /// Runs `tiebeam` on a terminal and prints the transcript. Gives the lines without their padding.
 #[track_caller]
-fn typed(node: &TestNode, line: &str) -> Vec<String> {
+fn run_on_terminal(node: &TestNode, line: &str) -> Vec<String> {
     let mut lines = screen(node, &line.split(' ').collect::<Vec<_>>());
     lines.retain(|line| !line.is_empty());
     println!("$ tiebeam {line}\n{}", lines.join("\n"));
@@ -50,19 +50,21 @@ fn register(lab: &Lab, node: &TestNode) {
     }
     sshd::store_key(lab, node, sshd::KEY);
     let credential = "exec credential_set name: bmc-a user: ops ipmi: true secret:";
-    piped(node, credential, &["{< bmc-password}"]);
+    run_piped(node, credential, &["{< bmc-password}"]);
     let profile = "{bmc: {address: \"{name}-bmc\", credential: bmc-a}, \
                    ssh: {user: root, credential: ssh-a}, scheduler: slurm}";
-    piped(node, "exec device_define what: profile name: r750 as:", &[profile]);
-    let added =
-        typed(node, "exec device_set devices: n[0001-0007] profile: r750 groups: [compute]");
-    mentions(&added.join("\n"), "added 7");
-    mentions(&added.join("\n"), "n[0001-0007]");
-    piped(node, "exec device_import format: yaml text:", &["{< inventory}"]);
-    piped(node, "exec device_import format: genders text:", &["{< genders}"]);
+    run_piped(node, "exec device_define what: profile name: r750 as:", &[profile]);
+    let added = run_on_terminal(
+        node,
+        "exec device_set devices: n[0001-0007] profile: r750 groups: [compute]",
+    );
+    assert_mentions(&added.join("\n"), "added 7");
+    assert_mentions(&added.join("\n"), "n[0001-0007]");
+    run_piped(node, "exec device_import format: yaml text:", &["{< inventory}"]);
+    run_piped(node, "exec device_import format: genders text:", &["{< genders}"]);
 }
 
-fn ask_what_is_wrong(node: &TestNode) {
+fn assert_status_table(node: &TestNode) {
     let table = [
         "DEVICE STATE POWER SSH SLURM REASON",
         "n0002 hung on silent down* Not responding",
@@ -72,26 +74,26 @@ fn ask_what_is_wrong(node: &TestNode) {
         "n0006 up on ok drained ib link flap",
         "2 more are up",
     ];
-    let lines = typed(node, "devices");
+    let lines = run_on_terminal(node, "devices");
     let (rows, explanations) = lines.split_at(table.len());
     assert_eq!(rows, table);
-    mentions(&explanations.join("\n"), "n0004: ssh: the port of ssh is closed");
-    let rows = piped(node, "devices n[0001,0004-0006]", &[]);
-    mentions(&rows, "n0004\tpartly\ton\trefused\tidle\t");
-    mentions(&rows, "n0005\tup\ton\tok\tidle\t");
+    assert_mentions(&explanations.join("\n"), "n0004: ssh: the port of ssh is closed");
+    let rows = run_piped(node, "devices n[0001,0004-0006]", &[]);
+    assert_mentions(&rows, "n0004\tpartly\ton\trefused\tidle\t");
+    assert_mentions(&rows, "n0005\tup\ton\tok\tidle\t");
 }
 
 fn fetch_facts(node: &TestNode) {
-    let text = piped(node, "devices group:r12 --checks load,df:/dev -j", &[]);
-    let rows = Rows::from_list(&serde_json::from_str::<Value>(&text).expect("JSON"));
+    let text = run_piped(node, "devices group:r12 --checks load,df:/dev -j", &[]);
+    let rows = StatusRows::from_list(&serde_json::from_str::<Value>(&text).expect("JSON"));
     assert_eq!(rows.devices(), ["n0001", "n0005"]);
     // No other test fills this file system meanwhile.
     let space = nix::sys::statvfs::statvfs("/dev").expect("it is mounted");
     let free_gib = (space.blocks_available() * space.fragment_size()) as f64 / f64::from(1 << 30);
     for row in &rows.0 {
         assert!(row["state"] == "up" && row["load"].is_number(), "{row}");
-        let told = row["df:/dev"].as_f64().expect("a number");
-        assert!((told - free_gib).abs() <= 0.1, "{free_gib} GiB are free: {row}");
+        let reported = row["df:/dev"].as_f64().expect("a number");
+        assert!((reported - free_gib).abs() <= 0.1, "{free_gib} GiB are free: {row}");
     }
 }
 
@@ -113,13 +115,13 @@ fn an_operator_registers_trusts_and_sees_all_five_states() {
     let node = TestNode::start(lab.options());
 
     register(&lab, &node);
-    let trusted = typed(&node, "exec device_trust devices: all").join("\n");
-    mentions(&trusted, "pinned: n[0001-0006]");
-    mentions(&trusted, "silent: n0007");
+    let trusted = run_on_terminal(&node, "exec device_trust devices: all").join("\n");
+    assert_mentions(&trusted, "pinned: n[0001-0006]");
+    assert_mentions(&trusted, "silent: n0007");
 
     lab.silence(&[host(2), host(3)]);
     drop(crashing);
     ["n0002", "n0003", "n0007"].iter().for_each(|name| slurm.wait_for(name, "down*"));
-    ask_what_is_wrong(&node);
+    assert_status_table(&node);
     fetch_facts(&node);
 }

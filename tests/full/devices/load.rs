@@ -1,9 +1,9 @@
 //! A thousand devices. The figures are printed and not judged; the cells are judged.
 
-use super::lab::redfish::Redfish;
+use super::lab::redfish::MockRedfishBmc;
 use super::lab::sshd::{self, Sshd};
 use super::lab::{Lab, bmc, host};
-use super::{Rows, trust};
+use super::{StatusRows, trust};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
@@ -38,14 +38,14 @@ fn measure<T: Send>(node: &TestNode, title: &str, act: impl FnOnce() -> T + Send
 }
 
 /// Looks at all devices, and compares the cells of those that answer and of the silent ones.
-fn look(node: &TestNode, checks: &[&str], answering: Value, silent: Value) -> Rows {
+fn probe_all(node: &TestNode, checks: &[&str], answering: Value, silent: Value) -> StatusRows {
     let kwargs = json!({"params": {"checks": checks, "max_age_s": 0}, "volatile": true});
     let call = || node.call(&node.admin(), "job_exec", json!(["device_status", kwargs]));
     let result = measure(node, &checks.join(","), call).expect("a result");
-    let rows = Rows::from_list(&result["result_output"]["rows"]);
+    let rows = StatusRows::from_list(&result["result_output"]["rows"]);
     for machine in 1..=DEVICES {
         let cells = if is_silent(&machine) { &silent } else { &answering };
-        rows.has(&format!("n{machine:04}"), cells.clone());
+        rows.assert_cells(&format!("n{machine:04}"), cells.clone());
     }
     rows
 }
@@ -64,20 +64,21 @@ fn register(lab: &Lab, node: &TestNode) {
 
 #[test]
 #[ignore = "a measurement: it wants the machine to itself for a minute"]
-fn a_thousand_devices_of_which_fifty_are_silent() {
+fn status_of_1000_devices_is_correct_with_50_unresponsive() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
-    let node = lab.member();
+    let node = lab.start_node();
     // After the member's start, so that it has to manage with the limit that it would inherit.
     let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     setrlimit(Resource::RLIMIT_NOFILE, files_max, files_max).expect("up to the hard limit");
     let _sshd = Sshd::start(&lab, Ipv4Addr::UNSPECIFIED);
-    let bmcs: Vec<Redfish> = (1..=DEVICES).map(|machine| Redfish::start(&lab, machine)).collect();
+    let bmcs: Vec<MockRedfishBmc> =
+        (1..=DEVICES).map(|machine| MockRedfishBmc::start(&lab, machine)).collect();
     // A port of its own: an ssh daemon would fork for each knock, on the cores of the member.
     let web = lab.listen(Ipv4Addr::UNSPECIFIED, 80);
     nix::sys::socket::listen(&web, nix::sys::socket::Backlog::MAXCONN).expect("a longer queue");
     register(&lab, &node);
     for (at, bmc) in (0..).zip(&bmcs) {
-        bmc.firmware().delay = Duration::from_millis(200 + at * 701 % 1_801);
+        bmc.state().delay = Duration::from_millis(200 + at * 701 % 1_801);
     }
     let silent = (1..=DEVICES).filter(is_silent).flat_map(|machine| [host(machine), bmc(machine)]);
     lab.silence(&silent.collect::<Vec<_>>());
@@ -86,10 +87,10 @@ fn a_thousand_devices_of_which_fifty_are_silent() {
     for _ in 0..2 {
         let answering = json!({"echo": "ok", "port:80": "ok", "power": "on"});
         let silent = json!({"echo": "silent", "port:80": "silent", "power": "silent"});
-        look(&node, &["echo", "port:80", "power"], answering, silent);
+        probe_all(&node, &["echo", "port:80", "power"], answering, silent);
     }
     let answering = json!({"state": "up", "power": "on", "ssh": "ok", "why": null});
     let silent = json!({"state": "unknown", "ssh": "silent", "load": "skipped"});
-    let rows = look(&node, &["power", "ssh", "uptime", "load", "df:/"], answering, silent);
+    let rows = probe_all(&node, &["power", "ssh", "uptime", "load", "df:/"], answering, silent);
     assert_eq!(rows.0.iter().filter(|row| row["df:/"].is_number()).count(), 950);
 }

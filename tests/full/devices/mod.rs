@@ -29,19 +29,19 @@ use serde_json::{Value, json};
 use tiebeam_tests::TestNode;
 
 /// The rows of one look at devices.
-struct Rows(Vec<Value>);
+struct StatusRows(Vec<Value>);
 
-impl Rows {
+impl StatusRows {
     /// A fresh look, which shares no earlier answer.
     #[track_caller]
-    fn look(node: &TestNode, devices: &str, checks: &[&str]) -> Rows {
+    fn probe(node: &TestNode, devices: &str, checks: &[&str]) -> StatusRows {
         let params = json!({"devices": devices, "checks": checks, "max_age_s": 0});
-        Rows::from_list(&node.output("device_status", params)["rows"])
+        StatusRows::from_list(&node.output("device_status", params)["rows"])
     }
 
     #[track_caller]
-    fn from_list(rows: &Value) -> Rows {
-        Rows(rows.as_array().unwrap_or_else(|| panic!("no list of rows: {rows}")).clone())
+    fn from_list(rows: &Value) -> StatusRows {
+        StatusRows(rows.as_array().unwrap_or_else(|| panic!("no list of rows: {rows}")).clone())
     }
 
     fn devices(&self) -> Vec<&str> {
@@ -56,34 +56,34 @@ impl Rows {
 
     /// The row of the device has these cells.
     #[track_caller]
-    fn has(&self, device: &str, cells: Value) {
-        has(self.row(device), cells);
+    fn assert_cells(&self, device: &str, cells: Value) {
+        assert_fields(self.row(device), cells);
     }
 
     /// The row of the device explains itself with these words.
     #[track_caller]
-    fn explains(&self, device: &str, words: &str) {
-        mentions(&self.row(device)["why"], words);
+    fn assert_why(&self, device: &str, words: &str) {
+        assert_mentions(&self.row(device)["why"], words);
     }
 }
 
 /// The map has these entries, and maybe more. Null stands for an absent entry, too.
 #[track_caller]
-fn has(map: &Value, entries: Value) {
+fn assert_fields(map: &Value, entries: Value) {
     for (key, value) in entries.as_object().expect("a map") {
         assert_eq!(&map[key], value, "{key} of {map}");
     }
 }
 
 #[track_caller]
-fn mentions(text: &impl ToString, words: &str) {
+fn assert_mentions(text: &impl ToString, words: &str) {
     let text = text.to_string();
     assert!(text.contains(words), "{words:?} is not in {text}");
 }
 
 /// Registers devices, or changes their fields.
 #[track_caller]
-fn set(node: &TestNode, devices: &str, mut fields: Value) {
+fn set_device(node: &TestNode, devices: &str, mut fields: Value) {
     fields["devices"] = json!(devices);
     node.output("device_set", fields);
 }
@@ -96,13 +96,13 @@ fn trust(node: &TestNode, devices: &str) -> Value {
 
 /// Switches the power, and gives the result object.
 #[track_caller]
-fn switch(node: &TestNode, device: &str, to: &str) -> Value {
+fn set_power(node: &TestNode, device: &str, to: &str) -> Value {
     node.exec("device_power", json!({"devices": device, "to": to}))
 }
 
 /// Begins to switch the power off, and gives the id of the job.
 #[track_caller]
-fn begin_off(node: &TestNode, device: &str) -> String {
+fn start_power_off(node: &TestNode, device: &str) -> String {
     let call = json!(["device_power", {"params": {"devices": device, "to": "off"}}]);
     let id = node.call(&node.admin(), "job_start", call).expect("a job");
     id.as_str().expect("an id").to_owned()

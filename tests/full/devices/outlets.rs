@@ -1,10 +1,10 @@
 //! Cutting the power: by outlets behind a real `snmpd`, and never half way.
 
-use super::acting::{about, begin_reboot, is_unlocked, worked};
+use super::acting::{assert_no_locks, assert_rebooted, call_on_job, start_reboot};
 use super::lab::pdu::{self, Pdus};
-use super::lab::stepped_machine::Puppet;
+use super::lab::stepped_machine::SteppedMachine;
 use super::lab::{Lab, PASSWORD, sshd, store_credential};
-use super::{has, mentions, set};
+use super::{assert_fields, assert_mentions, set_device};
 use serde_json::json;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
@@ -17,7 +17,7 @@ fn wait_for_switches(pdus: &Pdus, number: u32, count: usize) {
 
 /// Both feeds went off before either came back, and nothing else happened.
 #[track_caller]
-fn were_cycled_together(pdus: &Pdus, number: u32) {
+fn assert_cycled_together(pdus: &Pdus, number: u32) {
     let mut switches = pdus.switches(number);
     switches.chunks_mut(2).for_each(<[String]>::sort);
     let expected = [(7, "off"), (8, "off"), (7, "on"), (8, "on")];
@@ -25,68 +25,69 @@ fn were_cycled_together(pdus: &Pdus, number: u32) {
 }
 
 #[test]
-fn both_feeds_are_off_together_and_a_cancel_leaves_the_power_on() {
+fn redundant_outlets_cycle_together_and_cancel_restores_power() {
     let Some(lab) = Lab::open(&[sshd::PROBE, pdu::PROBE]) else { return };
-    let cluster = lab.members(1);
+    let cluster = lab.start_cluster(1);
     let node = &cluster.nodes[0];
     let ([plain, _cancelled, _shared, by_bmc], pdus) =
-        (Puppet::start(&lab, node), Pdus::start(&lab, node));
+        (SteppedMachine::start(&lab, node), Pdus::start(&lab, node));
     for number in 1..=3 {
         let outlets = [format!("pdu7:{number}"), format!("pdu8:{number}")];
-        set(node, &format!("m{number}"), json!({"outlets": outlets, "ladder": ["outlet"]}));
+        set_device(node, &format!("m{number}"), json!({"outlets": outlets, "ladder": ["outlet"]}));
     }
-    set(node, "m4", json!({"outlets": ["pdu8:3"], "ladder": ["cycle"]}));
-    by_bmc.bmc.firmware().holds_resets = true;
-    let jobs = ["m1", "m2", "m3", "m4"].map(|device| begin_reboot(&cluster, device));
+    set_device(node, "m4", json!({"outlets": ["pdu8:3"], "ladder": ["cycle"]}));
+    by_bmc.bmc.state().holds_resets = true;
+    let jobs = ["m1", "m2", "m3", "m4"].map(|device| start_reboot(&cluster, device));
 
     by_bmc.bmc.wait_for_resets(1);
-    about(&cluster, "job_cancel", &jobs[3]);
-    by_bmc.bmc.firmware().holds_resets = false;
+    call_on_job(&cluster, "job_cancel", &jobs[3]);
+    by_bmc.bmc.state().holds_resets = false;
     wait_for_switches(&pdus, 2, 2);
-    about(&cluster, "job_cancel", &jobs[1]);
-    has(&cluster.result(&jobs[3]), json!({"result_name": "CANCELLED"}));
-    assert_eq!(by_bmc.bmc.firmware().resets, ["ForceOff", "On"]);
-    has(&cluster.result(&jobs[1]), json!({"result_name": "CANCELLED"}));
-    were_cycled_together(&pdus, 2);
+    call_on_job(&cluster, "job_cancel", &jobs[1]);
+    assert_fields(&cluster.result(&jobs[3]), json!({"result_name": "CANCELLED"}));
+    assert_eq!(by_bmc.bmc.state().resets, ["ForceOff", "On"]);
+    assert_fields(&cluster.result(&jobs[1]), json!({"result_name": "CANCELLED"}));
+    assert_cycled_together(&pdus, 2);
 
     wait_for_switches(&pdus, 1, 4);
-    plain.come_up();
-    worked(&cluster, &jobs[0], "m1", "outlet");
-    were_cycled_together(&pdus, 1);
-    let written = format!("{}{}", about(&cluster, "job_info", &jobs[0]), read(&node.log_file()));
+    plain.finish_boot();
+    assert_rebooted(&cluster, &jobs[0], "m1", "outlet");
+    assert_cycled_together(&pdus, 1);
+    let written =
+        format!("{}{}", call_on_job(&cluster, "job_info", &jobs[0]), read(&node.log_file()));
     assert!(!written.contains(pdu::COMMUNITY), "{written}");
 
-    mentions(&cluster.result(&jobs[2]), "another device hangs on pdu8:3");
+    assert_mentions(&cluster.result(&jobs[2]), "another device hangs on pdu8:3");
     assert_eq!(pdus.switches(3), [""; 0]);
-    is_unlocked(&cluster);
+    assert_no_locks(&cluster);
 }
 
 #[test]
-fn a_ladder_on_which_every_rung_fails_has_failed_although_a_person_was_told() {
+fn reboot_fails_if_every_rung_fails_even_if_notification_succeeds() {
     let Some(lab) = Lab::open(&[sshd::PROBE, pdu::PROBE]) else { return };
     let options = lab.options().set("exec.enabled", "true").set("exec.allow", "/usr/bin/echo");
     let cluster = TestCluster::start(1, &options.set("exec.users", "nobody"));
     let node = &cluster.nodes[0];
     store_credential(node, "bmc-a", PASSWORD);
-    let ([machine], pdus) = (Puppet::start(&lab, node), Pdus::start(&lab, node));
-    let tell = json!({"argv": ["/usr/bin/echo", "ticket for {name}: {error}"], "acts": true});
-    node.output("device_define", json!({"what": "program", "name": "tell", "as": tell}));
-    set(node, "m1", json!({"outlets": ["pdu7:1", "pdu8:1"], "down_s": 1}));
-    machine.bmc.firmware().ignores_resets = usize::MAX;
-    pdus.jam("pdu8:1");
+    let ([machine], pdus) = (SteppedMachine::start(&lab, node), Pdus::start(&lab, node));
+    let notify = json!({"argv": ["/usr/bin/echo", "ticket for {name}: {error}"], "acts": true});
+    node.output("device_define", json!({"what": "program", "name": "tell", "as": notify}));
+    set_device(node, "m1", json!({"outlets": ["pdu7:1", "pdu8:1"], "down_s": 1}));
+    machine.bmc.state().ignores_resets = usize::MAX;
+    pdus.jam_outlet("pdu8:1");
 
-    let id = begin_reboot(&cluster, "m1");
+    let id = start_reboot(&cluster, "m1");
     let output = &cluster.result(&id)["result_output"]["m1"];
     println!("device_reboot: {output:#}");
-    has(output, json!({"result": "failed"}));
+    assert_fields(output, json!({"result": "failed"}));
     for (at, rung) in ["ssh", "reset", "cycle", "outlet", "tell"].into_iter().enumerate() {
-        mentions(&output["attempts"][at], rung);
+        assert_mentions(&output["attempts"][at], rung);
     }
-    let record = about(&cluster, "job_info", &id);
-    has(&record, json!({"outcome": "failed"}));
-    mentions(&record, "ticket for m1");
+    let record = call_on_job(&cluster, "job_info", &id);
+    assert_fields(&record, json!({"outcome": "failed"}));
+    assert_mentions(&record, "ticket for m1");
     assert_eq!(machine.requests(), 1);
-    assert_eq!(machine.bmc.firmware().resets, ["ForceRestart", "ForceOff", "On"]);
+    assert_eq!(machine.bmc.state().resets, ["ForceRestart", "ForceOff", "On"]);
     let last = pdus.switches(1).into_iter().rfind(|switch| switch.starts_with("pdu7"));
     assert_eq!(last.as_deref(), Some("pdu7:1 on"), "the feed that did go off is back");
 }

@@ -2,9 +2,9 @@
 //!
 //! No device has ssh, and every ladder is a program that only writes a line.
 
-use super::lab::redfish::Redfish;
-use super::lab::{Lab, PASSWORD, store_credential, with_bmc};
-use super::{set, trust};
+use super::lab::redfish::MockRedfishBmc;
+use super::lab::{Lab, PASSWORD, device_fields, store_credential};
+use super::{set_device, trust};
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
@@ -17,35 +17,35 @@ pub const FORBIDDEN: i64 = -32003;
 pub const HIDDEN: [&str; 3] = ["vault1", "strongbox", "treasury"];
 
 /// Members, the devices `t1`, `t2`, … in the group `teaching`, and `vault1`.
-pub struct School {
+pub struct PermitFixture {
     pub cluster: TestCluster,
     pub master: usize,
     /// A user without rights.
     pub bob: Login,
     /// That of `vault1`, and then those of `t1`, `t2`, ….
-    pub bmcs: Vec<Redfish>,
+    pub bmcs: Vec<MockRedfishBmc>,
     /// Behind the others, so that it goes when they have gone.
     pub lab: Lab,
 }
 
-impl School {
+impl PermitFixture {
     #[track_caller]
-    pub fn open(members: usize, machines: u32, probes: &[&[&str]]) -> Option<School> {
+    pub fn open(members: usize, machines: u32, probes: &[&[&str]]) -> Option<PermitFixture> {
         let lab = Lab::open(probes)?;
         let options = lab.options().set("exec.enabled", "true").set("exec.users", "root");
         let options = options.set("exec.allow", "/bin/sh,/bin/cat,/usr/bin/printf");
         // The load of other tests must not make an election.
         let cluster = TestCluster::start(members, &options.set("raft.election_ticks", "60"));
         let master = cluster.master();
-        let bob = cluster.nodes[master].user("bob", 1101, "exausers");
-        let bmcs = (0..=machines).map(|at| Redfish::start(&lab, at + 1)).collect();
-        let school = School { cluster, master, bob, bmcs, lab };
+        let bob = cluster.nodes[master].create_user("bob", 1101, "exausers");
+        let bmcs = (0..=machines).map(|at| MockRedfishBmc::start(&lab, at + 1)).collect();
+        let school = PermitFixture { cluster, master, bob, bmcs, lab };
         school.define_programs();
         school.register(machines);
         Some(school)
     }
 
-    /// `mark` notes the device's name. `wait` does so too, and ends at [`School::open_gate`].
+    /// `mark` notes the device's name. `wait` does so too, and ends at [`PermitFixture::open_gate`].
     fn define_programs(&self) {
         let mark = format!("echo \"$1\" >>{}", self.lab.write("marks", ""));
         let gate = self.lab.write("gate", "");
@@ -61,11 +61,11 @@ impl School {
         store_credential(node, "bmc-a", PASSWORD);
         self.define("profile", "default", json!({"ladder": ["program:mark"]}));
         for at in 1..=machines {
-            set(node, &format!("t{at}"), with_bmc(at + 1, "redfish"));
+            set_device(node, &format!("t{at}"), device_fields(at + 1, "redfish"));
         }
-        set(node, "all", json!({"groups": ["teaching"]}));
-        set(node, "vault1", with_bmc(1, "redfish"));
-        set(node, "vault1", json!({"groups": ["treasury"], "also": ["strongbox"]}));
+        set_device(node, "all", json!({"groups": ["teaching"]}));
+        set_device(node, "vault1", device_fields(1, "redfish"));
+        set_device(node, "vault1", json!({"groups": ["treasury"], "also": ["strongbox"]}));
         trust(node, "all");
     }
 
@@ -81,7 +81,7 @@ impl School {
 
     /// Gives bob a permit for the group `teaching`, and returns its number.
     #[track_caller]
-    pub fn permit(&self, may: &[&str], mut limits: Value) -> Value {
+    pub fn issue_permit(&self, may: &[&str], mut limits: Value) -> Value {
         limits["to"] = json!("bob");
         limits["may"] = json!(may);
         limits["devices"] = json!("group:teaching");
@@ -90,21 +90,21 @@ impl School {
 
     /// The result object of a job, or the error that refused the call.
     #[track_caller]
-    pub fn ask(&self, login: &Login, job: &str, kwargs: Value) -> Value {
+    pub fn exec_as(&self, login: &Login, job: &str, kwargs: Value) -> Value {
         self.node().call(login, "job_exec", json!([job, kwargs])).unwrap_or_else(|error| error)
     }
 
-    /// As [`School::ask`], for bob. Prints its transcript.
+    /// As [`PermitFixture::exec_as`], for bob. Prints its transcript.
     #[track_caller]
-    pub fn bob_asks(&self, job: &str, params: Value) -> Value {
-        let answer = self.ask(&self.bob, job, json!({"params": params}));
+    pub fn exec_as_bob(&self, job: &str, params: Value) -> Value {
+        let answer = self.exec_as(&self.bob, job, json!({"params": params}));
         println!("bob: {job} {params}\n  {:.400}", answer.to_string());
         answer
     }
 
     /// Starts a job, and gives its id.
     #[track_caller]
-    pub fn begin(&self, login: &Login, job: &str, params: Value) -> String {
+    pub fn start_job(&self, login: &Login, job: &str, params: Value) -> String {
         let id = self.cluster.call(login, "job_start", json!([job, {"params": params}]));
         id.expect("a job").as_str().expect("an id").to_owned()
     }
@@ -115,7 +115,7 @@ impl School {
     }
 
     /// The devices for which `mark` or `wait` has begun, sorted.
-    pub fn marks(&self) -> Vec<String> {
+    pub fn marked_devices(&self) -> Vec<String> {
         let text = read(&self.lab.folder.join("marks"));
         let mut marks: Vec<String> = text.lines().map(str::to_owned).collect();
         marks.sort();
@@ -124,7 +124,7 @@ impl School {
 
     #[track_caller]
     pub fn wait_for_marks(&self, count: usize) {
-        eventually("the programs begin", || (self.marks().len() >= count).then_some(()));
+        eventually("the programs begin", || (self.marked_devices().len() >= count).then_some(()));
     }
 
     pub fn open_gate(&self) {
@@ -133,33 +133,33 @@ impl School {
 
     /// How many resets each BMC has got.
     pub fn resets(&self) -> Vec<usize> {
-        self.bmcs.iter().map(|bmc| bmc.firmware().resets.len()).collect()
+        self.bmcs.iter().map(|bmc| bmc.state().resets.len()).collect()
     }
 }
 
-impl Drop for School {
+impl Drop for PermitFixture {
     fn drop(&mut self) {
         self.open_gate();
     }
 }
 
 /// The parameters of `device_run`.
-pub fn task(devices: &str, program: &str) -> Value {
+pub fn run_params(devices: &str, program: &str) -> Value {
     json!({"devices": devices, "program": program})
 }
 
 #[track_caller]
-pub fn ends(result: &Value, name: &str) {
+pub fn assert_outcome(result: &Value, name: &str) {
     assert_eq!(result["result_name"], name, "{result}");
 }
 
 #[track_caller]
-pub fn is_forbidden(answer: &Value) {
+pub fn assert_forbidden(answer: &Value) {
     assert_eq!(answer["code"], FORBIDDEN, "{answer}");
 }
 
 #[track_caller]
-pub fn omits(text: &impl ToString, words: &[&str]) {
+pub fn assert_omits(text: &impl ToString, words: &[&str]) {
     let text = text.to_string();
     for word in words {
         assert!(!text.contains(word), "{word:?} is in {text}");

@@ -1,29 +1,31 @@
 //! Permits: their holder sees, does and counts only what they name, and only while they last.
 
-use super::permit_fixture::{FORBIDDEN, HIDDEN, School, ends, is_forbidden, omits, task};
-use super::{Rows, has, mentions, set};
+use super::permit_fixture::{
+    FORBIDDEN, HIDDEN, PermitFixture, assert_forbidden, assert_omits, assert_outcome, run_params,
+};
+use super::{StatusRows, assert_fields, assert_mentions, set_device};
 use crate::e2e::command_line::Shell;
-use crate::e2e::security::protocols::{FORMS, Lines, Outcome};
+use crate::e2e::security::protocols::{FORMS, Outcome, RpcTestSession};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tiebeam_testkit::eventually;
-use tiebeam_tests::cluster::says_master;
+use tiebeam_tests::cluster::is_confirmed_master;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Login, client_program, run};
 
 const MARK: &[&str] = &["device_run/mark"];
 
 #[track_caller]
-fn uses_left(school: &School) -> Value {
-    school.bob_asks("permit_list", json!({}))["result_output"][0]["uses"].take()
+fn uses_left(school: &PermitFixture) -> Value {
+    school.exec_as_bob("permit_list", json!({}))["result_output"][0]["uses"].take()
 }
 
-fn by_every_form(school: &School) {
-    let mut lines = Lines::new(&school.bob, || Ok(school.node().connect()));
+fn check_rpc_forms(school: &PermitFixture) {
+    let mut lines = RpcTestSession::new(&school.bob, || Ok(school.node().connect()));
     for form in FORMS {
         let mut ask = |job: &str, params: Value| {
-            let answer = match lines.ask(form, "job_exec", &json!([job, {"params": params}])) {
+            let answer = match lines.call(form, "job_exec", &json!([job, {"params": params}])) {
                 Outcome::Result(result) => result,
                 Outcome::Error(code, message) => json!({"code": code, "message": message}),
                 Outcome::Http(status) => panic!("{form:?} {job}: {status}"),
@@ -32,15 +34,15 @@ fn by_every_form(school: &School) {
             answer
         };
         let table = ask("device_status", json!({}))["result_output"].take();
-        assert_eq!(Rows::from_list(&table["rows"]).devices(), ["t1", "t2"]);
-        has(&table["counts"], json!({"partly": 2}));
-        ends(&ask("device_run", task("t1", "mark")), "OK");
-        is_forbidden(&ask("device_run", task("vault1", "mark")));
-        is_forbidden(&ask("device_power", json!({"devices": "t1", "to": "off"})));
+        assert_eq!(StatusRows::from_list(&table["rows"]).devices(), ["t1", "t2"]);
+        assert_fields(&table["counts"], json!({"partly": 2}));
+        assert_outcome(&ask("device_run", run_params("t1", "mark")), "OK");
+        assert_forbidden(&ask("device_run", run_params("vault1", "mark")));
+        assert_forbidden(&ask("device_power", json!({"devices": "t1", "to": "off"})));
     }
 }
 
-fn by_routes(school: &School) {
+fn check_rest_routes(school: &PermitFixture) {
     for (method, path, status, part) in [
         ("GET", "/status", 200, "t2"),
         ("GET", "/status?format=html", 200, "t2"),
@@ -55,16 +57,19 @@ fn by_routes(school: &School) {
         let reply = reply.expect("an answer");
         println!("bob: {method} {path}\n  {} {:.200}", reply.status, reply.text());
         assert_eq!(reply.status, status, "{path}: {}", reply.text());
-        mentions(&reply.text(), part);
-        omits(&reply.text(), &HIDDEN);
+        assert_mentions(&reply.text(), part);
+        assert_omits(&reply.text(), &HIDDEN);
         if status == 201 {
-            ends(&school.cluster.result(reply.json()["task_id"].as_str().expect("an id")), "OK");
+            assert_outcome(
+                &school.cluster.result(reply.json()["task_id"].as_str().expect("an id")),
+                "OK",
+            );
         }
     }
     assert_eq!(school.node().get(&school.bob, "/api/v1/status/vault1").status, 404);
 }
 
-fn by_command_line(school: &School) {
+fn check_cli(school: &PermitFixture) {
     let password = school.lab.write("bob", "bob-has-a-password\n");
     for (line, code, part) in [
         ("devices", 0, "t2"),
@@ -81,69 +86,74 @@ fn by_command_line(school: &School) {
         let text = ended.out + &ended.err;
         print!("bob$ tiebeam {line}\n{text}");
         assert_eq!(ended.code, code, "{line}: {text}");
-        mentions(&text, part);
-        omits(&text, &HIDDEN);
+        assert_mentions(&text, part);
+        assert_omits(&text, &HIDDEN);
     }
 }
 
 #[test]
-fn a_holder_sees_does_and_counts_one_group_at_every_endpoint() {
-    let Some(school) = School::open(1, 2, &[]) else { return };
-    is_forbidden(&school.bob_asks("device_status", json!({})));
-    school.permit(MARK, json!({"uses": 20}));
+fn permit_limits_its_holder_to_one_group_on_every_interface() {
+    let Some(school) = PermitFixture::open(1, 2, &[]) else { return };
+    assert_forbidden(&school.exec_as_bob("device_status", json!({})));
+    school.issue_permit(MARK, json!({"uses": 20}));
     // Callers share recent looks, and this one has every device.
-    mentions(&school.node().output("device_status", json!({})), "vault1");
-    by_every_form(&school);
-    by_routes(&school);
-    by_command_line(&school);
-    assert_eq!(school.marks(), [["t1"; 8].as_slice(), &["t2"; 2]].concat());
+    assert_mentions(&school.node().output("device_status", json!({})), "vault1");
+    check_rpc_forms(&school);
+    check_rest_routes(&school);
+    check_cli(&school);
+    assert_eq!(school.marked_devices(), [["t1"; 8].as_slice(), &["t2"; 2]].concat());
     assert_eq!(uses_left(&school), 10);
     assert_eq!(school.resets(), [0; 3]);
 }
 
 /// What a user is told of the past, by each way of asking.
-fn pasts(school: &School, login: &Login) -> [Value; 4] {
+fn history_views(school: &PermitFixture, login: &Login) -> [Value; 4] {
     let call = |method, params| school.node().call(login, method, params).expect("an answer");
-    let told = |params: Value| call("job_exec", json!(["what_happened", {"params": params}]));
+    let what_happened =
+        |params: Value| call("job_exec", json!(["what_happened", {"params": params}]));
     let id = call("subscribe", json!([{"jobs": "all", "since": "0.0"}]));
     let events = std::iter::repeat_with(|| call("events", json!([id, 0])));
     [
         events.take_while(|some| *some != json!([])).collect(),
         call("job_history", json!([{"device": "strongbox"}])),
-        told(json!({})),
-        told(json!({"about": "device:vault1"})),
+        what_happened(json!({})),
+        what_happened(json!({"about": "device:vault1"})),
     ]
 }
 
 #[test]
-fn for_a_holder_other_devices_are_like_those_that_do_not_exist() {
-    let Some(school) = School::open(1, 1, &[]) else { return };
+fn devices_outside_a_permit_appear_not_to_exist() {
+    let Some(school) = PermitFixture::open(1, 1, &[]) else { return };
     let node = school.node();
-    school.permit(MARK, json!({}));
+    school.issue_permit(MARK, json!({}));
     node.output("permit_issue", json!({"to": "group:monitor", "may": MARK, "devices": "vault1"}));
-    omits(&school.bob_asks("permit_list", json!({})), &HIDDEN);
+    assert_omits(&school.exec_as_bob("permit_list", json!({})), &HIDDEN);
 
-    let foreign = node.exec("device_run", task("vault1", "mark"))["result_jobid"].take();
+    let foreign = node.exec("device_run", run_params("vault1", "mark"))["result_jobid"].take();
     let foreign = foreign.as_str().expect("an id");
     let is_reported = |past: &Value| past.to_string().contains(foreign);
     eventually("the act is told", || {
-        pasts(&school, &node.admin()).iter().all(is_reported).then_some(())
+        history_views(&school, &node.admin()).iter().all(is_reported).then_some(())
     });
-    for past in pasts(&school, &school.bob) {
-        omits(&past, &[&format!("\"{foreign}\""), &format!("({foreign})"), "mark"]);
+    for past in history_views(&school, &school.bob) {
+        assert_omits(&past, &[&format!("\"{foreign}\""), &format!("({foreign})"), "mark"]);
     }
 
-    mentions(
-        &school.ask(&node.admin(), "device_run", json!({"params": task("vault2", "mark")})),
+    assert_mentions(
+        &school.exec_as(
+            &node.admin(),
+            "device_run",
+            json!({"params": run_params("vault2", "mark")}),
+        ),
         "vault1",
     );
     let answers = |devices: &str| {
-        let check = json!({"job": "device_run", "params": task(devices, "mark")});
+        let check = json!({"job": "device_run", "params": run_params(devices, "mark")});
         [
-            school.bob_asks("device_status", json!({"devices": devices, "checks": ["bmc"]})),
-            school.bob_asks("device_list", json!({"devices": devices})),
-            school.bob_asks("device_run", task(devices, "mark")),
-            school.bob_asks("right_check", check),
+            school.exec_as_bob("device_status", json!({"devices": devices, "checks": ["bmc"]})),
+            school.exec_as_bob("device_list", json!({"devices": devices})),
+            school.exec_as_bob("device_run", run_params(devices, "mark")),
+            school.exec_as_bob("right_check", check),
         ]
         .map(|answer| answer.get("result_output").unwrap_or(&answer).clone())
     };
@@ -159,90 +169,95 @@ fn for_a_holder_other_devices_are_like_those_that_do_not_exist() {
     let before = selectors.map(answers);
     node.output("device_remove", json!({"devices": "vault1"}));
     assert_eq!(before, selectors.map(answers));
-    assert_eq!(school.marks(), ["vault1"]);
+    assert_eq!(school.marked_devices(), ["vault1"]);
 }
 
 #[test]
-fn a_permit_covers_its_verbs_and_counts_only_requests() {
-    let Some(school) = School::open(1, 2, &[]) else { return };
+fn permit_allows_only_its_actions_and_counts_only_real_uses() {
+    let Some(school) = PermitFixture::open(1, 2, &[]) else { return };
     let node = school.node();
-    let permit = school.permit(&["device_power/off", "device_reboot"], json!({"uses": 1}));
+    let permit = school.issue_permit(&["device_power/off", "device_reboot"], json!({"uses": 1}));
     let off = |devices: &str| json!({"devices": devices, "to": "off"});
     node.output("permit_issue", json!({"to": "bob", "may": MARK, "devices": "vault1"}));
     for (job, params) in [
         ("device_power", json!({"devices": "t1", "to": "cycle"})),
         ("device_power", off("vault1")),
         ("device_power", off("t1,t2")),
-        ("device_run", task("t1", "mark")),
-        ("device_run", task("vault1", "wait")),
+        ("device_run", run_params("t1", "mark")),
+        ("device_run", run_params("vault1", "wait")),
         ("device_reboot", json!({"devices": "t1", "force": true})),
         ("device_reboot", json!({"devices": "t1", "ladder": ["program:wait"]})),
         ("device_release", json!({"devices": "t1"})),
         ("device_set", json!({"devices": "vault1", "groups": ["teaching"]})),
         ("permit_issue", json!({"to": "bob", "may": MARK, "devices": "t1"})),
     ] {
-        let answer = school.ask(&school.bob, job, json!({"params": params, "reason": "a lesson"}));
+        let answer =
+            school.exec_as(&school.bob, job, json!({"params": params, "reason": "a lesson"}));
         assert_eq!(answer["code"], FORBIDDEN, "{job} {params}: {answer}");
     }
     let dry = json!({"params": off("t1"), "dry_run": true});
-    ends(&school.ask(&school.bob, "device_power", dry), "OK");
+    assert_outcome(&school.exec_as(&school.bob, "device_power", dry), "OK");
     node.output("device_hold", json!({"devices": "t2", "why": "an exam"}));
-    ends(&school.bob_asks("device_power", off("t2")), "DECLINED");
+    assert_outcome(&school.exec_as_bob("device_power", off("t2")), "DECLINED");
     assert_eq!(uses_left(&school), 1);
 
     let right = format!("permit {permit}");
-    mentions(
-        &school.bob_asks("right_check", json!({"job": "device_power", "params": off("t1")})),
+    assert_mentions(
+        &school.exec_as_bob("right_check", json!({"job": "device_power", "params": off("t1")})),
         &right,
     );
     // The second request to the same device needs no second use.
-    set(node, "t1", json!({"down_s": 1}));
-    school.bmcs[1].firmware().ignores_resets = 1;
-    let result = school.bob_asks("device_power", off("t1"));
-    has(&school.record(&result["result_jobid"]), json!({"outcome": "ok", "right": right}));
-    is_forbidden(&school.bob_asks("device_power", off("t1")));
-    assert_eq!((school.resets(), school.marks().len()), (vec![0, 2, 0], 0));
+    set_device(node, "t1", json!({"down_s": 1}));
+    school.bmcs[1].state().ignores_resets = 1;
+    let result = school.exec_as_bob("device_power", off("t1"));
+    assert_fields(
+        &school.record(&result["result_jobid"]),
+        json!({"outcome": "ok", "right": right}),
+    );
+    assert_forbidden(&school.exec_as_bob("device_power", off("t1")));
+    assert_eq!((school.resets(), school.marked_devices().len()), (vec![0, 2, 0], 0));
 }
 
 #[track_caller]
-fn has_no_permit(school: &School) {
-    is_forbidden(&school.ask(&school.bob, "device_list", json!({"volatile": true})));
-    is_forbidden(&school.bob_asks("device_run", task("t1", "mark")));
-    has(&school.bob_asks("permit_list", json!({})), json!({"result_output": []}));
+fn assert_no_permit(school: &PermitFixture) {
+    assert_forbidden(&school.exec_as(&school.bob, "device_list", json!({"volatile": true})));
+    assert_forbidden(&school.exec_as_bob("device_run", run_params("t1", "mark")));
+    assert_fields(&school.exec_as_bob("permit_list", json!({})), json!({"result_output": []}));
 }
 
 #[test]
-fn a_permit_ends_with_its_time_its_issuers_right_and_its_holder() {
-    let Some(school) = School::open(1, 1, &[]) else { return };
+fn permit_ends_on_expiry_issuer_demotion_or_holder_deletion() {
+    let Some(school) = PermitFixture::open(1, 1, &[]) else { return };
     let node = school.node();
-    let works = || ends(&school.bob_asks("device_run", task("t1", "mark")), "OK");
-    school.permit(MARK, json!({"ttl_s": 1}));
+    let works =
+        || assert_outcome(&school.exec_as_bob("device_run", run_params("t1", "mark")), "OK");
+    school.issue_permit(MARK, json!({"ttl_s": 1}));
     // No entry in the log moves the cluster's clock meanwhile.
     std::thread::sleep(Duration::from_millis(1500));
-    has_no_permit(&school);
+    assert_no_permit(&school);
 
-    let alice = node.user("alice", 1102, "exaadm");
+    let alice = node.create_user("alice", 1102, "exaadm");
     let permit = json!({"to": "group:exausers", "may": MARK, "devices": "t1", "ttl_s": 3600});
-    ends(&node.exec_as(&alice, "permit_issue", permit), "OK");
+    assert_outcome(&node.exec_as(&alice, "permit_issue", permit), "OK");
     works();
     for group in ["monitor", "exaadm"] {
         node.output("user_modify", json!({"username": "alice", "group": group}));
-        has_no_permit(&school);
+        assert_no_permit(&school);
     }
 
-    school.permit(MARK, json!({}));
+    school.issue_permit(MARK, json!({}));
     works();
     node.output("user_delete", json!({"username": "bob"}));
-    node.user("bob", 1101, "exausers");
-    has_no_permit(&school);
-    assert_eq!(school.marks(), ["t1"; 2]);
+    node.create_user("bob", 1101, "exausers");
+    assert_no_permit(&school);
+    assert_eq!(school.marked_devices(), ["t1"; 2]);
 }
 
 #[test]
-fn a_revocation_lets_the_begun_device_finish_and_declines_the_rest() {
-    let Some(school) = School::open(1, 3, &[]) else { return };
-    let permit = school.permit(&["device_run"], json!({}));
-    let id = school.begin(
+fn revoking_a_permit_finishes_the_current_device_and_declines_the_rest() {
+    let Some(school) = PermitFixture::open(1, 3, &[]) else { return };
+    let permit = school.issue_permit(&["device_run"], json!({}));
+    let id = school.start_job(
         &school.bob,
         "device_run",
         json!({"devices": "all", "program": "wait", "batch": 1}),
@@ -254,28 +269,28 @@ fn a_revocation_lets_the_begun_device_finish_and_declines_the_rest() {
     println!("{result}");
     let results = ["t1", "t2", "t3"].map(|device| &result["result_output"][device]["result"]);
     assert_eq!(results, ["ok", "declined", "declined"], "{result}");
-    assert_eq!(school.marks(), ["t1"]);
+    assert_eq!(school.marked_devices(), ["t1"]);
 }
 
 #[test]
-fn two_masters_spend_no_use_twice() {
-    let Some(mut school) = School::open(3, 9, &[]) else { return };
-    school.permit(MARK, json!({"uses": 3}));
-    ends(&school.bob_asks("device_run", task("t1", "mark")), "OK");
+fn permit_uses_are_not_spent_twice_across_a_failover() {
+    let Some(mut school) = PermitFixture::open(3, 9, &[]) else { return };
+    school.issue_permit(MARK, json!({"uses": 3}));
+    assert_outcome(&school.exec_as_bob("device_run", run_params("t1", "mark")), "OK");
     let old = school.master;
     let mut wires = ["t2", "t3", "t4", "t5"].map(|device| (device, school.node().connect()));
     school.node().signal(Signal::SIGSTOP);
     // The old master finds these calls when it wakes, and remembers two uses.
     for (device, wire) in &mut wires {
-        let params = json!(["device_run", {"params": task(device, "mark")}]);
+        let params = json!(["device_run", {"params": run_params(device, "mark")}]);
         let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": params});
         wire.send("POST", "/", &school.bob, &[], call.to_string().as_bytes()).expect("it is sent");
     }
-    let leads = |at: &usize| *at != old && says_master(&school.cluster.nodes[*at]);
+    let leads = |at: &usize| *at != old && is_confirmed_master(&school.cluster.nodes[*at]);
     school.master = eventually("another member leads", || (0..3).find(leads));
     std::thread::scope(|scope| {
         for devices in ["t6", "t7", "t[8-9]"] {
-            scope.spawn(|| school.bob_asks("device_run", task(devices, "mark")));
+            scope.spawn(|| school.exec_as_bob("device_run", run_params(devices, "mark")));
         }
         school.wait_for_marks(2);
         school.cluster.nodes[old].signal(Signal::SIGCONT);
@@ -285,7 +300,7 @@ fn two_masters_spend_no_use_twice() {
         println!("the old master on {device}: {reply:?}");
     }
     school.cluster.wait_for("all acts end", |all| all.output("lock_list", json!({})) == json!([]));
-    println!("3 uses, acted on {:?}", school.marks());
-    assert_eq!(school.marks().len(), 3);
+    println!("3 uses, acted on {:?}", school.marked_devices());
+    assert_eq!(school.marked_devices().len(), 3);
     assert_eq!(school.cluster.output("permit_list", json!({})), json!([]));
 }

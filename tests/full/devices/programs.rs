@@ -2,8 +2,8 @@
 
 use super::lab::sshd::{self, Sshd};
 use super::lab::{PASSWORD, host};
-use super::permit_fixture::{School, ends, omits, task};
-use super::{Rows, has, mentions, set, switch, trust};
+use super::permit_fixture::{PermitFixture, assert_omits, assert_outcome, run_params};
+use super::{StatusRows, assert_fields, assert_mentions, set_device, set_power, trust};
 use crate::e2e::security::canaries::search::Haystack;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -16,16 +16,16 @@ fn acts(devices: &str) -> Vec<(&'static str, Value)> {
     let power = |to| ("device_power", json!({"devices": devices, "to": to}));
     let mut acts = ["on", "off", "soft_off", "reset", "cycle"].map(power).to_vec();
     acts.push(("device_reboot", json!({"devices": devices})));
-    acts.push(("device_run", task(devices, "mark")));
+    acts.push(("device_run", run_params(devices, "mark")));
     acts
 }
 
 #[test]
 fn a_dry_run_of_any_act_is_refused_or_sends_nothing() {
-    let Some(school) = School::open(1, 1, &[]) else { return };
+    let Some(school) = PermitFixture::open(1, 1, &[]) else { return };
     let node = school.node();
     let dry = |job: &str, params: &Value| {
-        let answer = school.ask(&node.admin(), job, json!({"params": params, "dry_run": true}));
+        let answer = school.exec_as(&node.admin(), job, json!({"params": params, "dry_run": true}));
         println!("dry run of {job} {params}\n  {}", answer.get("result_output").unwrap_or(&answer));
         answer
     };
@@ -36,86 +36,95 @@ fn a_dry_run_of_any_act_is_refused_or_sends_nothing() {
     for declared in all.filter(|declared| !of_firmware.contains(&declared.name)) {
         if declared.kind == Kind::Act && previews.iter().all(|(job, _)| *job != declared.name) {
             let refusal = dry(declared.name, &declared.example_values()[0]);
-            has(&refusal, RpcError::not_in_this_version("dry_run").to_json());
+            assert_fields(&refusal, RpcError::not_in_this_version("dry_run").to_json());
         }
     }
-    ends(&dry("device_hold", &json!({"devices": "t1", "why": "on loan"})), "OK");
-    ends(&dry("permit_issue", &json!({"to": "bob", "may": ["device_run"], "devices": "t1"})), "OK");
+    assert_outcome(&dry("device_hold", &json!({"devices": "t1", "why": "on loan"})), "OK");
+    assert_outcome(
+        &dry("permit_issue", &json!({"to": "bob", "may": ["device_run"], "devices": "t1"})),
+        "OK",
+    );
     for (job, params) in &previews {
         let result = dry(job, params);
-        ends(&result, "OK");
+        assert_outcome(&result, "OK");
         assert!(result["result_output"]["t1"].is_string(), "{result}");
         let record = school.record(&result["result_jobid"]);
-        has(&record, json!({"commands": []}));
-        has(&record["scheduling"], json!({"locks": []}));
+        assert_fields(&record, json!({"commands": []}));
+        assert_fields(&record["scheduling"], json!({"locks": []}));
     }
-    assert_eq!((school.resets(), school.marks().len()), (vec![0, 0], 0));
+    assert_eq!((school.resets(), school.marked_devices().len()), (vec![0, 0], 0));
     assert_eq!(node.output("permit_list", json!({})), json!([]));
-    omits(&node.output("config_get", json!({})), &["on loan"]);
-    Rows::look(node, "t1", &["all"]).has("t1", json!({"last_act": null}));
+    assert_omits(&node.output("config_get", json!({})), &["on loan"]);
+    StatusRows::probe(node, "t1", &["all"]).assert_cells("t1", json!({"last_act": null}));
 }
 
 #[test]
 fn a_hold_declines_everybody_else_until_it_is_released() {
-    let Some(school) = School::open(1, 2, &[]) else { return };
+    let Some(school) = PermitFixture::open(1, 2, &[]) else { return };
     let (node, admin) = (school.node(), school.node().admin());
-    let alice = node.user("alice", 1102, "exaadm");
-    ends(&node.exec_as(&alice, "device_hold", json!({"devices": "t1", "why": "on loan"})), "OK");
+    let alice = node.create_user("alice", 1102, "exaadm");
+    assert_outcome(
+        &node.exec_as(&alice, "device_hold", json!({"devices": "t1", "why": "on loan"})),
+        "OK",
+    );
     let forced = ("device_reboot", json!({"devices": "t1", "force": true}));
     for (job, params) in acts("t1").into_iter().chain([forced]) {
-        let result = school.ask(&admin, job, json!({"params": params, "reason": "in a hurry"}));
+        let result = school.exec_as(&admin, job, json!({"params": params, "reason": "in a hurry"}));
         println!("{job} {params}\n  {}", result["result_desc"]);
-        ends(&result, "DECLINED");
-        mentions(&result["result_desc"], "alice: on loan");
+        assert_outcome(&result, "DECLINED");
+        assert_mentions(&result["result_desc"], "alice: on loan");
     }
-    let dry =
-        school.ask(&admin, "device_run", json!({"params": task("t1", "mark"), "dry_run": true}));
-    mentions(&dry["result_output"]["t1"], "\"declined:");
-    let both = node.exec("device_run", task("group:teaching", "mark"));
-    has(&both["result_output"]["t1"], json!({"result": "declined"}));
-    assert_eq!((school.resets(), school.marks()), (vec![0; 3], vec!["t2".to_owned()]));
+    let dry = school.exec_as(
+        &admin,
+        "device_run",
+        json!({"params": run_params("t1", "mark"), "dry_run": true}),
+    );
+    assert_mentions(&dry["result_output"]["t1"], "\"declined:");
+    let both = node.exec("device_run", run_params("group:teaching", "mark"));
+    assert_fields(&both["result_output"]["t1"], json!({"result": "declined"}));
+    assert_eq!((school.resets(), school.marked_devices()), (vec![0; 3], vec!["t2".to_owned()]));
 
-    ends(&node.exec_as(&alice, "device_run", task("t1", "mark")), "OK");
+    assert_outcome(&node.exec_as(&alice, "device_run", run_params("t1", "mark")), "OK");
     node.output("device_release", json!({"devices": "t1"}));
-    ends(&switch(node, "t1", "off"), "OK");
+    assert_outcome(&set_power(node, "t1", "off"), "OK");
 }
 
 /// Gives `t1` an ssh daemon, and pins its key.
-fn with_ssh(school: &School) -> Sshd {
+fn enable_ssh(school: &PermitFixture) -> Sshd {
     let sshd = Sshd::start(&school.lab, host(2));
     sshd::store_key(&school.lab, school.node(), sshd::KEY);
     let mut login = sshd::login();
     // The daemon runs on the machine of the tests.
     login["reboot"] = json!(["/bin/true"]);
-    set(school.node(), "t1", json!({"ssh": login}));
+    set_device(school.node(), "t1", json!({"ssh": login}));
     trust(school.node(), "t1");
     sshd
 }
 
 #[test]
-fn a_program_gets_a_hostile_reason_as_one_word_on_member_and_device() {
-    let Some(school) = School::open(1, 1, &[sshd::PROBE]) else { return };
-    let _sshd = with_ssh(&school);
-    school.permit(&["device_run"], json!({}));
+fn hostile_reason_reaches_a_program_as_a_single_argument() {
+    let Some(school) = PermitFixture::open(1, 1, &[sshd::PROBE]) else { return };
+    let _sshd = enable_ssh(&school);
+    school.issue_permit(&["device_run"], json!({}));
     let reason = "it's \"a\" $(id); `id` \\ * | {name} {user} {label:x} %s #";
     let argv = ["/usr/bin/printf", "<%s>", "{name}", "--for={user}", "{reason}"];
     for place in ["member", "device"] {
         school.define("program", "words", json!({"argv": argv, "on": place, "acts": true}));
-        let kwargs = json!({"params": task("t1", "words"), "reason": reason});
-        let result = school.ask(&school.bob, "device_run", kwargs);
+        let kwargs = json!({"params": run_params("t1", "words"), "reason": reason});
+        let result = school.exec_as(&school.bob, "device_run", kwargs);
         println!("on the {place}: {result}");
         let output = format!("<t1><--for=bob><{reason}>\n");
-        has(&result["result_output"]["t1"], json!({"result": "ok", "output": output}));
-        let option = json!({"params": task("t1", "words"), "reason": "--all"});
-        let result = school.ask(&school.bob, "device_run", option);
+        assert_fields(&result["result_output"]["t1"], json!({"result": "ok", "output": output}));
+        let option = json!({"params": run_params("t1", "words"), "reason": "--all"});
+        let result = school.exec_as(&school.bob, "device_run", option);
         println!("a reason that looks like an option: {result}");
-        mentions(&result["result_desc"], "sent nothing");
+        assert_mentions(&result["result_desc"], "sent nothing");
     }
 }
 
 #[test]
-fn a_program_that_fails_says_why_and_cannot_show_its_credential() {
-    let Some(school) = School::open(1, 1, &[]) else { return };
+fn failing_program_reports_the_cause_without_leaking_its_credential() {
+    let Some(school) = PermitFixture::open(1, 1, &[]) else { return };
     let node = school.node();
     let script = "read -r all; echo \"$all\"; echo \"$all\" >&2; echo \"$all\" >\"$0\"; exit 3";
     let copy = school.lab.write("input", "");
@@ -127,65 +136,67 @@ fn a_program_that_fails_says_why_and_cannot_show_its_credential() {
     ] {
         program["acts"] = json!(true);
         school.define("program", "broken", program);
-        let result = node.exec("device_run", task("t1", "broken"));
+        let result = node.exec("device_run", run_params("t1", "broken"));
         println!("{result}");
-        has(&result, json!({"result_code": 1}));
-        mentions(&result, why);
+        assert_fields(&result, json!({"result_code": 1}));
+        assert_mentions(&result, why);
         hay.add("the record", school.record(&result["result_jobid"]).to_string().into_bytes());
     }
-    mentions(&read(copy.as_ref()), PASSWORD);
+    assert_mentions(&read(copy.as_ref()), PASSWORD);
     hay.add_log(node);
     hay.add_folder(&node.data);
-    hay.holds_none(&[("the credential", PASSWORD.to_owned())]);
+    hay.assert_absent(&[("the credential", PASSWORD.to_owned())]);
 }
 
 #[test]
 fn cancel_stops_a_program_and_frees_its_device() {
-    let Some(school) = School::open(1, 1, &[]) else { return };
+    let Some(school) = PermitFixture::open(1, 1, &[]) else { return };
     let node = school.node();
-    let id = school.begin(&node.admin(), "device_run", task("t1", "wait"));
+    let id = school.start_job(&node.admin(), "device_run", run_params("t1", "wait"));
     school.wait_for_marks(1);
-    let second = node.exec("device_run", task("t1", "mark"));
-    ends(&second, "DECLINED");
-    mentions(&second["result_desc"], &id);
+    let second = node.exec("device_run", run_params("t1", "mark"));
+    assert_outcome(&second, "DECLINED");
+    assert_mentions(&second["result_desc"], &id);
 
     // A process that has ended has no folder to work in, even before it is waited for.
     let folder = format!("/proc/{}/cwd", read(&school.lab.folder.join("gate.pid")).trim());
     assert!(Path::new(&folder).exists());
     node.call(&node.admin(), "job_cancel", json!([id])).expect("it runs");
-    ends(&school.cluster.result(&id), "CANCELLED");
+    assert_outcome(&school.cluster.result(&id), "CANCELLED");
     eventually("the program ends", || (!Path::new(&folder).exists()).then_some(()));
-    node.output("device_run", task("t1", "mark"));
+    node.output("device_run", run_params("t1", "mark"));
 }
 
 #[test]
-fn a_program_that_rekeys_has_one_new_host_key_pinned() {
-    let Some(school) = School::open(1, 1, &[sshd::PROBE]) else { return };
-    let (node, first) = (school.node(), with_ssh(&school));
+fn rekeying_program_pins_the_new_host_key_once() {
+    let Some(school) = PermitFixture::open(1, 1, &[sshd::PROBE]) else { return };
+    let (node, first) = (school.node(), enable_ssh(&school));
     let argv = json!(["/bin/sh", school.lab.folder.join("wait"), "{name}"]);
     school.define("program", "reimage", json!({"argv": argv, "acts": true, "rekeys": true}));
-    let id = school.begin(&node.admin(), "device_run", task("t1", "reimage"));
+    let id = school.start_job(&node.admin(), "device_run", run_params("t1", "reimage"));
     school.wait_for_marks(1);
     drop(first);
     let second = Sshd::start(&school.lab, host(2));
-    let ssh_is = |cell: &str| Rows::look(node, "t1", &["ssh"]).has("t1", json!({"ssh": cell}));
+    let ssh_is = |cell: &str| {
+        StatusRows::probe(node, "t1", &["ssh"]).assert_cells("t1", json!({"ssh": cell}))
+    };
     ssh_is("refused");
     school.open_gate();
-    ends(&school.cluster.result(&id), "OK");
+    assert_outcome(&school.cluster.result(&id), "OK");
     ssh_is("ok");
 
     drop(second);
     let _third = Sshd::start(&school.lab, host(2));
-    node.output("device_run", task("t1", "mark"));
+    node.output("device_run", run_params("t1", "mark"));
     ssh_is("refused");
 }
 
 #[test]
-fn a_program_that_acts_is_never_a_check() {
-    let Some(school) = School::open(1, 1, &[]) else { return };
+fn action_program_cannot_be_used_as_a_check() {
+    let Some(school) = PermitFixture::open(1, 1, &[]) else { return };
     let node = school.node();
     school.define("program", "fan", json!({"argv": ["/usr/bin/printf", "1"]}));
-    set(node, "t1", json!({"checks": ["fan"]}));
+    set_device(node, "t1", json!({"checks": ["fan"]}));
     let acting = json!({"argv": ["/bin/cat"], "acts": true});
     let rule = json!({"when": {"mark": "ok"}, "say": "look"});
     for (job, params, name) in [
@@ -195,13 +206,13 @@ fn a_program_that_acts_is_never_a_check() {
         ("device_set", json!({"devices": "t1", "want": {"mark": "ok"}}), "mark"),
         ("device_define", json!({"what": "advice", "name": "a", "as": rule}), "mark"),
         ("device_define", json!({"what": "program", "name": "fan", "as": acting}), "fan"),
-        ("device_run", task("t1", "fan"), "fan"),
+        ("device_run", run_params("t1", "fan"), "fan"),
     ] {
-        let answer = school.ask(&node.admin(), job, json!({"params": params}));
+        let answer = school.exec_as(&node.admin(), job, json!({"params": params}));
         assert_ne!(answer["result_code"], 0, "{job} {params}: {answer}");
-        mentions(&answer, name);
+        assert_mentions(&answer, name);
     }
     assert_eq!(node.get(&node.admin(), "/api/v1/status-mark").status, 404);
-    Rows::look(node, "all", &["all"]).has("t1", json!({"fan": "ok", "mark": null}));
-    assert!(school.marks().is_empty());
+    StatusRows::probe(node, "all", &["all"]).assert_cells("t1", json!({"fan": "ok", "mark": null}));
+    assert!(school.marked_devices().is_empty());
 }

@@ -1,106 +1,112 @@
 //! The ladder and its rules, on machines that do only what the test says.
 
-use super::acting::{about, begin, begin_forced, begin_reboot, declined, is_unlocked, worked};
-use super::lab::redfish_state::{Fault, SYSTEM, UPDATE};
-use super::lab::stepped_machine::Puppet;
+use super::acting::{
+    assert_declined, assert_no_locks, assert_rebooted, call_on_job, start_forced_reboot, start_job,
+    start_reboot,
+};
+use super::lab::redfish_state::{RedfishFault, SYSTEM, UPDATE};
+use super::lab::stepped_machine::SteppedMachine;
 use super::lab::{Lab, sshd};
-use super::{has, mentions, set, switch};
+use super::{assert_fields, assert_mentions, set_device, set_power};
 use serde_json::json;
 
 /// A reboot that takes no time and gives a new boot id each time.
-const AT_ONCE: &str = "wc -l <requests >next; mv next boot";
+const INSTANT_REBOOT: &str = "wc -l <requests >next; mv next boot";
 
 #[test]
-fn a_look_ends_a_rung_and_no_status_does() {
+fn rung_outcome_depends_on_probes_not_on_status_codes() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
-    let cluster = lab.members(1);
+    let cluster = lab.start_cluster(1);
     let node = &cluster.nodes[0];
-    let [grumbling, idle, conflicting] = Puppet::start(&lab, node);
-    grumbling.on_request(&format!("{AT_ONCE}; exit 1"));
-    set(node, "m2", json!({"down_s": 1, "ladder": ["ssh", "reset"]}));
-    let jobs = ["m1", "m2"].map(|device| begin_reboot(&cluster, device));
+    let [grumbling, idle, conflicting] = SteppedMachine::start(&lab, node);
+    grumbling.set_reboot_script(&format!("{INSTANT_REBOOT}; exit 1"));
+    set_device(node, "m2", json!({"down_s": 1, "ladder": ["ssh", "reset"]}));
+    let jobs = ["m1", "m2"].map(|device| start_reboot(&cluster, device));
 
     for (status, to) in [(400, "off"), (409, "on")] {
-        conflicting.bmc.firmware().reset_error = Some(status);
-        has(&switch(node, "m3", to)["result_output"]["m3"], json!({"result": "ok", "sent": 1}));
+        conflicting.bmc.state().reset_error = Some(status);
+        assert_fields(
+            &set_power(node, "m3", to)["result_output"]["m3"],
+            json!({"result": "ok", "sent": 1}),
+        );
     }
-    assert_eq!(conflicting.bmc.firmware().resets, ["ForceOff", "On"]);
+    assert_eq!(conflicting.bmc.state().resets, ["ForceOff", "On"]);
 
-    worked(&cluster, &jobs[0], "m1", "ssh");
-    assert_eq!((grumbling.requests(), grumbling.bmc.firmware().resets.len()), (1, 0));
-    has(&cluster.result(&jobs[1])["result_output"]["m2"], json!({"result": "failed"}));
+    assert_rebooted(&cluster, &jobs[0], "m1", "ssh");
+    assert_eq!((grumbling.requests(), grumbling.bmc.state().resets.len()), (1, 0));
+    assert_fields(&cluster.result(&jobs[1])["result_output"]["m2"], json!({"result": "failed"}));
     assert_eq!(idle.requests(), 1);
-    assert_eq!(idle.bmc.firmware().resets, ["ForceRestart"]);
+    assert_eq!(idle.bmc.state().resets, ["ForceRestart"]);
 }
 
 #[test]
-fn a_reset_that_the_bmc_does_not_list_gives_way_to_a_cycle() {
+fn unsupported_reset_falls_back_to_a_power_cycle() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
-    let cluster = lab.members(1);
-    let [machine] = Puppet::start(&lab, &cluster.nodes[0]);
-    machine.bmc.firmware().list_resets(&["ForceOn", "ForceOff", "PowerCycle"]);
+    let cluster = lab.start_cluster(1);
+    let [machine] = SteppedMachine::start(&lab, &cluster.nodes[0]);
+    machine.bmc.state().set_reset_types(&["ForceOn", "ForceOff", "PowerCycle"]);
     let params = json!({"devices": "m1", "ladder": ["reset", "cycle"]});
-    let id = begin(&cluster, "device_reboot", params);
+    let id = start_job(&cluster, "device_reboot", params);
     machine.bmc.wait_for_resets(2);
-    machine.come_up();
-    mentions(&worked(&cluster, &id, "m1", "cycle")["attempts"][0], "offers only");
-    assert_eq!(machine.bmc.firmware().resets, ["ForceOff", "ForceOn"]);
+    machine.finish_boot();
+    assert_mentions(&assert_rebooted(&cluster, &id, "m1", "cycle")["attempts"][0], "offers only");
+    assert_eq!(machine.bmc.state().resets, ["ForceOff", "ForceOn"]);
 }
 
 #[test]
-fn a_second_reboot_at_once_and_a_third_within_a_day_are_declined() {
+fn concurrent_reboot_and_third_reboot_in_a_day_are_declined() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
-    let cluster = lab.members(1);
-    let [machine] = Puppet::start(&lab, &cluster.nodes[0]);
-    let first = begin_reboot(&cluster, "m1");
+    let cluster = lab.start_cluster(1);
+    let [machine] = SteppedMachine::start(&lab, &cluster.nodes[0]);
+    let first = start_reboot(&cluster, "m1");
     machine.wait_for_request();
-    declined(&cluster.result(&begin_reboot(&cluster, "m1")), &first);
-    machine.come_up();
-    worked(&cluster, &first, "m1", "ssh");
+    assert_declined(&cluster.result(&start_reboot(&cluster, "m1")), &first);
+    machine.finish_boot();
+    assert_rebooted(&cluster, &first, "m1", "ssh");
 
     // The declined call has not counted.
-    machine.on_request(AT_ONCE);
-    worked(&cluster, &begin_reboot(&cluster, "m1"), "m1", "ssh");
-    declined(&cluster.result(&begin_reboot(&cluster, "m1")), "force");
-    declined(&switch(&cluster.nodes[0], "m1", "cycle"), "force");
-    assert_eq!((machine.requests(), machine.bmc.firmware().resets.len()), (2, 0));
-    worked(&cluster, &begin_forced(&cluster, "m1"), "m1", "ssh");
+    machine.set_reboot_script(INSTANT_REBOOT);
+    assert_rebooted(&cluster, &start_reboot(&cluster, "m1"), "m1", "ssh");
+    assert_declined(&cluster.result(&start_reboot(&cluster, "m1")), "force");
+    assert_declined(&set_power(&cluster.nodes[0], "m1", "cycle"), "force");
+    assert_eq!((machine.requests(), machine.bmc.state().resets.len()), (2, 0));
+    assert_rebooted(&cluster, &start_forced_reboot(&cluster, "m1"), "m1", "ssh");
 }
 
 #[test]
 fn a_firmware_update_holds_an_act_back_until_it_ends_or_the_act_is_forced() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
-    let cluster = lab.members(1);
-    let [patient, urgent] = Puppet::start(&lab, &cluster.nodes[0]);
+    let cluster = lab.start_cluster(1);
+    let [patient, urgent] = SteppedMachine::start(&lab, &cluster.nodes[0]);
     for machine in [&patient, &urgent] {
-        machine.bmc.firmware().show_update("Running");
-        machine.on_request(AT_ONCE);
+        machine.bmc.state().set_update_state("Running");
+        machine.set_reboot_script(INSTANT_REBOOT);
     }
-    let (waiting, forced) = (begin_reboot(&cluster, "m1"), begin_forced(&cluster, "m2"));
+    let (waiting, forced) = (start_reboot(&cluster, "m1"), start_forced_reboot(&cluster, "m2"));
     patient.bmc.wait_for_reads(UPDATE, 2);
-    worked(&cluster, &forced, "m2", "ssh");
+    assert_rebooted(&cluster, &forced, "m2", "ssh");
     cluster.wait_for("the job names the task", |cluster| {
-        about(cluster, "job_info", &waiting)["progress"].to_string().contains("BIOS update")
+        call_on_job(cluster, "job_info", &waiting)["progress"].to_string().contains("BIOS update")
     });
     assert_eq!(patient.requests(), 0);
 
     // A BMC that writes firmware may answer badly for a while.
-    patient.bmc.firmware().fault = Some(Fault::Gossip);
+    patient.bmc.state().fault = Some(RedfishFault::LeakPassword);
     patient.bmc.wait_for_reads(SYSTEM, 4);
     assert_eq!(patient.requests(), 0);
-    patient.bmc.firmware().fault = None;
-    patient.bmc.firmware().show_update("Completed");
-    worked(&cluster, &waiting, "m1", "ssh");
+    patient.bmc.state().fault = None;
+    patient.bmc.state().set_update_state("Completed");
+    assert_rebooted(&cluster, &waiting, "m1", "ssh");
 }
 
 #[test]
-fn no_device_is_begun_after_too_many_failures_and_a_declined_one_is_none() {
+fn stop_after_failures_counts_failed_but_not_declined_devices() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
-    let cluster = lab.members(1);
-    let machines: [Puppet; 5] = Puppet::start(&lab, &cluster.nodes[0]);
-    set(&cluster.nodes[0], "m[2,4]", json!({"down_s": 1}));
-    machines[2].on_request(AT_ONCE);
-    let other = begin_reboot(&cluster, "m1");
+    let cluster = lab.start_cluster(1);
+    let machines: [SteppedMachine; 5] = SteppedMachine::start(&lab, &cluster.nodes[0]);
+    set_device(&cluster.nodes[0], "m[2,4]", json!({"down_s": 1}));
+    machines[2].set_reboot_script(INSTANT_REBOOT);
+    let other = start_reboot(&cluster, "m1");
     machines[0].wait_for_request();
 
     let params = json!({"devices": "all", "ladder": ["ssh"], "batch": 1, "stop_after_failures": 2});
@@ -108,8 +114,8 @@ fn no_device_is_begun_after_too_many_failures_and_a_declined_one_is_none() {
     assert_ne!(result["result_code"], 0, "{result}");
     let ends = machines.each_ref().map(|machine| &result["result_output"][&machine.name]["result"]);
     assert_eq!(ends, ["declined", "failed", "ok", "failed", "not_run"], "{result}");
-    assert_eq!(machines.each_ref().map(Puppet::requests), [1, 1, 1, 1, 0]);
-    machines[0].come_up();
-    worked(&cluster, &other, "m1", "ssh");
-    is_unlocked(&cluster);
+    assert_eq!(machines.each_ref().map(SteppedMachine::requests), [1, 1, 1, 1, 0]);
+    machines[0].finish_boot();
+    assert_rebooted(&cluster, &other, "m1", "ssh");
+    assert_no_locks(&cluster);
 }

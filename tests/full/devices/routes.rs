@@ -1,10 +1,10 @@
 //! The routes below `/api/v1`, asked with curl.
 
-use super::lab::redfish::Redfish;
+use super::lab::redfish::MockRedfishBmc;
 use super::lab::slurm::{self, Slurm};
 use super::lab::sshd::{self, Sshd};
-use super::lab::{Lab, host, with_bmc};
-use super::{Rows, has, mentions, set, trust};
+use super::lab::{Lab, device_fields, host};
+use super::{StatusRows, assert_fields, assert_mentions, set_device, trust};
 use serde_json::json;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
@@ -48,7 +48,7 @@ fn curl(node: &TestNode, path: &str, arguments: &[&str]) -> Reply {
 
 /// A request that must get this status. Prints its transcript.
 #[track_caller]
-pub fn expect(node: &TestNode, status: u16, path: &str, arguments: &[&str]) -> Reply {
+pub fn expect_status(node: &TestNode, status: u16, path: &str, arguments: &[&str]) -> Reply {
     let reply = curl(node, path, arguments);
     let quote = |word: &&str| match word.contains(' ') {
         true => format!("'{word}' "),
@@ -62,75 +62,81 @@ pub fn expect(node: &TestNode, status: u16, path: &str, arguments: &[&str]) -> R
 }
 
 /// Members, and two machines that are up, of which the second is drained.
-struct Site {
+struct RoutesFixture {
     cluster: TestCluster,
     master: usize,
     job: String,
-    bmcs: [Redfish; 2],
+    bmcs: [MockRedfishBmc; 2],
     slurm: Slurm,
     _sshds: [Sshd; 2],
     /// Behind the others, so that it goes when they have gone.
     lab: Lab,
 }
 
-impl Site {
+impl RoutesFixture {
     #[track_caller]
-    fn start(members: usize) -> Option<Site> {
+    fn start(members: usize) -> Option<RoutesFixture> {
         let lab = Lab::open(&[sshd::PROBE, slurm::PROBE, &["curl", "-V"], &["w3m", "-version"]])?;
         let slurm = Slurm::start(&lab, 2, &["n0001", "n0002"]);
         slurm.update("n0002", "drain", REASON);
-        let bmcs = [1, 2].map(|machine| Redfish::start(&lab, machine));
+        let bmcs = [1, 2].map(|machine| MockRedfishBmc::start(&lab, machine));
         let _sshds = [1, 2].map(|machine| Sshd::start(&lab, host(machine)));
-        let cluster = lab.members(members);
+        let cluster = lab.start_cluster(members);
         let master = cluster.master();
         let node = &cluster.nodes[master];
-        node.user("paul", 1002, "exausers");
-        let result = node.exec_as(&node.user("mona", 1001, "monitor"), "device_list", json!({}));
+        node.create_user("paul", 1002, "exausers");
+        let result =
+            node.exec_as(&node.create_user("mona", 1001, "monitor"), "device_list", json!({}));
         let job = result["result_jobid"].as_str().expect("an id").to_owned();
         sshd::store_key(&lab, node, sshd::KEY);
-        set(node, "n0001", with_bmc(1, "redfish"));
-        set(node, "n0002", with_bmc(2, "redfish"));
+        set_device(node, "n0001", device_fields(1, "redfish"));
+        set_device(node, "n0002", device_fields(2, "redfish"));
         let fields = json!({"ssh": sshd::login(), "scheduler": "slurm", "groups": ["r1"],
                             "checks": ["df:/dev"]});
-        set(node, "all", fields);
+        set_device(node, "all", fields);
         trust(node, "all");
-        Some(Site { cluster, master, job, bmcs, slurm, _sshds, lab })
+        Some(RoutesFixture { cluster, master, job, bmcs, slurm, _sshds, lab })
     }
 
     /// The member that curl asks: a follower, if there is one.
-    fn asked(&self) -> &TestNode {
+    fn target_node(&self) -> &TestNode {
         &self.cluster.nodes[(self.master + 1) % self.cluster.nodes.len()]
     }
 
-    /// As [`expect`], below `/api/v1`.
+    /// As [`expect_status`], below `/api/v1`.
     #[track_caller]
-    fn expect(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
-        expect(self.asked(), status, &format!("/api/v1{}", path.replace(JOB, &self.job)), arguments)
+    fn expect_status(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
+        expect_status(
+            self.target_node(),
+            status,
+            &format!("/api/v1{}", path.replace(JOB, &self.job)),
+            arguments,
+        )
     }
 
-    /// As [`Site::expect`], for the monitor.
+    /// As [`RoutesFixture::expect_status`], for the monitor.
     #[track_caller]
-    fn monitor_gets(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
-        self.expect(status, path, &[&MONITOR, arguments].concat())
+    fn expect_as_monitor(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
+        self.expect_status(status, path, &[&MONITOR, arguments].concat())
     }
 
     /// The statuses of one route while there is a master.
     fn statuses(&self, (path, unknown, part): (&str, &str, &str)) -> [u16; 7] {
-        let good = self.monitor_gets(200, path, &[]);
-        mentions(&good.json(), part);
-        let wrong = self.monitor_gets(400, path, &["-G", "-d", "colour=red"]);
-        has(&wrong.json()["error"]["data"], json!({"field": "colour"}));
+        let good = self.expect_as_monitor(200, path, &[]);
+        assert_mentions(&good.json(), part);
+        let wrong = self.expect_as_monitor(400, path, &["-G", "-d", "colour=red"]);
+        assert_fields(&wrong.json()["error"]["data"], json!({"field": "colour"}));
         let without_right = match path {
             // The job of another user looks like none.
             "/jobs/<id>" => 404,
             "/openapi.json" => 200,
             _ => 403,
         };
-        let anonymous = self.expect(401, path, &[]);
-        let plain = self.expect(without_right, path, &PLAIN);
-        let foreign = self.monitor_gets(403, path, &["-H", "Origin: https://other.invalid"]);
-        let missing = self.monitor_gets(404, unknown, &[]);
-        let put = self.monitor_gets(405, path, &["-X", "PUT"]);
+        let anonymous = self.expect_status(401, path, &[]);
+        let plain = self.expect_status(without_right, path, &PLAIN);
+        let foreign = self.expect_as_monitor(403, path, &["-H", "Origin: https://other.invalid"]);
+        let missing = self.expect_as_monitor(404, unknown, &[]);
+        let put = self.expect_as_monitor(405, path, &["-X", "PUT"]);
         let more = if path == "/jobs/<id>" { "DELETE, " } else { "" };
         assert_eq!(put.header("allow"), Some(format!("GET, HEAD, {more}OPTIONS").as_str()));
         [good, wrong, anonymous, plain, foreign, missing, put].map(|reply| reply.status)
@@ -139,18 +145,19 @@ impl Site {
 
 #[test]
 fn every_route_answers_with_every_status_on_a_follower() {
-    let Some(mut site) = Site::start(2) else { return };
+    let Some(mut site) = RoutesFixture::start(2) else { return };
     let statuses = ROUTES.map(|route| site.statuses(route));
-    site.monitor_gets(200, "/status", &["--head"]);
-    site.monitor_gets(200, "/status", &["-X", "OPTIONS"]);
+    site.expect_as_monitor(200, "/status", &["--head"]);
+    site.expect_as_monitor(200, "/status", &["-X", "OPTIONS"]);
     site.slurm.freeze();
-    site.monitor_gets(502, "/sinfo?max_age_s=0", &[]);
+    site.expect_as_monitor(502, "/sinfo?max_age_s=0", &[]);
 
     site.cluster.nodes[site.master].kill9();
-    let is_alone = || site.asked().get(&Login::None, "/master").status == 503;
+    let is_alone = || site.target_node().get(&Login::None, "/master").status == 503;
     eventually("the follower misses its master", || is_alone().then_some(()));
     // Side by side, because each request waits some seconds for an election.
-    let ask = |path| site.monitor_gets(if path == "/openapi.json" { 200 } else { 503 }, path, &[]);
+    let ask =
+        |path| site.expect_as_monitor(if path == "/openapi.json" { 200 } else { 503 }, path, &[]);
     let alone = std::thread::scope(|scope| {
         let asking = ROUTES.map(|(path, ..)| scope.spawn(move || ask(path)));
         asking.map(|one| one.join().expect("the status is right"))
@@ -168,9 +175,9 @@ fn every_route_answers_with_every_status_on_a_follower() {
 }
 
 #[test]
-fn the_table_comes_as_json_as_text_and_as_a_page() {
-    let Some(site) = Site::start(1) else { return };
-    let rows = |path: &str| Rows::from_list(&site.monitor_gets(200, path, &[]).json());
+fn status_table_is_served_as_json_text_and_html() {
+    let Some(site) = RoutesFixture::start(1) else { return };
+    let rows = |path: &str| StatusRows::from_list(&site.expect_as_monitor(200, path, &[]).json());
     assert_eq!(rows("/status").devices(), ["n0002", "n0001"], "the worst comes first");
     assert_eq!(rows("/status?sort=device").devices(), ["n0001", "n0002"]);
     assert_eq!(rows("/status?sort=-slurm").devices(), ["n0001", "n0002"]);
@@ -180,11 +187,11 @@ fn the_table_comes_as_json_as_text_and_as_a_page() {
     let shows_the_row = |text: &str| {
         println!("{text}");
         let words: Vec<&str> = text.split_whitespace().collect();
-        mentions(&words.join(" "), "n0002 up on ok");
-        mentions(&words.join(" "), &format!("drained {REASON} n0001 up on ok"));
+        assert_mentions(&words.join(" "), "n0002 up on ok");
+        assert_mentions(&words.join(" "), &format!("drained {REASON} n0001 up on ok"));
     };
-    shows_the_row(&site.monitor_gets(200, "/status?format=text", &[]).text());
-    shows_the_row(&site.monitor_gets(200, "/status", &["-H", "Accept: text/plain"]).text());
+    shows_the_row(&site.expect_as_monitor(200, "/status?format=text", &[]).text());
+    shows_the_row(&site.expect_as_monitor(200, "/status", &["-H", "Accept: text/plain"]).text());
 
     // What a browser sends when it follows a link on another site's page.
     let link = [
@@ -193,10 +200,10 @@ fn the_table_comes_as_json_as_text_and_as_a_page() {
         ["-H", "Sec-Fetch-Mode: navigate"],
         ["-H", "Sec-Fetch-Dest: document"],
     ];
-    let challenge = site.expect(401, "/status", link.as_flattened());
-    mentions(&challenge.header("www-authenticate").expect("a challenge"), "Basic realm=");
-    let page = site.monitor_gets(200, "/status", link.as_flattened());
-    mentions(&page.header("content-type").expect("a type"), "text/html");
+    let challenge = site.expect_status(401, "/status", link.as_flattened());
+    assert_mentions(&challenge.header("www-authenticate").expect("a challenge"), "Basic realm=");
+    let page = site.expect_as_monitor(200, "/status", link.as_flattened());
+    assert_mentions(&page.header("content-type").expect("a type"), "text/html");
     assert!(!page.text().contains("<script"), "{}", page.text());
     let mut w3m = command("w3m", &["-dump", "-T", "text/html", "-cols", "200"]);
     shows_the_row(&run(w3m.env("HOME", &site.lab.folder), &page.text()).ok());
@@ -211,26 +218,26 @@ fn job_and_revision(node: &TestNode) -> (u64, u64) {
 
 #[test]
 fn a_get_changes_nothing() {
-    let Some(site) = Site::start(1) else { return };
+    let Some(site) = RoutesFixture::start(1) else { return };
     let master = &site.cluster.nodes[site.master];
-    let not_pinned = Redfish::start(&site.lab, 3);
-    set(master, "n0003", with_bmc(3, "redfish"));
+    let not_pinned = MockRedfishBmc::start(&site.lab, 3);
+    set_device(master, "n0003", device_fields(3, "redfish"));
     let (job, revision) = job_and_revision(master);
-    site.bmcs.iter().for_each(|bmc| bmc.firmware().requests.clear());
+    site.bmcs.iter().for_each(|bmc| bmc.state().requests.clear());
 
     for path in ROUTES.map(|(path, ..)| path).into_iter().chain(["/status"]) {
-        site.monitor_gets(200, path, &[]);
+        site.expect_as_monitor(200, path, &[]);
     }
     let admin = ["-u", &format!("admin:{}", master.password)];
     for (status, path) in [(200, "/status"), (400, "/status/power?to=off"), (404, "/device_power")]
     {
-        site.expect(status, path, &admin);
+        site.expect_status(status, path, &admin);
     }
 
     assert_eq!(job_and_revision(master), (job + 1, revision));
-    assert!(not_pinned.firmware().passwords.is_empty());
+    assert!(not_pinned.state().passwords.is_empty());
     for bmc in &site.bmcs {
-        let requests = bmc.firmware().requests.clone();
+        let requests = bmc.state().requests.clone();
         assert!(!requests.is_empty() && requests.iter().all(|(method, _)| method == "GET"));
     }
 }

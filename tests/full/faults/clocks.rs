@@ -1,7 +1,7 @@
 //! A clock that is ten years off, and a published file that somebody has edited.
 
-use super::{GROUP, Site, health, metric, tells};
-use crate::full::incidents::happened;
+use super::{GROUP, NamespacedCluster, health, metric, reports_problem};
+use crate::full::incidents::what_happened;
 use serde_json::json;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,21 +12,21 @@ use tiebeam_tests::{Options, TestNode, need, node};
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
 /// From its next start on, the node's wall clock is this far off; its monotonic clock is right.
-fn shift(node: &mut TestNode, how: &str) {
+fn offset_clock(node: &mut TestNode, offset: &str) {
     let set = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     for (name, value) in [
         set("LD_PRELOAD", LIBRARY),
-        set("FAKETIME", how),
+        set("FAKETIME", offset),
         set("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
         set("FAKETIME_NO_CACHE", "1"),
     ] {
-        node.surround(&name, if how.is_empty() { "" } else { &value });
+        node.set_env(&name, if offset.is_empty() { "" } else { &value });
     }
 }
 
 /// Waits until the node at this place has an event of its kind about a node.
 #[track_caller]
-fn is_reported(site: &Site, place: usize, node: usize, change: &str) {
+fn wait_for_node_event(site: &NamespacedCluster, place: usize, node: usize, change: &str) {
     let (here, admin) = (site.node(place), site.cluster.admin());
     let follow = json!([{"kinds": ["node"], "since": "0.0"}]);
     let id = here.call(&admin, "subscribe", follow).expect("it is the master");
@@ -38,30 +38,32 @@ fn is_reported(site: &Site, place: usize, node: usize, change: &str) {
 }
 
 #[test]
-fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_told_of() {
+fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_reported() {
     let probe = format!("test -f {LIBRARY} && LD_PRELOAD={LIBRARY} FAKETIME=+10y date");
     if !need(GROUP, &["sh", "-c", &probe]) {
         return;
     }
     let options = Options::default();
-    let Some(mut site) = Site::start(&options) else { return };
+    let Some(mut site) = NamespacedCluster::start(&options) else { return };
     let place = site.follower();
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
-    shift(&mut site.cluster.nodes[place], "+10y");
+    offset_clock(&mut site.cluster.nodes[place], "+10y");
     site.run(place);
     eventually("its clock is suspect", || {
         (metric(site.node(place), "tiebeam_clock_suspect") == Some(1)).then_some(())
     });
-    assert!(tells(site.node(place), "the wall clock of this node is"));
+    assert!(reports_problem(site.node(place), "the wall clock of this node is"));
     let named = format!("the wall clock of node {} is", 11 + place);
     for other in site.others(place) {
-        eventually("the others tell of it", || tells(site.node(other), &named).then_some(()));
+        eventually("the others tell of it", || {
+            reports_problem(site.node(other), &named).then_some(())
+        });
         assert_eq!(metric(site.node(other), "tiebeam_clock_suspect"), Some(0));
     }
     // It votes: with one of the others away, the two are the quorum.
     let away = site.others(place)[0];
     site.cluster.nodes[away].kill9();
-    let set = |site: &Site, value: i64| {
+    let set = |site: &NamespacedCluster, value: i64| {
         let result = site.cluster.exec("config_set", json!({"path": "app/a", "value": value}));
         assert_eq!(result["result_code"], 0, "{result}");
     };
@@ -75,71 +77,73 @@ fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_told_of() {
     assert_eq!(info["master"], 11 + led as u64, "{info}");
     assert!(info["health"].to_string().contains("clock"), "{info}");
     // It is said once, to everybody who follows.
-    is_reported(&site, led, 11 + place, "clock_suspect");
+    wait_for_node_event(&site, led, 11 + place, "clock_suspect");
     // Another restart of another node: certificates of both sides are taken.
     let other = site.others(place)[1];
     site.cluster.nodes[other].kill9();
     site.run(other);
     set(&site, 3);
     // Ten years ahead, it tells what happened when.
-    let answer = happened(&site.cluster, json!({}));
+    let answer = what_happened(&site.cluster, json!({}));
     let sets = ["1 (new)", "1 → 2", "2 → 3"].map(|text| ["admin", "config_set", text]);
-    answer.has(&[&sets[0], &sets[1], &sets[2]]);
-    assert!(sets[1..].iter().all(|set| answer.once(set)["off_s"].is_i64()), "{answer}");
+    answer.assert_in_order(&[&sets[0], &sets[1], &sets[2]]);
+    assert!(sets[1..].iter().all(|set| answer.single_row(set)["off_s"].is_i64()), "{answer}");
     // The clock is put right.
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
-    shift(&mut site.cluster.nodes[place], "");
+    offset_clock(&mut site.cluster.nodes[place], "");
     site.run(place);
     for place in 0..3 {
-        eventually("nobody tells of a clock", || (!tells(site.node(place), "clock")).then_some(()));
+        eventually("nobody tells of a clock", || {
+            (!reports_problem(site.node(place), "clock")).then_some(())
+        });
     }
-    site.compare();
+    site.stop_and_compare();
 }
 
 /// By minutes only: a master whose clock is right in ten years renews certificates by it, which
 /// no client of today takes.
 #[test]
-fn a_master_s_clock_that_somebody_accepts_is_trusted() {
+fn clock_accept_makes_the_masters_skewed_clock_trusted() {
     let probe = format!("test -f {LIBRARY} && LD_PRELOAD={LIBRARY} FAKETIME=+10m date");
     if !need(GROUP, &["sh", "-c", &probe]) {
         return;
     }
-    let Some(mut site) = Site::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     let place = site.follower();
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
-    shift(&mut site.cluster.nodes[place], "+10m");
+    offset_clock(&mut site.cluster.nodes[place], "+10m");
     site.run(place);
-    let suspect = |site: &Site| metric(site.node(place), "tiebeam_clock_suspect");
+    let suspect = |site: &NamespacedCluster| metric(site.node(place), "tiebeam_clock_suspect");
     eventually("its clock is suspect", || (suspect(&site) == Some(1)).then_some(()));
     site.cluster.output("master_change", json!({"nids": [11 + place]}));
     let led = site.master_among(&[place]);
-    is_reported(&site, led, 11 + place, "clock_suspect");
+    wait_for_node_event(&site, led, 11 + place, "clock_suspect");
     let accepted = site.cluster.output("clock_accept", json!({}));
     assert_eq!(accepted["node"], 11 + place, "{accepted}");
-    is_reported(&site, led, 11 + place, "clock_trusted");
+    wait_for_node_event(&site, led, 11 + place, "clock_trusted");
     assert_eq!(suspect(&site), Some(0));
-    site.compare();
+    site.stop_and_compare();
 }
 
 #[test]
-fn a_node_that_joins_with_a_clock_ten_years_ahead_is_taken() {
+fn a_node_whose_clock_is_ten_years_ahead_can_join() {
     let probe = format!("test -f {LIBRARY} && LD_PRELOAD={LIBRARY} FAKETIME=+10y date");
     if !need(GROUP, &["sh", "-c", &probe]) {
         return;
     }
-    let Some(mut site) = Site::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     let mut anew = site.join(3, 14, &Options::default());
-    shift(&mut anew, "+10y");
-    site.net.on(3, || anew.run());
+    offset_clock(&mut anew, "+10y");
+    site.net.in_namespace(3, || anew.run());
     site.cluster.nodes.push(anew);
     site.cluster.output("config_set", json!({"path": "app/a", "value": 1}));
     eventually("a learner's clock is told of, too", || {
-        tells(site.node(0), "the wall clock of node 14 is").then_some(())
+        reports_problem(site.node(0), "the wall clock of node 14 is").then_some(())
     });
-    site.compare();
+    site.stop_and_compare();
 }
 
-fn edited(config: &Path) -> Vec<String> {
+fn saved_edits(config: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(config).expect("it is there").flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
     let edits = names.filter(|name| name.starts_with("edited-"));
@@ -147,8 +151,8 @@ fn edited(config: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_hand_edit_on_any_node_is_kept_aside_and_put_back() {
-    let Some(mut site) = Site::start(&Options::default()) else { return };
+fn a_manual_edit_on_any_node_is_saved_and_reverted() {
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     site.cluster.output("config_set", json!({"path": "app/a", "value": "as-published"}));
     for place in 0..3 {
         let config = site.node(place).data.join("config");
@@ -165,7 +169,7 @@ fn a_hand_edit_on_any_node_is_kept_aside_and_put_back() {
             (text == published).then_some(())
         });
         println!("node {}: put back after {:?}", 11 + place, begun.elapsed());
-        assert!(edited(&config).contains(&edit), "the edit is kept");
+        assert!(saved_edits(&config).contains(&edit), "the edit is kept");
         let now = metric(site.node(place), "tiebeam_hand_edits_total");
         assert_eq!(now, edits.map(|edits| edits + 1));
         let log = node::read(&site.node(place).log_file());
@@ -173,8 +177,8 @@ fn a_hand_edit_on_any_node_is_kept_aside_and_put_back() {
         assert!(health(site.node(place)).is_some_and(|about| about["ready"] == true));
     }
     let master = site.cluster.master();
-    (0..3).for_each(|place| is_reported(&site, master, 11 + place, "hand_edit"));
+    (0..3).for_each(|place| wait_for_node_event(&site, master, 11 + place, "hand_edit"));
     let value = site.cluster.output("config_get", json!({"path": "app/a"}));
     assert_eq!(value, "as-published", "an edit has no effect");
-    site.compare();
+    site.stop_and_compare();
 }

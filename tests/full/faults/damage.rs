@@ -1,20 +1,20 @@
 //! What is damaged on one node of three: it says so and takes no part, the others go on, and it
 //! comes back as a new member with an empty folder.
 
-use super::Site;
+use super::NamespacedCluster;
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::crash::damage::CASES;
 use tiebeam_tests::{Login, Options, TestNode, Wire};
 
-fn set(site: &Site, value: &str) {
+fn set_value(site: &NamespacedCluster, value: &str) {
     let result = site.cluster.exec("config_set", json!({"path": "app/step", "value": value}));
     assert_eq!(result["result_code"], 0, "{result}");
 }
 
 /// What a damaged node says of itself at `/health/live`.
 #[track_caller]
-fn found(node: &TestNode) -> Value {
+fn liveness_report(node: &TestNode) -> Value {
     let mut wire = Wire::unix(&node.socket()).expect("a connection");
     let reply = wire.request("GET", "/health/live", &Login::None, &[], b"").expect("an answer");
     assert_eq!(reply.status, 200, "{}", reply.text());
@@ -23,12 +23,12 @@ fn found(node: &TestNode) -> Value {
 
 /// Another follower is away: with the damaged one it would be a quorum.
 #[track_caller]
-fn does_not_vote(site: &mut Site, damaged: usize) {
+fn assert_does_not_vote(site: &mut NamespacedCluster, damaged: usize) {
     let master = site.cluster.master();
     let away = site.others(damaged).into_iter().find(|other| *other != master).expect("a follower");
     site.cluster.nodes[away].kill9();
     eventually("no quorum", || {
-        (!tiebeam_tests::cluster::says_master(site.node(master))).then_some(())
+        (!tiebeam_tests::cluster::is_confirmed_master(site.node(master))).then_some(())
     });
     site.run(away);
     site.cluster.master();
@@ -36,7 +36,7 @@ fn does_not_vote(site: &mut Site, damaged: usize) {
 
 /// Waits until a node has synced all records that the master has now.
 #[track_caller]
-fn wait_until_synced(site: &Site, id: u32) {
+fn wait_until_synced(site: &NamespacedCluster, id: u32) {
     let history = |id: u32, mark: &str| {
         let params = json!(["node_info", {"params": {"nid": id}, "volatile": true}]);
         let result = site.cluster.call(&site.cluster.admin(), "job_exec", params).ok()?;
@@ -48,28 +48,28 @@ fn wait_until_synced(site: &Site, id: u32) {
     eventually("a synced history", || history(id, "durable").filter(|durable| *durable >= newest));
 }
 
-fn damaged_and_replaced(what: &str) {
+fn damage_and_replace_node(what: &str) {
     let options = Options::default();
-    let Some(mut site) = Site::start(&options) else { return };
+    let Some(mut site) = NamespacedCluster::start(&options) else { return };
     for number in 0..40 {
-        set(&site, &format!("before {number}"));
+        set_value(&site, &format!("before {number}"));
     }
     let place = site.follower();
     let id = 11 + place as u32;
     // A corrupt block counts as a torn tail unless a later block says that it was synced.
     wait_until_synced(&site, id);
-    set(&site, "in a block behind them");
+    set_value(&site, "in a block behind them");
     wait_until_synced(&site, id);
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
     let case = CASES.iter().find(|case| case.what == what).expect("a case of damage");
     (case.damage)(&site.node(place).data).expect("a folder that can be damaged");
-    site.net.on(place, || site.cluster.nodes[place].run_damaged());
-    let about = found(site.node(place));
+    site.net.in_namespace(place, || site.cluster.nodes[place].run_damaged());
+    let about = liveness_report(site.node(place));
     println!("{what}: {}", about["damage"]);
     let hint = about["hint"].as_str().unwrap_or_default();
     assert!(hint.contains("node_remove") && hint.contains("tiebeamd join"), "{about}");
-    set(&site, "beside the damage");
-    does_not_vote(&mut site, place);
+    set_value(&site, "beside the damage");
+    assert_does_not_vote(&mut site, place);
 
     // It is removed and comes back with an empty folder, as another incarnation.
     site.cluster.output("node_remove", json!({"nid": id, "force": true}));
@@ -78,35 +78,35 @@ fn damaged_and_replaced(what: &str) {
     site.cluster.nodes[place] = anew;
     site.run(place);
     site.cluster.wait_for("a voter again", |cluster| cluster.voters().len() == 3);
-    set(&site, "after the damage");
+    set_value(&site, "after the damage");
     site.wait_ready();
     let history = site.cluster.output("history_verify", json!({}));
     assert_eq!(history["ok"], true, "{history}");
     let identity = tiebeam_tests::node::read(&site.node(place).data.join("identity"));
     assert!(!identity.is_empty());
-    site.compare();
+    site.stop_and_compare();
 }
 
 #[test]
-fn a_damaged_log_of_one_node() {
-    damaged_and_replaced("log: bit in a middle record");
+fn a_node_with_a_corrupt_log_does_not_vote_and_can_be_replaced() {
+    damage_and_replace_node("log: bit in a middle record");
 }
 
 #[test]
-fn a_damaged_snapshot_of_one_node() {
-    damaged_and_replaced("snapshot: bit in both");
+fn a_node_with_corrupt_snapshots_does_not_vote_and_can_be_replaced() {
+    damage_and_replace_node("snapshot: bit in both");
 }
 
 #[test]
-fn a_damaged_history_of_one_node() {
-    damaged_and_replaced("history: bit in the middle, open");
+fn a_node_with_a_corrupt_history_does_not_vote_and_can_be_replaced() {
+    damage_and_replace_node("history: bit in the middle, open");
 }
 
 #[test]
 fn a_history_that_is_gone_on_one_node_is_fetched_from_the_others() {
-    let Some(mut site) = Site::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     for number in 0..40 {
-        set(&site, &format!("before {number}"));
+        set_value(&site, &format!("before {number}"));
     }
     let place = site.follower();
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
@@ -114,10 +114,10 @@ fn a_history_that_is_gone_on_one_node_is_fetched_from_the_others() {
     let case = CASES.iter().find(|case| case.what == what).expect("a case of damage");
     (case.damage)(&site.node(place).data).expect("a folder that can be damaged");
     site.run(place);
-    set(&site, "after it");
+    set_value(&site, "after it");
     eventually("its history has no gap", || {
         let about = super::health(site.node(place))?;
         (about["ready"] == true && about["history_whole"] == true).then_some(())
     });
-    site.compare();
+    site.stop_and_compare();
 }

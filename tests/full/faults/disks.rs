@@ -1,38 +1,38 @@
 //! Disks that fail, are slow, or are full, under one node of three.
 
 use super::load::Load;
-use super::{GROUP, Site, health, metric, steady, tells};
-use crate::e2e::reserve::{Small, leave};
-use crate::full::incidents::{lead, name, told};
+use super::{GROUP, NamespacedCluster, health, metric, reports_problem, stable_master_options};
+use crate::e2e::reserve::{SmallTmpfs, fill_disk};
+use crate::full::incidents::{make_master, node_name, wait_for_facts};
 use serde_json::{Value, json};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 use tiebeam_testkit::eventually;
-use tiebeam_tests::cluster::says_master;
+use tiebeam_tests::cluster::is_confirmed_master;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, need, node};
 
 const MIB: u64 = 1 << 20;
 const WRITERS: u64 = 6;
 /// So many calls show that clients are served again.
-const SERVED: u64 = 200;
+const MIN_SERVED_CALLS: u64 = 200;
 /// What a sync takes on the slow disk.
-const SLOW: Duration = Duration::from_secs(1);
+const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// Exit status of a node whose disk failed.
-const FAILED: i32 = 70;
+const EXIT_DISK_FAILED: i32 = 70;
 
 /// strace beside a node; its injection ends when this is dropped.
-pub(super) struct Injected(Child);
+pub(super) struct SyncFaultInjector(Child);
 
-impl Injected {
+impl SyncFaultInjector {
     /// Every `fdatasync` of the node is `how`, as strace's `inject=` has it.
     #[track_caller]
-    pub(super) fn into(node: &TestNode, how: &str) -> Injected {
-        let inject = format!("inject=fdatasync:{how}");
+    pub(super) fn attach(node: &TestNode, fault: &str) -> SyncFaultInjector {
+        let inject = format!("inject=fdatasync:{fault}");
         let mut strace = command("strace", &["-f", "-qq", "-o", "/dev/null"]);
         strace.args(["-e", "trace=fdatasync", "-e", &inject, "-p", &node.pid().to_string()]);
         strace.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut injected = Injected(strace.spawn().expect("strace can be started"));
+        let mut injected = SyncFaultInjector(strace.spawn().expect("strace can be started"));
         let status = format!("/proc/{}/status", node.pid());
         eventually("strace is attached", || {
             let ended = !matches!(injected.0.try_wait(), Ok(None));
@@ -47,7 +47,7 @@ impl Injected {
     }
 }
 
-impl Drop for Injected {
+impl Drop for SyncFaultInjector {
     fn drop(&mut self) {
         // SIGTERM, not SIGKILL: it lets the node go.
         let _ = nix::sys::signal::kill(
@@ -64,73 +64,75 @@ pub(super) fn can_trace() -> bool {
 
 /// The node ends with what it found, and says so in its log.
 #[track_caller]
-fn ends_by_its_disk(node: &mut TestNode) {
+fn assert_exits_on_sync_error(node: &mut TestNode) {
     let begun = Instant::now();
-    assert_eq!(node.wait_for_end(), FAILED);
+    assert_eq!(node.wait_for_exit(), EXIT_DISK_FAILED);
     println!("ended {:?} after the injection", begun.elapsed());
     let log = node::read(&node.log_file());
-    let said = log.lines().rev().take(20).any(|line| line.contains("sync"));
-    assert!(said, "{log}");
+    let logged = log.lines().rev().take(20).any(|line| line.contains("sync"));
+    assert!(logged, "{log}");
 }
 
 #[test]
-fn a_follower_whose_sync_fails_ends_and_the_others_go_on() {
+fn a_follower_whose_sync_fails_exits_and_the_others_continue() {
     if !can_trace() {
         return;
     }
-    let Some(mut site) = Site::start(&steady()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&stable_master_options()) else { return };
     let load = Load::start(&site.cluster, WRITERS);
     std::thread::sleep(Duration::from_secs(1));
     let (master, follower) = (site.cluster.master(), site.follower());
-    let injected = Injected::into(site.node(follower), "error=EIO");
-    ends_by_its_disk(&mut site.cluster.nodes[follower]);
+    let injected = SyncFaultInjector::attach(site.node(follower), "error=EIO");
+    assert_exits_on_sync_error(&mut site.cluster.nodes[follower]);
     drop(injected);
-    let before = load.pulse.beats();
-    eventually("the others go on", || (load.pulse.beats() > before + SERVED).then_some(()));
-    assert!(says_master(site.node(master)), "it has nothing to do with the master");
+    let before = load.pulse.ack_count();
+    eventually("the others go on", || {
+        (load.pulse.ack_count() > before + MIN_SERVED_CALLS).then_some(())
+    });
+    assert!(is_confirmed_master(site.node(master)), "it has nothing to do with the master");
     site.run(follower);
-    load.end("EIO under a follower");
+    load.stop_and_verify("EIO under a follower");
     // The third node has heard the last words too, and must not tell them again as the master.
-    lead(&site.cluster, 3 - master - follower);
-    let failed = name(follower);
+    make_master(&site.cluster, 3 - master - follower);
+    let failed = node_name(follower);
     let (stopped, started) = ([failed, "stopped", "sync"], [failed, "started", "failed"]);
-    let answer = told(&site.cluster, json!({"about": failed}), &[&stopped, &started]);
-    answer.has(&[&stopped, &started]);
-    answer.once(&stopped);
-    answer.answers(&[failed, "was away", "Input/output error"]);
-    site.compare();
+    let answer = wait_for_facts(&site.cluster, json!({"about": failed}), &[&stopped, &started]);
+    answer.assert_in_order(&[&stopped, &started]);
+    answer.single_row(&stopped);
+    answer.assert_first_line(&[failed, "was away", "Input/output error"]);
+    site.stop_and_compare();
 }
 
 #[test]
-fn a_master_whose_sync_fails_ends_and_another_one_leads() {
+fn a_master_whose_sync_fails_exits_and_is_replaced() {
     if !can_trace() {
         return;
     }
-    let Some(mut site) = Site::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     let load = Load::start(&site.cluster, WRITERS);
     std::thread::sleep(Duration::from_secs(1));
     let master = site.cluster.master();
-    let injected = Injected::into(site.node(master), "error=EIO");
-    ends_by_its_disk(&mut site.cluster.nodes[master]);
+    let injected = SyncFaultInjector::attach(site.node(master), "error=EIO");
+    assert_exits_on_sync_error(&mut site.cluster.nodes[master]);
     drop(injected);
     let next = site.master_among(&site.others(master));
     println!("node {} leads", 11 + next);
     site.run(master);
-    load.end("EIO under the master");
+    load.stop_and_verify("EIO under the master");
     // Only now: the load takes any job that is not its own for a fault.
-    let (failed, successor) = (name(master), name(next));
+    let (failed, successor) = (node_name(master), node_name(next));
     let (stopped, new) = ([failed, "stopped", "sync"], [successor, "master", failed, "sync"]);
-    let answer = told(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
+    let answer = wait_for_facts(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
     // The master hands over as it fails, so its heir may lead a moment before the process ends.
-    answer.has(&[&stopped]);
-    answer.has(&[&new]);
-    answer.answers(&[failed, "Input/output error", "It was the master", successor]);
-    site.compare();
+    answer.assert_in_order(&[&stopped]);
+    answer.assert_in_order(&[&new]);
+    answer.assert_first_line(&[failed, "Input/output error", "It was the master", successor]);
+    site.stop_and_compare();
 }
 
 /// The middle of the times that so many calls took, one after the other.
 #[track_caller]
-fn median(node: &TestNode, method: &str, calls: u32) -> Duration {
+fn median_latency(node: &TestNode, method: &str, calls: u32) -> Duration {
     let mut wire = node.connect();
     let mut times: Vec<Duration> = (0..calls)
         .map(|value| {
@@ -146,114 +148,120 @@ fn median(node: &TestNode, method: &str, calls: u32) -> Duration {
 }
 
 #[test]
-fn a_follower_with_a_slow_disk_slows_nobody_down() {
+fn a_follower_with_a_slow_disk_does_not_slow_clients() {
     if !can_trace() {
         return;
     }
-    let Some(mut site) = Site::start(&steady()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&stable_master_options()) else { return };
     let (master, follower) = (site.cluster.master(), site.follower());
-    let before = median(site.node(master), "job_start", 60);
-    let injected =
-        Injected::into(site.node(follower), &format!("delay_enter={}", SLOW.as_micros()));
-    let during = median(site.node(master), "job_start", 60);
-    let committed = median(site.node(master), "job_exec", 12);
+    let before = median_latency(site.node(master), "job_start", 60);
+    let injected = SyncFaultInjector::attach(
+        site.node(follower),
+        &format!("delay_enter={}", SLOW_SYNC.as_micros()),
+    );
+    let during = median_latency(site.node(master), "job_start", 60);
+    let committed = median_latency(site.node(master), "job_exec", 12);
     drop(injected);
     println!("job_start p50 {before:?}, beside the slow disk {during:?}; job_exec {committed:?}");
-    assert!(during < SLOW, "most of them did not wait for that disk: {during:?}");
-    assert!(says_master(site.node(master)));
-    site.compare();
+    assert!(during < SLOW_SYNC, "most of them did not wait for that disk: {during:?}");
+    assert!(is_confirmed_master(site.node(master)));
+    site.stop_and_compare();
 }
 
-fn set(site: &Site, value: u64) -> Result<Value, Value> {
+fn set_value(site: &NamespacedCluster, value: u64) -> Result<Value, Value> {
     let kwargs = json!({"params": {"path": "app/a", "value": value}});
     site.cluster.call(&site.cluster.admin(), "job_exec", json!(["config_set", kwargs]))
 }
 
-fn mounts() -> bool {
+fn can_mount() -> bool {
     let mounts = "test $(id -u) = 0 && d=$(mktemp -d) && mount -t tmpfs none $d && umount $d";
     need(GROUP, &["sh", "-c", mounts])
 }
 
 /// Nodes with a small reserve, each on a small file system of its own.
 #[track_caller]
-fn small_site(disks: &mut Vec<Small>) -> Option<Site> {
-    let options = steady().set("disk.free_bytes_min", "24MiB");
+fn start_on_small_disks(disks: &mut Vec<SmallTmpfs>) -> Option<NamespacedCluster> {
+    let options = stable_master_options().set("disk.free_bytes_min", "24MiB");
     let options = options.set("disk.reserve_bytes", "16MiB");
-    let site = Site::start_with(&options, |node| disks.push(Small::under(node, 400)))?;
+    let site =
+        NamespacedCluster::start_with(&options, |node| disks.push(SmallTmpfs::mount(node, 400)))?;
     let reserved = |place| metric(site.node(place), "tiebeam_disk_reserve_bytes");
     eventually("room is reserved", || {
         (0..3).all(|place| reserved(place) == Some(16 * MIB)).then_some(())
     });
     // Each log fills a spare segment now; later it would take what is to be left.
     eventually("spare segments", || {
-        (0..3).all(|place| segments(site.node(place)) > 1).then_some(())
+        (0..3).all(|place| segment_count(site.node(place)) > 1).then_some(())
     });
     Some(site)
 }
 
 /// The segments of a node's log, filled ones only.
-fn segments(node: &TestNode) -> usize {
+fn segment_count(node: &TestNode) -> usize {
     let files = std::fs::read_dir(node.data.join("log")).expect("a log").flatten();
     files.filter(|file| file.file_name().to_string_lossy().starts_with("seg-")).count()
 }
 
 /// Whether a node says that its disk is nearly full, or full: the next segment of its log, which
 /// it makes beforehand, may just have taken what was left.
-fn lacks_room(node: &TestNode) -> bool {
-    tells(node, "the disk is nearly full") || tells(node, "reserve is given back")
+fn reports_low_disk(node: &TestNode) -> bool {
+    reports_problem(node, "the disk is nearly full")
+        || reports_problem(node, "reserve is given back")
 }
 
 #[test]
-fn a_master_whose_disk_fills_up_refuses_changes_and_goes_on_with_room() {
-    if !mounts() {
+fn a_master_with_a_full_disk_refuses_changes_until_space_is_freed() {
+    if !can_mount() {
         return;
     }
     let mut disks = Vec::new();
-    let Some(mut site) = small_site(&mut disks) else { return };
+    let Some(mut site) = start_on_small_disks(&mut disks) else { return };
     let master = site.cluster.master();
-    assert!(set(&site, 1).is_ok());
+    assert!(set_value(&site, 1).is_ok());
     std::thread::sleep(Duration::from_secs(1));
-    leave(site.node(master), 20 * MIB);
+    fill_disk(site.node(master), 20 * MIB);
     let refused = eventually("changes are refused", || {
-        set(&site, 2).err().filter(|error| error["data"]["name"] == "too_busy")
+        set_value(&site, 2).err().filter(|error| error["data"]["name"] == "too_busy")
     });
     assert!(refused.to_string().contains("disk"), "{refused}");
     assert_eq!(site.cluster.master(), master);
-    assert!(lacks_room(site.node(master)));
+    assert!(reports_low_disk(site.node(master)));
     let read = site.cluster.call(&site.cluster.admin(), "job_exec", json!(["node_list"]));
     assert!(read.is_ok(), "{read:?}");
 
     // None at all: it gives its reserve back and leads no more, or still takes no change.
-    leave(site.node(master), 6 * MIB);
-    eventually("it tells", || tells(site.node(master), "reserve is given back").then_some(()));
+    fill_disk(site.node(master), 6 * MIB);
+    eventually("it tells", || {
+        reports_problem(site.node(master), "reserve is given back").then_some(())
+    });
     let kwargs = json!({"volatile": true});
     let read = site.cluster.call(&site.cluster.admin(), "job_exec", json!(["node_list", kwargs]));
     assert!(read.is_ok(), "{read:?}");
 
     std::fs::remove_file(site.node(master).data.join("filler")).expect("the filler is removed");
-    eventually("changes are taken again", || set(&site, 3).is_ok().then_some(()));
+    eventually("changes are taken again", || set_value(&site, 3).is_ok().then_some(()));
     eventually("nothing is wrong any more", || {
         health(site.node(master)).filter(|about| about["problems"] == json!([]))
     });
-    site.compare();
+    site.stop_and_compare();
     drop(site);
 }
 
 #[test]
-fn a_follower_whose_disk_fills_up_tells_and_the_others_go_on() {
-    if !mounts() {
+fn a_follower_reports_its_full_disk_and_the_others_continue() {
+    if !can_mount() {
         return;
     }
     let mut disks = Vec::new();
-    let Some(mut site) = small_site(&mut disks) else { return };
+    let Some(mut site) = start_on_small_disks(&mut disks) else { return };
     let (master, follower) = (site.cluster.master(), site.follower());
-    assert!(set(&site, 1).is_ok());
-    leave(site.node(follower), 20 * MIB);
-    eventually("it tells", || lacks_room(site.node(follower)).then_some(()));
-    assert!(set(&site, 2).is_ok(), "the cluster goes on");
-    leave(site.node(follower), 2 * MIB);
+    assert!(set_value(&site, 1).is_ok());
+    fill_disk(site.node(follower), 20 * MIB);
+    eventually("it tells", || reports_low_disk(site.node(follower)).then_some(()));
+    assert!(set_value(&site, 2).is_ok(), "the cluster goes on");
+    fill_disk(site.node(follower), 2 * MIB);
     eventually("it gives its reserve back", || {
-        tells(site.node(follower), "reserve is given back").then_some(())
+        reports_problem(site.node(follower), "reserve is given back").then_some(())
     });
     // More than the log's segment that is filled beforehand, so that it has to grow.
     let large = "x".repeat(60_000);
@@ -263,11 +271,11 @@ fn a_follower_whose_disk_fills_up_tells_and_the_others_go_on() {
         let answer = site.cluster.call(&site.cluster.admin(), "job_start", set);
         assert!(answer.is_ok(), "{answer:?}");
     }
-    assert!(says_master(site.node(master)), "the master is the same");
+    assert!(is_confirmed_master(site.node(master)), "the master is the same");
     let node = &mut site.cluster.nodes[follower];
     let ended = eventually("it stops acknowledging, and says why", || {
-        let ended = node.ended();
-        (ended.is_some() || tells(node, "reserve is given back")).then_some(ended)
+        let ended = node.exit_code();
+        (ended.is_some() || reports_problem(node, "reserve is given back")).then_some(ended)
     });
     println!(
         "the follower: {}",
@@ -276,13 +284,13 @@ fn a_follower_whose_disk_fills_up_tells_and_the_others_go_on() {
     std::fs::remove_file(site.node(follower).data.join("filler")).expect("it is removed");
     eventually("nothing is wrong any more", || {
         // It may also end now, by a write that found no room before.
-        if site.cluster.nodes[follower].ended().is_some() {
-            assert_eq!(site.cluster.nodes[follower].wait_for_end(), FAILED);
+        if site.cluster.nodes[follower].exit_code().is_some() {
+            assert_eq!(site.cluster.nodes[follower].wait_for_exit(), EXIT_DISK_FAILED);
             site.run(follower);
         }
         health(site.node(follower)).filter(|about| about["problems"] == json!([]))
     });
     site.wait_ready();
-    site.compare();
+    site.stop_and_compare();
     drop(site);
 }

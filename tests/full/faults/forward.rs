@@ -1,20 +1,20 @@
 //! A stock client on one node that forwards and stays up, while the other nodes are cut off and
 //! killed: every call returns or raises in time, and what raised is looked up afterwards.
 
-use super::{GROUP, Site, ask};
+use super::{GROUP, NamespacedCluster, call_node};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tiebeam_tests::cluster::says_master;
-use tiebeam_tests::crash::Dice;
+use tiebeam_tests::cluster::is_confirmed_master;
+use tiebeam_tests::crash::SplitMixRng;
 use tiebeam_tests::prerequisites::need;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, run};
 
 /// How long the client calls, and on how many threads.
-const CALLS_FOR: Duration = Duration::from_secs(45);
+const CLIENT_RUN_TIME: Duration = Duration::from_secs(45);
 /// How long there is no quorum at last.
-const BOTH_AWAY: Duration = Duration::from_secs(13);
+const QUORUM_OUTAGE: Duration = Duration::from_secs(13);
 const THREADS: u32 = 6;
 /// A try that takes longer hangs. A try looks for a master for 6 s, and the time that it spent on
 /// masters which were then lost comes on top: two faults in a row make that over 15 s.
@@ -22,17 +22,17 @@ const LIMIT_S: f64 = 30.0;
 
 /// Takes away one of the others at a time, the master as a rule, in turn by the network and by
 /// SIGKILL; at last both of them for longer than a call waits.
-fn disturb(site: &mut Site, stays: usize, until: Instant) -> String {
+fn inject_faults(site: &mut NamespacedCluster, stays: usize, until: Instant) -> String {
     let others = site.others(stays);
-    let mut dice = Dice::new(11);
+    let mut dice = SplitMixRng::new(11);
     let (mut cut, mut killed) = (0, 0);
     while Instant::now() < until {
-        if says_master(site.node(stays)) {
+        if is_confirmed_master(site.node(stays)) {
             // Else nothing would be forwarded.
             let kwargs = json!({"params": {"nids": [11 + others[0], 11 + others[1]]}});
-            let _ = ask(site.node(stays), "job_exec", &json!(["master_change", kwargs]));
+            let _ = call_node(site.node(stays), "job_exec", &json!(["master_change", kwargs]));
         }
-        let master = others.iter().copied().find(|other| says_master(site.node(*other)));
+        let master = others.iter().copied().find(|other| is_confirmed_master(site.node(*other)));
         let one = master.unwrap_or(others[dice.below(2) as usize]);
         if dice.below(2) == 0 {
             site.net.isolate(one);
@@ -48,13 +48,13 @@ fn disturb(site: &mut Site, stays: usize, until: Instant) -> String {
         std::thread::sleep(dice.millis(300, 1_500));
     }
     others.iter().for_each(|other| site.net.isolate(*other));
-    std::thread::sleep(BOTH_AWAY);
+    std::thread::sleep(QUORUM_OUTAGE);
     site.net.heal();
-    format!("{cut} partitions, {killed} kills, both others away for {BOTH_AWAY:?}")
+    format!("{cut} partitions, {killed} kills, both others away for {QUORUM_OUTAGE:?}")
 }
 
 /// The paths of all changes in the history, with the jobs that made them.
-fn history(site: &Site) -> BTreeMap<String, Vec<String>> {
+fn jobs_by_path(site: &NamespacedCluster) -> BTreeMap<String, Vec<String>> {
     let (mut found, mut cursor) = (BTreeMap::<String, Vec<String>>::new(), Value::Null);
     let call = |method: &str, params: Value| {
         site.cluster.call(&site.cluster.admin(), method, params).expect("an answer")
@@ -81,17 +81,17 @@ fn every_call_of_a_stock_client_returns_or_raises_in_time() {
         return;
     }
     let options = Options::default().set("rpc.on_follower", "forward");
-    let Some(mut site) = Site::start(&options) else { return };
+    let Some(mut site) = NamespacedCluster::start(&options) else { return };
     let stays = site.follower();
     let node = site.node(stays);
     let path = format!("{}/e2e/stock_faults.py", env!("CARGO_MANIFEST_DIR"));
     let mut script = command("python3", &[&path, &node.address.to_string()]);
     script.arg(&node.ca_file).arg(&node.password);
-    script.args([CALLS_FOR.as_secs().to_string(), THREADS.to_string()]);
-    let until = Instant::now() + CALLS_FOR - BOTH_AWAY - Duration::from_secs(6);
+    script.args([CLIENT_RUN_TIME.as_secs().to_string(), THREADS.to_string()]);
+    let until = Instant::now() + CLIENT_RUN_TIME - QUORUM_OUTAGE - Duration::from_secs(6);
     // The script's thread is on the clients' side as this one is.
     let calling = std::thread::spawn(move || run(&mut script, ""));
-    let disturbed = disturb(&mut site, stays, until);
+    let disturbed = inject_faults(&mut site, stays, until);
     let ended = calling.join().expect("the script ends");
     assert_eq!(ended.code, 0, "{}", ended.err);
     site.wait_ready();
@@ -99,15 +99,15 @@ fn every_call_of_a_stock_client_returns_or_raises_in_time() {
         ended.out.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect();
     let longest = calls.iter().filter_map(|call| call["longest"].as_f64()).fold(0.0, f64::max);
     println!("{disturbed}: {} calls, the longest try took {longest:.1} s", calls.len());
-    let history = history(&site);
-    let wrong = classify(&calls, &history);
+    let history = jobs_by_path(&site);
+    let wrong = find_violations(&calls, &history);
     assert_eq!(wrong, Vec::<String>::new());
     assert!(longest < LIMIT_S, "{longest}");
-    site.compare();
+    site.stop_and_compare();
 }
 
 /// Prints what became of every call that raised; gives what must not be.
-fn classify(calls: &[Value], history: &BTreeMap<String, Vec<String>>) -> Vec<String> {
+fn find_violations(calls: &[Value], history: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let none = Vec::new();
     let mut wrong = Vec::new();
     let mut raised: BTreeMap<(String, &str), u32> = BTreeMap::new();

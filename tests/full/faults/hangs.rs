@@ -1,9 +1,9 @@
 //! A disk that stops answering under one of three nodes, as a dead drive or a backup that freezes
 //! the file system makes it: the others go on, and the node says what is wrong.
 
-use super::disks::{Injected, can_trace};
+use super::disks::{SyncFaultInjector, can_trace};
 use super::load::Load;
-use super::{Site, tells};
+use super::{NamespacedCluster, reports_problem};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use tiebeam_tests::{Options, TestNode, run};
 
 const WRITERS: u64 = 8;
 /// So many calls show that clients are served again.
-const SERVED: u64 = 200;
+const MIN_SERVED_CALLS: u64 = 200;
 /// How long the disk hangs, in seconds, unless `TIEBEAM_HANG_SECONDS` says otherwise.
 const HANGS_S: u64 = 6;
 
 /// A file system of its own under a node's data folder, that can be frozen.
-struct Disk(PathBuf);
+struct FreezableDisk(PathBuf);
 
-impl Disk {
+impl FreezableDisk {
     #[track_caller]
-    fn under(node: &TestNode) -> Disk {
+    fn mount_for(node: &TestNode) -> FreezableDisk {
         let (image, aside) = (node.folder.join("disk"), node.folder.join("aside"));
         let file = std::fs::File::create(&image).expect("a new file");
         file.set_len(2 << 30).expect("a sparse file");
@@ -30,20 +30,20 @@ impl Disk {
         std::fs::rename(&node.data, &aside).expect("a folder is renamed");
         std::fs::create_dir(&node.data).expect("a folder is made");
         run(command("mount", &["-o", "loop"]).arg(&image).arg(&node.data), "").ok();
-        let disk = Disk(node.data.clone());
+        let disk = FreezableDisk(node.data.clone());
         std::fs::remove_dir(node.data.join("lost+found")).expect("it is empty");
         run(command("cp", &["-aT"]).arg(&aside).arg(&node.data), "").ok();
         disk
     }
 
     #[track_caller]
-    fn freeze(&self) -> Frozen<'_> {
+    fn freeze(&self) -> FreezeGuard<'_> {
         run(command("fsfreeze", &["-f"]).arg(&self.0), "").ok();
-        Frozen(&self.0)
+        FreezeGuard(&self.0)
     }
 }
 
-impl Drop for Disk {
+impl Drop for FreezableDisk {
     fn drop(&mut self) {
         let unmounted = Command::new("umount").arg("-l").arg(&self.0).status();
         assert!(unmounted.is_ok_and(|status| status.success()), "{} stays", self.0.display());
@@ -51,9 +51,9 @@ impl Drop for Disk {
 }
 
 /// A file system that takes nothing until this is dropped.
-struct Frozen<'a>(&'a Path);
+struct FreezeGuard<'a>(&'a Path);
 
-impl Drop for Frozen<'_> {
+impl Drop for FreezeGuard<'_> {
     fn drop(&mut self) {
         let _ = Command::new("fsfreeze").arg("-u").arg(self.0).status();
     }
@@ -67,49 +67,54 @@ fn can_freeze() -> bool {
     Command::new("sh").args(["-c", freeze]).output().is_ok_and(|ended| ended.status.success())
 }
 
-fn hangs_for() -> Duration {
+fn hang_duration() -> Duration {
     let seconds = std::env::var("TIEBEAM_HANG_SECONDS").ok();
     Duration::from_secs(seconds.and_then(|text| text.parse().ok()).unwrap_or(HANGS_S))
 }
 
 /// Freezes the disk of the master or of another node while clients write.
-fn hangs(under: &str, of_master: bool) {
+fn run_disk_hang(under: &str, of_master: bool) {
     let can_freeze = can_freeze();
     if !can_freeze && !can_trace() {
         return;
     }
     let mut disks = Vec::new();
-    let site = Site::start_with(&Options::default(), |node| {
-        disks.extend(can_freeze.then(|| Disk::under(node)));
+    let site = NamespacedCluster::start_with(&Options::default(), |node| {
+        disks.extend(can_freeze.then(|| FreezableDisk::mount_for(node)));
     });
     let Some(mut site) = site else { return };
     let load = Load::start(&site.cluster, WRITERS);
     std::thread::sleep(Duration::from_secs(1));
     let master = site.cluster.master();
     let at = if of_master { master } else { site.follower() };
-    let before = load.pulse.beats();
-    let frozen = disks.get(at).map(Disk::freeze);
-    let held_up = (!can_freeze).then(|| Injected::into(site.node(at), "delay_enter=3600s"));
-    eventually("clients are served", || (load.pulse.beats() > before + SERVED).then_some(()));
-    eventually("it tells", || tells(site.node(at), "the disk under the log has not").then_some(()));
+    let before = load.pulse.ack_count();
+    let frozen = disks.get(at).map(FreezableDisk::freeze);
+    let held_up =
+        (!can_freeze).then(|| SyncFaultInjector::attach(site.node(at), "delay_enter=3600s"));
+    eventually("clients are served", || {
+        (load.pulse.ack_count() > before + MIN_SERVED_CALLS).then_some(())
+    });
+    eventually("it tells", || {
+        reports_problem(site.node(at), "the disk under the log has not").then_some(())
+    });
     let leads = site.master_among(&site.others(at));
     assert!(leads != at, "a master needs its disk");
-    std::thread::sleep(hangs_for());
+    std::thread::sleep(hang_duration());
     drop((frozen, held_up));
     eventually("its disk answers", || {
-        (!tells(site.node(at), "the disk under the log has not")).then_some(())
+        (!reports_problem(site.node(at), "the disk under the log has not")).then_some(())
     });
-    load.end(&format!("a hanging disk under {under}"));
-    site.compare();
+    load.stop_and_verify(&format!("a hanging disk under {under}"));
+    site.stop_and_compare();
     drop(site);
 }
 
 #[test]
-fn a_master_whose_disk_hangs_leaves_its_place_to_another_one() {
-    hangs("the master", true);
+fn a_master_whose_disk_hangs_is_replaced() {
+    run_disk_hang("the master", true);
 }
 
 #[test]
-fn a_follower_whose_disk_hangs_holds_nobody_up() {
-    hangs("a follower", false);
+fn a_follower_whose_disk_hangs_does_not_block_clients() {
+    run_disk_hang("a follower", false);
 }

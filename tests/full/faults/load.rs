@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::crash::Dice;
+use tiebeam_tests::crash::SplitMixRng;
 use tiebeam_tests::crash::ledger::Ledger;
 use tiebeam_tests::crash::load::{Call, Writer};
-use tiebeam_tests::crash::rpc::{Login, Rpc, Waits};
-use tiebeam_tests::failover::downtime::Pulse;
-use tiebeam_tests::failover::writer::{Roamer, waits};
+use tiebeam_tests::crash::rpc::{Login, Rpc, RpcTimeouts};
+use tiebeam_tests::failover::downtime::DowntimeMeter;
+use tiebeam_tests::failover::writer::{FailoverWriter, timeouts};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 /// What the ledger waits for.
-const PATIENT: Waits = Waits {
+const LEDGER_TIMEOUTS: RpcTimeouts = RpcTimeouts {
     connect: Duration::from_secs(1),
     answer: Duration::from_secs(30),
-    again: Duration::from_secs(45),
+    retry: Duration::from_secs(45),
 };
 
 /// Writers that follow the master.
@@ -29,8 +29,8 @@ pub struct Load {
     ledger: Ledger,
     stop: Arc<AtomicBool>,
     /// When anybody was last served.
-    pub pulse: Arc<Pulse>,
-    writings: Vec<JoinHandle<Vec<Call>>>,
+    pub pulse: Arc<DowntimeMeter>,
+    writer_tasks: Vec<JoinHandle<Vec<Call>>>,
 }
 
 impl Load {
@@ -45,36 +45,37 @@ impl Load {
         let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.address).collect();
         let rpc = |waits| {
             let login = Login::Bearer(token.clone());
-            Rpc::of_cluster(&cluster.nodes[0].ca_file, &addresses, login, waits).expect("a client")
+            Rpc::for_cluster(&cluster.nodes[0].ca_file, &addresses, login, waits).expect("a client")
         };
-        let patient = rpc(PATIENT);
+        let patient = rpc(LEDGER_TIMEOUTS);
         let ledger = runtime.block_on(Ledger::open(&patient, PathBuf::new()));
         let ledger = ledger.unwrap_or_else(|error| panic!("{error}"));
-        let (stop, pulse) = (Arc::<AtomicBool>::default(), Arc::<Pulse>::default());
-        let mut dice = Dice::new(u64::from(std::process::id()));
+        let (stop, pulse) = (Arc::<AtomicBool>::default(), Arc::<DowntimeMeter>::default());
+        let mut dice = SplitMixRng::new(u64::from(std::process::id()));
         let mut writings = Vec::new();
         for number in 0..clients {
-            let dice = Dice::new(dice.bits());
+            let dice = SplitMixRng::new(dice.next_u64());
             let round = String::new();
             let writer = Writer { number, round, user: false, marks: None, dice };
             let (stop, pulse) = (stop.clone(), pulse.clone());
-            let roamer = Roamer { writer, rpc: rpc(waits(number)), revision: 0, stop, pulse };
+            let roamer =
+                FailoverWriter { writer, rpc: rpc(timeouts(number)), revision: 0, stop, pulse };
             writings.push(runtime.spawn(roamer.run()));
         }
-        Load { runtime, rpc: patient, ledger, stop, pulse, writings }
+        Load { runtime, rpc: patient, ledger, stop, pulse, writer_tasks: writings }
     }
 
     /// Stops the writers and asks a cluster that is well again for everything that they were told:
     /// it is there, once, and nothing else is.
     #[track_caller]
-    pub fn end(mut self, what: &str) {
+    pub fn stop_and_verify(mut self, what: &str) {
         self.stop.store(true, Ordering::Relaxed);
         let silence = self.pulse.longest();
         let mut calls = Vec::new();
-        for writing in self.writings {
+        for writing in self.writer_tasks {
             calls.extend(self.runtime.block_on(writing).expect("a writer does not panic"));
         }
-        let settled = self.runtime.block_on(self.ledger.settle(&self.rpc, calls));
+        let settled = self.runtime.block_on(self.ledger.verify_round(&self.rpc, calls));
         settled.unwrap_or_else(|error| panic!("{what}: {error}"));
         let tally = &self.ledger.tally;
         println!(

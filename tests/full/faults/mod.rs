@@ -14,50 +14,53 @@ mod pauses;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tiebeam_testkit::eventually;
-use tiebeam_tests::cluster::{TestCluster, says_master};
+use tiebeam_tests::cluster::{TestCluster, is_confirmed_master};
 use tiebeam_tests::failover::consistency;
-use tiebeam_tests::net::Net;
+use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::{Login, Options, Reply, TestNode, Wire};
 
 /// The group of these tests in the list of what did not run.
 const GROUP: &str = "faults";
 /// How long a node that may be cut off gets for an answer.
-const ANSWER: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The election timeout of the nodes: the default of `raft.tick_ms` and `raft.election_ticks`.
 const ELECTION: Duration = Duration::from_secs(1);
 
 /// Nodes that begin an election after three times as long: where the master is to stay, the load on
 /// a busy machine must not make one.
-fn steady() -> Options {
+fn stable_master_options() -> Options {
     Options::default().set("raft.election_ticks", "60")
 }
 
 /// Three voters on a network of their own.
-struct Site {
+struct NamespacedCluster {
     cluster: TestCluster,
     /// Behind the nodes, so that it goes when they have gone.
-    net: Net,
+    net: TestNetwork,
 }
 
-impl Site {
+impl NamespacedCluster {
     /// Three voters; `None` if the machine has no namespaces for them.
     #[track_caller]
-    fn start(options: &Options) -> Option<Site> {
-        Site::start_with(options, |_| ())
+    fn start(options: &Options) -> Option<NamespacedCluster> {
+        NamespacedCluster::start_with(options, |_| ())
     }
 
-    /// As [`Site::start`]; each node is prepared before it runs first.
+    /// As [`NamespacedCluster::start`]; each node is prepared before it runs first.
     #[track_caller]
-    fn start_with(options: &Options, mut prepare: impl FnMut(&TestNode)) -> Option<Site> {
-        let net = Net::new(GROUP, 4)?;
+    fn start_with(
+        options: &Options,
+        mut prepare: impl FnMut(&TestNode),
+    ) -> Option<NamespacedCluster> {
+        let net = TestNetwork::new(GROUP, 4)?;
         let mut first = TestNode::init(options.clone().at(net.address(0)));
         prepare(&first);
-        net.on(0, || first.run());
-        let mut site = Site { cluster: TestCluster { nodes: vec![first] }, net };
+        net.in_namespace(0, || first.run());
+        let mut site = NamespacedCluster { cluster: TestCluster { nodes: vec![first] }, net };
         for place in 1..3 {
             let mut node = site.join(place, 11 + place as u32, options);
             prepare(&node);
-            site.net.on(place, || node.run());
+            site.net.in_namespace(place, || node.run());
             site.cluster.nodes.push(node);
             let voters = place + 1;
             site.cluster.wait_for("a voter more", |cluster| cluster.voters().len() == voters);
@@ -70,13 +73,13 @@ impl Site {
     fn join(&self, place: usize, id: u32, options: &Options) -> TestNode {
         let options = options.clone().at(self.net.address(place));
         let master = &self.cluster.nodes[self.cluster.master()];
-        self.net.on(place, || TestNode::join(master, id, options))
+        self.net.in_namespace(place, || TestNode::join(master, id, options))
     }
 
     /// Starts a stopped node, on its side.
     #[track_caller]
     fn run(&mut self, place: usize) {
-        self.net.on(place, || self.cluster.nodes[place].run());
+        self.net.in_namespace(place, || self.cluster.nodes[place].run());
     }
 
     fn node(&self, place: usize) -> &TestNode {
@@ -98,7 +101,7 @@ impl Site {
     #[track_caller]
     fn master_among(&self, places: &[usize]) -> usize {
         eventually("a master among those that can elect one", || {
-            places.iter().copied().find(|place| says_master(self.node(*place)))
+            places.iter().copied().find(|place| is_confirmed_master(self.node(*place)))
         })
     }
 
@@ -110,7 +113,7 @@ impl Site {
 
     /// Stops all nodes: they hold the same.
     #[track_caller]
-    fn compare(&mut self) {
+    fn stop_and_compare(&mut self) {
         let compared = consistency::stop_and_compare(&mut self.cluster);
         let compared = compared.expect("they come to the same index");
         assert_eq!(compared.findings, Vec::<String>::new());
@@ -119,8 +122,8 @@ impl Site {
 }
 
 /// A JSON-RPC call to this node and no other; `None` without an answer.
-fn ask(node: &TestNode, method: &str, params: &Value) -> Option<Reply> {
-    let mut wire = Wire::tls_within(node.address, &node.ca_file, None, ANSWER).ok()?;
+fn call_node(node: &TestNode, method: &str, params: &Value) -> Option<Reply> {
+    let mut wire = Wire::tls_within(node.address, &node.ca_file, None, RESPONSE_TIMEOUT).ok()?;
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
     wire.request("POST", "/", &node.admin(), &[], body.as_bytes()).ok()
 }
@@ -133,7 +136,7 @@ fn health(node: &TestNode) -> Option<Value> {
 }
 
 /// Whether a problem that the node tells has these words.
-fn tells(node: &TestNode, words: &str) -> bool {
+fn reports_problem(node: &TestNode, words: &str) -> bool {
     health(node).is_some_and(|about| about["problems"].to_string().contains(words))
 }
 

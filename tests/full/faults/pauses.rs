@@ -1,6 +1,6 @@
 //! A master that stands still for longer than an election takes, and wakes up as one.
 
-use super::{ANSWER, ELECTION, Site, ask};
+use super::{ELECTION, NamespacedCluster, RESPONSE_TIMEOUT, call_node};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -12,15 +12,15 @@ use tiebeam_tests::{Options, TestNode, Wire};
 /// How long the master stands still, at least.
 const PAUSE: Duration = Duration::from_secs(5);
 /// Connections to the master on which a read is sent while it stands still.
-const WAITING: usize = 16;
+const PENDING_READS: usize = 16;
 
-fn set(number: u64) -> Value {
+fn set_counter_call(number: u64) -> Value {
     let params = json!({"path": "app/counter", "value": number});
     json!(["config_set", {"params": params, "request_id": format!("count-{number}")}])
 }
 
 /// The counter in the answer to a volatile read; `None` if the node did not answer it.
-fn read_in(answer: &Value) -> Option<u64> {
+fn counter_value(answer: &Value) -> Option<u64> {
     let result = &answer["result"];
     (result["result_code"] == 0).then(|| result["result_output"].as_u64())?
 }
@@ -31,7 +31,7 @@ fn read_call() -> Value {
 
 /// Counts until it is stopped, one acknowledged step after the other, on whoever is the master;
 /// notes the last one in `counted`. Gives the ids of the jobs.
-fn count(nodes: &[&TestNode], counted: &AtomicU64, stop: &AtomicBool) -> Vec<String> {
+fn increment_counter(nodes: &[&TestNode], counted: &AtomicU64, stop: &AtomicBool) -> Vec<String> {
     let (mut ids, mut number) = (Vec::new(), counted.load(Ordering::SeqCst));
     let mut served_by = 0;
     while !stop.load(Ordering::SeqCst) {
@@ -42,7 +42,7 @@ fn count(nodes: &[&TestNode], counted: &AtomicU64, stop: &AtomicBool) -> Vec<Str
                 let mut wire =
                     Wire::tls_within(node.address, &node.ca_file, None, Duration::from_secs(2));
                 let body = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
-                                  "params": set(number + 1)});
+                                  "params": set_counter_call(number + 1)});
                 let reply = wire.as_mut().ok()?.request(
                     "POST",
                     "/",
@@ -63,12 +63,12 @@ fn count(nodes: &[&TestNode], counted: &AtomicU64, stop: &AtomicBool) -> Vec<Str
 }
 
 /// Reads one node until it is stopped: never less than what was counted before the read began.
-fn watch(node: &TestNode, counted: &AtomicU64, stop: &AtomicBool) -> u64 {
+fn check_reads(node: &TestNode, counted: &AtomicU64, stop: &AtomicBool) -> u64 {
     let mut reads = 0;
     while !stop.load(Ordering::SeqCst) {
         let least = counted.load(Ordering::SeqCst);
-        let answer = ask(node, "job_exec", &read_call()).filter(|reply| reply.status == 200);
-        if let Some(value) = answer.and_then(|reply| read_in(&reply.json())) {
+        let answer = call_node(node, "job_exec", &read_call()).filter(|reply| reply.status == 200);
+        if let Some(value) = answer.and_then(|reply| counter_value(&reply.json())) {
             assert!(value >= least, "{} read {value}, {least} was acknowledged", node.url);
             reads += 1;
         }
@@ -93,23 +93,28 @@ fn send_reads(node: &TestNode, wires: &mut [Wire], counted: &AtomicU64) -> Vec<u
 }
 
 #[test]
-fn a_master_that_wakes_up_reads_nothing_stale() {
-    let Some(mut site) = Site::start(&Options::default()) else { return };
-    assert_eq!(site.cluster.exec("config_set", set(0)[1]["params"].clone())["result_code"], 0);
+fn a_resumed_master_serves_no_stale_reads() {
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+    assert_eq!(
+        site.cluster.exec("config_set", set_counter_call(0)[1]["params"].clone())["result_code"],
+        0
+    );
     let (counted, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let master = site.cluster.master();
     let nodes: Vec<&TestNode> = site.cluster.nodes.iter().collect();
     let old = nodes[master];
-    let open = || Wire::tls_within(old.address, &old.ca_file, None, ANSWER).expect("a connection");
-    let mut wires: Vec<Wire> = (0..WAITING).map(|_| open()).collect();
+    let open = || {
+        Wire::tls_within(old.address, &old.ca_file, None, RESPONSE_TIMEOUT).expect("a connection")
+    };
+    let mut wires: Vec<Wire> = (0..PENDING_READS).map(|_| open()).collect();
     let (ids, reads) = std::thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);
-        let counting = scope.spawn(|| count(&nodes, &counted, &stop));
+        let counting = scope.spawn(|| increment_counter(&nodes, &counted, &stop));
         let watching: Vec<_> = nodes
             .iter()
             .map(|node| {
                 let (counted, stop) = (&counted, &stop);
-                scope.spawn(move || watch(node, counted, stop))
+                scope.spawn(move || check_reads(node, counted, stop))
             })
             .collect();
         std::thread::sleep(2 * ELECTION);
@@ -125,11 +130,11 @@ fn a_master_that_wakes_up_reads_nothing_stale() {
         for (wire, least) in wires.iter_mut().zip(&least) {
             let reply = wire.read_reply().expect("a request that was read is answered");
             assert!(matches!(reply.status, 200 | 302 | 503), "{}", reply.status);
-            let value = (reply.status == 200).then(|| read_in(&reply.json())).flatten();
+            let value = (reply.status == 200).then(|| counter_value(&reply.json())).flatten();
             assert!(value.is_none_or(|value| value >= *least), "{value:?}, {least} was there");
             answered += usize::from(value.is_some());
         }
-        println!("{answered} of {WAITING} reads that waited in it had a value");
+        println!("{answered} of {PENDING_READS} reads that waited in it had a value");
         std::thread::sleep(2 * ELECTION);
         stop.store(true, Ordering::SeqCst);
         let reads = watching.into_iter().map(|one| one.join().expect("no stale read")).sum::<u64>();
@@ -139,11 +144,11 @@ fn a_master_that_wakes_up_reads_nothing_stale() {
     let different: BTreeSet<&String> = ids.iter().collect();
     assert_eq!(different.len(), ids.len(), "no step was acknowledged as another's job");
     for (number, id) in ids.iter().enumerate().rev().take(200) {
-        let call = set(number as u64 + 1);
+        let call = set_counter_call(number as u64 + 1);
         let again = site.cluster.call(&site.cluster.admin(), "job_start", call);
         assert_eq!(again, Ok(json!(id)), "the key of step {}", number + 1);
     }
     drop(nodes);
     site.wait_ready();
-    site.compare();
+    site.stop_and_compare();
 }

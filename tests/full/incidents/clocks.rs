@@ -1,7 +1,10 @@
 //! Clocks that are set while their nodes run, and a night in which no node runs. The clock of the
 //! test knows the true times.
 
-use super::{Seed, Story, change, fail_to_log_in, happened, lead, name, three, told, wall_now};
+use super::{
+    IncidentReport, IncidentRng, change_value, fail_to_log_in, make_master, node_name,
+    start_three_voters, wait_for_facts, wall_now, what_happened,
+};
 use serde_json::{Value, json};
 use tiebeam_proto::time::Time;
 use tiebeam_tests::cluster::TestCluster;
@@ -23,25 +26,25 @@ fn set_clock(node: &mut TestNode, ahead_s: i64) {
     let (file, new) = (node.folder.join("clock"), node.folder.join("clock.new"));
     std::fs::write(&new, format!("+{ahead_s}\n")).expect("a file of the test");
     std::fs::rename(new, &file).expect("a file of the test");
-    node.surround("LD_PRELOAD", LIBRARY);
-    node.surround("FAKETIME_TIMESTAMP_FILE", file.to_str().expect("a path in UTF-8"));
+    node.set_env("LD_PRELOAD", LIBRARY);
+    node.set_env("FAKETIME_TIMESTAMP_FILE", file.to_str().expect("a path in UTF-8"));
     for flag in ["FAKETIME_DONT_FAKE_MONOTONIC", "FAKETIME_NO_CACHE", "NO_FAKE_STAT"] {
-        node.surround(flag, "1");
+        node.set_env(flag, "1");
     }
 }
 
 /// A change, the true times around it, and how far the master's clock was ahead.
-struct Made {
+struct TimedChange {
     id: String,
     between: (Time, Time),
     ahead_s: i64,
 }
 
-impl Made {
-    fn now(cluster: &TestCluster, ahead_s: i64) -> Made {
+impl TimedChange {
+    fn perform(cluster: &TestCluster, ahead_s: i64) -> TimedChange {
         let before = wall_now();
-        let id = change(cluster, &before.0.to_string());
-        Made { id, between: (before, wall_now()), ahead_s }
+        let id = change_value(cluster, &before.0.to_string());
+        TimedChange { id, between: (before, wall_now()), ahead_s }
     }
 }
 
@@ -52,8 +55,8 @@ fn lies_between(row: &Value, (from, to): (Time, Time)) -> bool {
 
 /// The changes are there in their order, at their true times, and say how far the clock was off.
 #[track_caller]
-fn has_true_times(answer: &Story, made: &[Made]) {
-    let rows = answer.all(&["admin", "config_set"]);
+fn assert_true_times(answer: &IncidentReport, made: &[TimedChange]) {
+    let rows = answer.matching_rows(&["admin", "config_set"]);
     assert_eq!(rows.len(), made.len(), "{answer}");
     for (row, made) in rows.into_iter().zip(made) {
         assert_eq!(row["job"], made.id, "{answer}");
@@ -64,82 +67,99 @@ fn has_true_times(answer: &Story, made: &[Made]) {
 }
 
 #[test]
-fn the_masters_clock_is_41_seconds_then_ten_years_ahead_goes_back_and_another_one_leads() {
+fn changes_keep_their_true_times_across_clock_steps_and_a_handover() {
     if !can_set_clocks() {
         return;
     }
-    let (mut cluster, [_, place, successor]) = three(&mut Seed::new(15));
+    let (mut cluster, [_, place, successor]) = start_three_voters(&mut IncidentRng::new(15));
     set_clock(&mut cluster.nodes[place], 0);
     cluster.nodes[place].restart();
-    lead(&cluster, place);
+    make_master(&cluster, place);
     let since = wall_now();
-    let (mut made, mut meanwhile) = (vec![Made::now(&cluster, 0)], Vec::new());
+    let (mut made, mut meanwhile) = (vec![TimedChange::perform(&cluster, 0)], Vec::new());
     let steps = ["ahead by 4", "ahead by 3153", "back by 3153"];
-    let steps = steps.map(|text| [name(place), "clock_step", text]);
+    let steps = steps.map(|text| [node_name(place), "clock_step", text]);
     for (ahead_s, step) in [41, TEN_YEARS_S, 0].into_iter().zip(&steps) {
         set_clock(&mut cluster.nodes[place], ahead_s);
         let ever = json!({"since": Time(0), "until": "2200-01-01T00:00:00Z"});
-        told(&cluster, ever, &[step]);
-        made.push(Made::now(&cluster, ahead_s));
-        meanwhile.push((happened(&cluster, json!({})), made.len()));
+        wait_for_facts(&cluster, ever, &[step]);
+        made.push(TimedChange::perform(&cluster, ahead_s));
+        meanwhile.push((what_happened(&cluster, json!({})), made.len()));
     }
-    lead(&cluster, successor);
-    made.push(Made::now(&cluster, 0));
-    let answer = happened(&cluster, json!({"since": Time(since.0 - SLACK_S * SECOND_US)}));
-    has_true_times(&answer, &made);
+    make_master(&cluster, successor);
+    made.push(TimedChange::perform(&cluster, 0));
+    let answer = what_happened(&cluster, json!({"since": Time(since.0 - SLACK_S * SECOND_US)}));
+    assert_true_times(&answer, &made);
     for (step, around) in steps.iter().zip(made.windows(2)) {
-        answer.has(&[&["", "config_set", &around[0].id], step, &["", "config_set", &around[1].id]]);
+        answer.assert_in_order(&[
+            &["", "config_set", &around[0].id],
+            step,
+            &["", "config_set", &around[1].id],
+        ]);
     }
-    answer.has(&[&steps[2], &[name(successor), "master", "handed over"]]);
-    meanwhile.iter().for_each(|(answer, count)| has_true_times(answer, &made[..*count]));
+    answer.assert_in_order(&[&steps[2], &[node_name(successor), "master", "handed over"]]);
+    meanwhile.iter().for_each(|(answer, count)| assert_true_times(answer, &made[..*count]));
 }
 
 #[test]
-fn what_a_member_saw_whose_clock_is_ten_years_ahead_is_told_at_its_true_time() {
+fn an_observation_from_a_skewed_node_is_reported_at_its_true_time() {
     if !can_set_clocks() {
         return;
     }
-    let mut seed = Seed::new(16);
-    let ((mut cluster, [_, place, _]), [who, ..]) = (three(&mut seed), seed.people());
+    let mut seed = IncidentRng::new(16);
+    let ((mut cluster, [_, place, _]), [who, ..]) =
+        (start_three_voters(&mut seed), seed.user_names());
     set_clock(&mut cluster.nodes[place], TEN_YEARS_S);
     cluster.nodes[place].restart();
-    let before = Made::now(&cluster, 0);
+    let before = TimedChange::perform(&cluster, 0);
     fail_to_log_in(&cluster.nodes[place], who);
     let (ever, failed) =
         (json!({"since": Time(0), "until": "2200-01-01T00:00:00Z"}), [who, "login_failed"]);
-    told(&cluster, ever, &[&failed]);
-    let after = Made::now(&cluster, 0);
-    let answer = happened(&cluster, json!({}));
-    answer.has(&[&["", "config_set", &before.id], &failed, &["", "config_set", &after.id]]);
-    assert!(lies_between(answer.once(&failed), (before.between.0, after.between.1)), "{answer}");
+    wait_for_facts(&cluster, ever, &[&failed]);
+    let after = TimedChange::perform(&cluster, 0);
+    let answer = what_happened(&cluster, json!({}));
+    answer.assert_in_order(&[
+        &["", "config_set", &before.id],
+        &failed,
+        &["", "config_set", &after.id],
+    ]);
+    assert!(
+        lies_between(answer.single_row(&failed), (before.between.0, after.between.1)),
+        "{answer}"
+    );
 }
 
 #[test]
-fn all_nodes_are_off_for_a_night() {
+fn an_overnight_shutdown_is_reported_with_its_duration() {
     if !can_set_clocks() {
         return;
     }
-    let mut seed = Seed::new(17);
-    let ((mut cluster, _), night_s) = (three(&mut seed), 3600 * (6 + seed.below(6) as i64));
-    let evening = Made::now(&cluster, 0);
+    let mut seed = IncidentRng::new(17);
+    let ((mut cluster, _), night_s) =
+        (start_three_voters(&mut seed), 3600 * (6 + seed.below(6) as i64));
+    let evening = TimedChange::perform(&cluster, 0);
     cluster.nodes.iter_mut().for_each(TestNode::kill9);
     for node in &mut cluster.nodes {
         set_clock(node, night_s);
-        node.begin();
+        node.start_without_wait();
     }
     let since = json!({"since": evening.between.0});
-    let starts = [0, 1, 2].map(|place| [name(place), "started"]);
-    told(&cluster, since.clone(), &[&starts[0], &starts[1], &starts[2]]);
-    let mut morning = Made::now(&cluster, 0);
+    let starts = [0, 1, 2].map(|place| [node_name(place), "started"]);
+    wait_for_facts(&cluster, since.clone(), &[&starts[0], &starts[1], &starts[2]]);
+    let mut morning = TimedChange::perform(&cluster, 0);
     let later = |time: Time| Time(time.0 + night_s * SECOND_US);
     morning.between = (later(morning.between.0), later(morning.between.1));
-    let answer = happened(&cluster, since);
-    answer.answers(&["All nodes were off"]);
+    let answer = what_happened(&cluster, since);
+    answer.assert_first_line(&["All nodes were off"]);
     let words = answer.answers[0].split(' ').map(|word| word.trim_end_matches('.'));
     let times: Vec<Time> = words.filter_map(Time::parse).collect();
     assert_eq!((times[1].0 - times[0].0) / SECOND_US / 3600, night_s / 3600, "{answer}");
     for start in &starts {
-        answer.has(&[&["", "config_set", &evening.id], start, &["", "config_set", &morning.id]]);
+        answer.assert_in_order(&[
+            &["", "config_set", &evening.id],
+            start,
+            &["", "config_set", &morning.id],
+        ]);
     }
-    has_true_times(&answer, &[evening, morning]);
+    assert_true_times(&answer, &[evening, morning]);
 }

@@ -1,6 +1,8 @@
 //! Logins that fail: a few among very many, and repeats between changes.
 
-use super::{Seed, change, fail_to_log_in, happened, options, told, wall_now};
+use super::{
+    IncidentRng, change_value, fail_to_log_in, options, wait_for_facts, wall_now, what_happened,
+};
 use serde_json::json;
 use std::net::SocketAddr;
 use tiebeam_tests::cluster::TestCluster;
@@ -25,7 +27,9 @@ async fn relay(listener: TcpListener, node: SocketAddr) -> std::io::Result<()> {
 
 /// Many machines go on with a token that was ended. That costs the node no password hash.
 fn ten_thousand_failures(node: &TestNode, user: &str) {
-    let Login::Basic(_, password) = node.user(user, 2001, "exausers") else { unreachable!() };
+    let Login::Basic(_, password) = node.create_user(user, 2001, "exausers") else {
+        unreachable!()
+    };
     let made = node.call(&Login::None, "user_login", json!([user, password])).expect("a token");
     let token = Login::Bearer(made["token"].as_str().expect("text").to_owned());
     assert_eq!(node.call(&token, "user_logout", json!([made["token"]])), Ok(json!(true)));
@@ -44,9 +48,9 @@ fn ten_thousand_failures(node: &TestNode, user: &str) {
 
 #[test]
 fn failures_as_root_are_found_among_ten_thousand_others() {
-    let (mut seed, mut cluster) = (Seed::new(10), TestCluster::start(1, &options()));
+    let (mut seed, mut cluster) = (IncidentRng::new(10), TestCluster::start(1, &options()));
     let node = &cluster.nodes[0];
-    ten_thousand_failures(node, seed.people()[0]);
+    ten_thousand_failures(node, seed.user_names()[0]);
     std::thread::scope(|scope| {
         for _ in 0..37 {
             scope.spawn(|| fail_to_log_in(node, "root"));
@@ -55,22 +59,22 @@ fn failures_as_root_are_found_among_ten_thousand_others() {
     let period = json!({"until": wall_now(), "limit": 1000});
     // A node that stops tells its counts at once.
     cluster.nodes[0].restart();
-    told(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
-    let answer = happened(&cluster, period);
+    wait_for_facts(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
+    let answer = what_happened(&cluster, period);
     assert_eq!(answer.count(&["", "login_failed"]) + answer.count(&["", "suppressed"]), 10_037);
     assert_eq!(answer.count(&["root", "login_failed"]), 37, "{:?}", answer.answers);
-    answer.answers(&["37 failed logins as root"]);
+    answer.assert_first_line(&["37 failed logins as root"]);
 }
 
 #[test]
-fn repeated_failures_stand_before_the_change_that_followed_them() {
-    let (mut seed, mut cluster) = (Seed::new(11), TestCluster::start(1, &options()));
-    let ([who, ..], count) = (seed.people(), 2 + seed.below(2));
+fn repeated_login_failures_are_listed_before_a_later_change() {
+    let (mut seed, mut cluster) = (IncidentRng::new(11), TestCluster::start(1, &options()));
+    let ([who, ..], count) = (seed.user_names(), 2 + seed.below(2));
     (0..count).for_each(|_| fail_to_log_in(&cluster.nodes[0], who));
-    let (id, until) = (change(&cluster, "after"), wall_now());
+    let (id, until) = (change_value(&cluster, "after"), wall_now());
     cluster.nodes[0].restart();
-    told(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
-    let answer = happened(&cluster, json!({"until": until}));
-    answer.answers(&[&format!("{count} failed logins as {who} from 127.")]);
+    wait_for_facts(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
+    let answer = what_happened(&cluster, json!({"until": until}));
+    answer.assert_first_line(&[&format!("{count} failed logins as {who} from 127.")]);
     assert_eq!(answer.rows.last().expect("rows")["job"], id, "{answer}");
 }

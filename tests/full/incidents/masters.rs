@@ -1,6 +1,9 @@
 //! Why there is a new master, and what a member tells when there is none.
 
-use super::{Seed, Story, change, during_a_job, happened, lead, name, three, told};
+use super::{
+    IncidentReport, IncidentRng, change_value, during_a_job, make_master, node_name,
+    start_three_voters, wait_for_facts, what_happened,
+};
 use super::{fail_to_log_in, wall_now};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -9,83 +12,88 @@ use tiebeam_tests::failover::consistency;
 use tiebeam_tests::{Login, TestNode, Wire};
 
 #[test]
-fn the_master_hands_over_while_a_job_runs() {
-    let (mut cluster, [first, second, third]) = three(&mut Seed::new(5));
+fn a_job_that_spans_a_handover_is_reported_with_both_masters() {
+    let (mut cluster, [first, second, third]) = start_three_voters(&mut IncidentRng::new(5));
     let (since, admin) = (wall_now(), cluster.admin());
-    let id = during_a_job(&mut cluster, (&admin, third), |cluster| lead(cluster, second));
-    let new = [name(second), "master", &format!("{} handed over", name(first))];
-    let answer = told(&cluster, json!({"since": since}), &[&new]);
-    answer.has(&[&new, &["admin", "command_run", &id, name(third)]]);
-    answer.answers(&["acts on nodes"]);
-    let row = answer.once(&["admin", "command_run"]).to_string();
-    assert!(row.contains(name(first)) && row.contains(name(second)), "both masters: {row}");
+    let id = during_a_job(&mut cluster, (&admin, third), |cluster| make_master(cluster, second));
+    let new = [node_name(second), "master", &format!("{} handed over", node_name(first))];
+    let answer = wait_for_facts(&cluster, json!({"since": since}), &[&new]);
+    answer.assert_in_order(&[&new, &["admin", "command_run", &id, node_name(third)]]);
+    answer.assert_first_line(&["acts on nodes"]);
+    let row = answer.single_row(&["admin", "command_run"]).to_string();
+    assert!(
+        row.contains(node_name(first)) && row.contains(node_name(second)),
+        "both masters: {row}"
+    );
 }
 
 #[test]
-fn one_master_is_stopped_and_one_is_killed() {
-    let mut seed = Seed::new(6);
-    let (mut cluster, _) = three(&mut seed);
+fn a_stopped_master_is_distinguished_from_a_killed_one() {
+    let mut seed = IncidentRng::new(6);
+    let (mut cluster, _) = start_three_voters(&mut seed);
     for is_killed in seed.shuffled([false, true]) {
         let (since, place) = (wall_now(), cluster.master());
-        let (old, before) = (name(place), change(&cluster, "before"));
+        let (old, before) = (node_name(place), change_value(&cluster, "before"));
         cluster.nodes[place].signal(if is_killed { Signal::SIGKILL } else { Signal::SIGTERM });
-        cluster.nodes[place].wait_for_end();
-        let successor = name(cluster.master());
-        told(&cluster, json!({"since": since}), &[&[successor, "master"]]);
-        let after = change(&cluster, "after");
+        cluster.nodes[place].wait_for_exit();
+        let successor = node_name(cluster.master());
+        wait_for_facts(&cluster, json!({"since": since}), &[&[successor, "master"]]);
+        let after = change_value(&cluster, "after");
         cluster.nodes[place].run();
-        let (seen, truth) = if is_killed { ("silent", "killed") } else { ("stopped", "stopped") };
-        let answer = told(&cluster, json!({"since": since}), &[&[old, "started"]]);
-        answer.has(&[
+        let (observed, truth) =
+            if is_killed { ("silent", "killed") } else { ("stopped", "stopped") };
+        let answer = wait_for_facts(&cluster, json!({"since": since}), &[&[old, "started"]]);
+        answer.assert_in_order(&[
             &["admin", "config_set", &before],
-            &[successor, "master", &format!("{old} was {seen}")],
+            &[successor, "master", &format!("{old} was {observed}")],
             &["admin", "config_set", &after],
             &[old, "started", &format!("it had been {truth}")],
         ]);
-        answer.answers(&[old, truth, "It was the master", successor]);
+        answer.assert_first_line(&[old, truth, "It was the master", successor]);
     }
 }
 
 /// A service manager starts the daemon again before the others have missed it.
 #[test]
-fn the_master_is_killed_and_is_back_before_the_election() {
-    let (mut cluster, [place, ..]) = three(&mut Seed::new(7));
-    let (since, old) = (wall_now(), name(place));
+fn a_master_restarted_before_the_election_is_reported_as_killed() {
+    let (mut cluster, [place, ..]) = start_three_voters(&mut IncidentRng::new(7));
+    let (since, old) = (wall_now(), node_name(place));
     cluster.nodes[place].kill9();
     cluster.nodes[place].run();
-    let answer = told(&cluster, json!({"since": since}), &[&[old, "started"], &["", "master"]]);
-    answer.answers(&[old, "killed"]);
+    let answer =
+        wait_for_facts(&cluster, json!({"since": since}), &[&[old, "started"], &["", "master"]]);
+    answer.assert_first_line(&[old, "killed"]);
     for untrue in ["handed over", "is silent since", "no master before"] {
         assert!(!answer.to_string().contains(untrue), "{untrue}: {answer}");
     }
 }
 
 #[test]
-fn the_master_is_cut_off_for_long_and_the_next_one_for_a_moment() {
-    let (mut cluster, _) = three(&mut Seed::new(8));
+fn long_and_short_outages_of_the_master_are_reported() {
+    let (mut cluster, _) = start_three_voters(&mut IncidentRng::new(8));
     for is_long in [true, false] {
         let (since, place) = (json!({"since": wall_now()}), cluster.master());
         // A call to a process that stands still would wait for it.
-        let (old, frozen) = (name(place), cluster.nodes.remove(place));
+        let (old, frozen) = (node_name(place), cluster.nodes.remove(place));
         frozen.signal(Signal::SIGSTOP);
         let new = ["", "master", &format!("{old} was silent")];
-        let answer = told(&cluster, since.clone(), &[&new]);
-        let successor = answer.all(&new)[0]["who"].as_str().expect("a name");
-        answer.answers(&[old, "is silent since", "It was the master", successor]);
+        let answer = wait_for_facts(&cluster, since.clone(), &[&new]);
+        let successor = answer.matching_rows(&new)[0]["who"].as_str().expect("a name");
+        answer.assert_first_line(&[old, "is silent since", "It was the master", successor]);
         if is_long {
-            told(&cluster, since.clone(), &[&[old, "silent"]]);
+            wait_for_facts(&cluster, since.clone(), &[&[old, "silent"]]);
         }
         frozen.signal(Signal::SIGCONT);
-        let answer = told(&cluster, since, &[&[old, "back"]]);
-        answer.has(&[&new, &[old, "back"]]);
-        answer.answers(&[old, "was cut off", "It was the master", successor]);
+        let answer = wait_for_facts(&cluster, since, &[&[old, "back"]]);
+        answer.assert_in_order(&[&new, &[old, "back"]]);
+        answer.assert_first_line(&[old, "was cut off", "It was the master", successor]);
         cluster.nodes.insert(place, frozen);
-        consistency::same_index(&cluster.nodes).expect("they come to the same index");
+        consistency::wait_for_same_index(&cluster.nodes).expect("they come to the same index");
     }
 }
 
 /// The result of `what_happened` on this connection, if there is one.
-fn ask(mut wire: Wire, login: &Login, params: &Value) -> Option<Value> {
+fn query_report(mut wire: Wire, login: &Login, params: &Value) -> Option<Value> {
     let params = json!(["what_happened", {"params": params}]);
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": params});
     let reply = wire.request("POST", "/", login, &[], body.to_string().as_bytes()).ok()?;
@@ -93,42 +101,46 @@ fn ask(mut wire: Wire, login: &Login, params: &Value) -> Option<Value> {
 }
 
 /// What a member without a master answers at its socket.
-fn alone(node: &TestNode, params: &Value) -> Story {
-    Story::of(&eventually("it answers from its own disk", || {
-        let result = ask(Wire::unix(&node.socket()).ok()?, &node.admin(), params)?;
+fn report_without_master(node: &TestNode, params: &Value) -> IncidentReport {
+    IncidentReport::from_result(&eventually("it answers from its own disk", || {
+        let result = query_report(Wire::unix(&node.socket()).ok()?, &node.admin(), params)?;
         result["result_warnings"].to_string().contains("there is no master").then_some(result)
     }))
 }
 
 #[test]
-fn every_member_tells_the_same_and_forgets_no_login_without_a_master() {
-    let mut seed = Seed::new(9);
-    let ((mut cluster, [first, left, last]), [who, ..]) = (three(&mut seed), seed.people());
-    let before = change(&cluster, "before");
+fn all_nodes_report_the_same_and_lose_no_login_without_a_master() {
+    let mut seed = IncidentRng::new(9);
+    let ((mut cluster, [first, left, last]), [who, ..]) =
+        (start_three_voters(&mut seed), seed.user_names());
+    let before = change_value(&cluster, "before");
     let period = json!({"until": wall_now()});
     // Logins of that period may still be on their way, and the change may have no record yet.
-    let rows = |mut answer: Story| -> Vec<Value> {
+    let rows = |mut answer: IncidentReport| -> Vec<Value> {
         answer.rows.iter_mut().for_each(|row| row["record"] = Value::Null);
-        answer.has(&[&["n13", "joined"], &["admin", "config_set", &before]]);
+        answer.assert_in_order(&[&["n13", "joined"], &["admin", "config_set", &before]]);
         answer.rows.into_iter().filter(|row| row["kind"] != "access").collect()
     };
     let all = [first, left, last].map(|place| {
-        lead(&cluster, place);
-        rows(happened(&cluster, period.clone()))
+        make_master(&cluster, place);
+        rows(what_happened(&cluster, period.clone()))
     });
     assert_eq!((&all[1], &all[2]), (&all[0], &all[0]));
     [first, last].into_iter().for_each(|place| cluster.nodes[place].kill9());
-    assert_eq!(rows(alone(&cluster.nodes[left], &period)), all[0]);
-    let over_tls = ask(cluster.nodes[left].connect(), &cluster.admin(), &period);
+    assert_eq!(rows(report_without_master(&cluster.nodes[left], &period)), all[0]);
+    let over_tls = query_report(cluster.nodes[left].connect(), &cluster.admin(), &period);
 
     let count = 2 + seed.below(2);
     (0..count).for_each(|_| fail_to_log_in(&cluster.nodes[left], who));
     assert_eq!(cluster.nodes[left].terminate(), 0);
-    cluster.nodes.iter_mut().for_each(TestNode::begin);
-    let started = [name(left), "started", "it had been stopped"];
-    let answer = told(&cluster, json!({}), &[&started]);
-    answer.has(&[&["admin", "config_set", &before], &[who, "login_failed"], &started]);
-    let answer = happened(&cluster, json!({"about": format!("user:{who}")}));
-    answer.answers(&[who, &format!(" {count} failed logins")]);
-    assert_eq!(rows(Story::of(&over_tls.expect("an answer over TLS without a master"))), all[0]);
+    cluster.nodes.iter_mut().for_each(TestNode::start_without_wait);
+    let started = [node_name(left), "started", "it had been stopped"];
+    let answer = wait_for_facts(&cluster, json!({}), &[&started]);
+    answer.assert_in_order(&[&["admin", "config_set", &before], &[who, "login_failed"], &started]);
+    let answer = what_happened(&cluster, json!({"about": format!("user:{who}")}));
+    answer.assert_first_line(&[who, &format!(" {count} failed logins")]);
+    assert_eq!(
+        rows(IncidentReport::from_result(&over_tls.expect("an answer over TLS without a master"))),
+        all[0]
+    );
 }

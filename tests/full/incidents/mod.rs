@@ -19,15 +19,15 @@ use tiebeam_tests::{Login, Options, TestNode};
 use tiebeamd::local::clock::wall_now;
 
 /// Varies people, values, moments and nodes. `TIEBEAM_INCIDENT_SEED` chooses another run.
-pub struct Seed(u64);
+pub struct IncidentRng(u64);
 
-impl Seed {
+impl IncidentRng {
     /// `own` keeps the tests of one run from making the same choices.
-    pub fn new(own: u64) -> Seed {
+    pub fn new(salt: u64) -> IncidentRng {
         let given = std::env::var("TIEBEAM_INCIDENT_SEED").ok();
         let seed: u64 = given.map_or(0, |text| text.parse().expect("a seed is a number"));
         println!("TIEBEAM_INCIDENT_SEED={seed}");
-        Seed(seed.wrapping_mul(1009).wrapping_add(own))
+        IncidentRng(seed.wrapping_mul(1009).wrapping_add(salt))
     }
 
     /// A number below `end`.
@@ -46,7 +46,7 @@ impl Seed {
         all
     }
 
-    fn people(&mut self) -> [&'static str; 5] {
+    fn user_names(&mut self) -> [&'static str; 5] {
         self.shuffled(["alice", "bob", "carol", "dave", "frida"])
     }
 
@@ -57,63 +57,66 @@ impl Seed {
 }
 
 /// The output of `what_happened`.
-pub struct Story {
+pub struct IncidentReport {
     pub answers: Vec<String>,
     pub rows: Vec<Value>,
 }
 
-impl Story {
+impl IncidentReport {
     #[track_caller]
-    pub fn of(result: &Value) -> Story {
+    pub fn from_result(result: &Value) -> IncidentReport {
         assert_eq!(result["result_code"], 0, "{result}");
         let output = &result["result_output"];
         let texts = output["answers"].as_array().expect("answers").iter();
-        Story {
+        IncidentReport {
             answers: texts.map(|text| text.as_str().expect("text").to_owned()).collect(),
             rows: output["rows"].as_array().expect("rows").clone(),
         }
     }
 
     /// The rows that tell a fact.
-    pub fn all(&self, fact: &[&str]) -> Vec<&Value> {
-        self.rows.iter().filter(|row| tells(row, fact)).collect()
+    pub fn matching_rows(&self, fact: &[&str]) -> Vec<&Value> {
+        self.rows.iter().filter(|row| matches_fact(row, fact)).collect()
     }
 
     /// The only row that tells a fact.
     #[track_caller]
-    pub fn once(&self, fact: &[&str]) -> &Value {
+    pub fn single_row(&self, fact: &[&str]) -> &Value {
         assert_eq!(self.count(fact), 1, "{fact:?} in {self}");
-        self.all(fact)[0]
+        self.matching_rows(fact)[0]
     }
 
     /// How often a fact is told, folded rows included.
     pub fn count(&self, fact: &[&str]) -> u64 {
-        self.all(fact).iter().map(|row| row["count"].as_u64().unwrap_or(1)).sum()
+        self.matching_rows(fact).iter().map(|row| row["count"].as_u64().unwrap_or(1)).sum()
     }
 
     /// Rows tell these facts, in this order.
     #[track_caller]
-    pub fn has(&self, facts: &[&[&str]]) {
+    pub fn assert_in_order(&self, facts: &[&[&str]]) {
         let mut rows = self.rows.iter();
         for fact in facts {
-            assert!(rows.any(|row| tells(row, fact)), "{fact:?} is missing or too early: {self}");
+            assert!(
+                rows.any(|row| matches_fact(row, fact)),
+                "{fact:?} is missing or too early: {self}"
+            );
         }
     }
 
     /// The first line has these words, in this order.
     #[track_caller]
-    pub fn answers(&self, words: &[&str]) {
+    pub fn assert_first_line(&self, words: &[&str]) {
         assert!(has_words(&self.answers[0], words), "{words:?} in the first line of {self}");
     }
 
     /// Some line of the answers has these words, in this order.
     #[track_caller]
-    pub fn mentions(&self, words: &[&str]) {
+    pub fn assert_any_line(&self, words: &[&str]) {
         assert!(self.answers.iter().any(|line| has_words(line, words)), "{words:?} in {self}");
     }
 }
 
-impl std::fmt::Display for Story {
+impl std::fmt::Display for IncidentReport {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.answers.iter().try_for_each(|line| write!(out, "\n{line}"))?;
         self.rows.iter().try_for_each(|row| write!(out, "\n{row}"))
@@ -122,7 +125,7 @@ impl std::fmt::Display for Story {
 
 /// A fact is a row's `who` (empty for anybody), its `what`, and then any of these: its job, its
 /// reason, parts of its text.
-fn tells(row: &Value, fact: &[&str]) -> bool {
+fn matches_fact(row: &Value, fact: &[&str]) -> bool {
     let [who, what, more @ ..] = fact else { panic!("{fact:?} lacks who or what") };
     let text = row["text"].as_str().unwrap_or_default();
     let has = |word: &&str| row["job"] == *word || row["reason"] == *word || text.contains(word);
@@ -134,24 +137,24 @@ fn has_words(line: &str, words: &[&str]) -> bool {
 }
 
 #[track_caller]
-pub fn happened(cluster: &TestCluster, params: Value) -> Story {
-    Story::of(&cluster.exec("what_happened", params))
+pub fn what_happened(cluster: &TestCluster, params: Value) -> IncidentReport {
+    IncidentReport::from_result(&cluster.exec("what_happened", params))
 }
 
 /// Asks until all these facts are told. A failure shows the last story.
 #[track_caller]
-pub fn told(cluster: &TestCluster, params: Value, facts: &[&[&str]]) -> Story {
-    struct Last(String);
-    impl Drop for Last {
+pub fn wait_for_facts(cluster: &TestCluster, params: Value, facts: &[&[&str]]) -> IncidentReport {
+    struct PrintReportOnPanic(String);
+    impl Drop for PrintReportOnPanic {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 eprintln!("the last story: {}", self.0);
             }
         }
     }
-    let mut last = Last(String::new());
+    let mut last = PrintReportOnPanic(String::new());
     eventually(&format!("{facts:?} is told"), || {
-        let answer = happened(cluster, params.clone());
+        let answer = what_happened(cluster, params.clone());
         if facts.iter().all(|fact| answer.count(fact) > 0) {
             return Some(answer);
         }
@@ -172,9 +175,9 @@ pub fn options() -> Options {
 }
 
 /// A cluster whose nodes are killed at the end: the last one to stop would wait long for a master.
-pub struct Scene(pub TestCluster);
+pub struct KillOnDropCluster(pub TestCluster);
 
-impl std::ops::Deref for Scene {
+impl std::ops::Deref for KillOnDropCluster {
     type Target = TestCluster;
 
     fn deref(&self) -> &TestCluster {
@@ -182,16 +185,16 @@ impl std::ops::Deref for Scene {
     }
 }
 
-impl std::ops::DerefMut for Scene {
+impl std::ops::DerefMut for KillOnDropCluster {
     fn deref_mut(&mut self) -> &mut TestCluster {
         &mut self.0
     }
 }
 
-impl Drop for Scene {
+impl Drop for KillOnDropCluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            if node.is_running() && node.ended().is_none() {
+            if node.is_running() && node.exit_code().is_none() {
                 node.kill9();
             }
         }
@@ -199,17 +202,17 @@ impl Drop for Scene {
 }
 
 /// Three voters whose starts are told, and the places of the master and of the two others.
-fn three(seed: &mut Seed) -> (Scene, [usize; 3]) {
-    let cluster = Scene(TestCluster::start(3, &options()));
-    told(&cluster, json!({}), &[&["n12", "started"], &["n13", "started"]]);
+fn start_three_voters(seed: &mut IncidentRng) -> (KillOnDropCluster, [usize; 3]) {
+    let cluster = KillOnDropCluster(TestCluster::start(3, &options()));
+    wait_for_facts(&cluster, json!({}), &[&["n12", "started"], &["n13", "started"]]);
     let places = seed.shuffled([0, 1, 2]);
-    lead(&cluster, places[0]);
+    make_master(&cluster, places[0]);
     seed.pause();
     (cluster, places)
 }
 
 /// Makes the node at a place the master, and waits until that is told.
-pub fn lead(cluster: &TestCluster, place: usize) {
+pub fn make_master(cluster: &TestCluster, place: usize) {
     let since = wall_now();
     if cluster.master() != place {
         cluster.wait_for("the master hands over", |cluster| {
@@ -218,25 +221,29 @@ pub fn lead(cluster: &TestCluster, place: usize) {
         });
         // A corrected time may be wrong by a second.
         let since = Time(since.0 - 1_000_000);
-        told(cluster, json!({"since": since, "about": name(place)}), &[&[name(place), "master"]]);
+        wait_for_facts(
+            cluster,
+            json!({"since": since, "about": node_name(place)}),
+            &[&[node_name(place), "master"]],
+        );
     }
 }
 
 /// The name of the node at a place.
-pub fn name(place: usize) -> &'static str {
+pub fn node_name(place: usize) -> &'static str {
     ["n11", "n12", "n13"][place]
 }
 
-pub fn id_of(result: &Value) -> String {
+pub fn job_id(result: &Value) -> String {
     result["result_jobid"].as_str().expect("an id").to_owned()
 }
 
 /// Changes a value as `admin`; gives the job's id.
 #[track_caller]
-fn change(cluster: &TestCluster, value: &str) -> String {
+fn change_value(cluster: &TestCluster, value: &str) -> String {
     let result = cluster.exec("config_set", json!({"path": "app/step", "value": value}));
     assert_eq!(result["result_code"], 0, "{result}");
-    id_of(&result)
+    job_id(&result)
 }
 
 /// Runs a command on a node for as long as `meanwhile` takes; gives the id of the ended job.
@@ -254,7 +261,7 @@ fn during_a_job(
     std::fs::write(gate, "").expect("a new file");
     let result = cluster.result(id.expect("a job").as_str().expect("an id"));
     assert_eq!(result["result_code"], 0, "{result}");
-    id_of(&result)
+    job_id(&result)
 }
 
 /// Shows a wrong password to this node, whoever the master is.

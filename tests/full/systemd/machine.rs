@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tiebeam_testkit::eventually;
-use tiebeam_tests::net::Net;
+use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::program::{command, profile_folder};
-use tiebeam_tests::{Ended, Login, Wire, run, run_within, tiebeamd_program};
+use tiebeam_tests::{Login, ProgramOutput, Wire, run, run_within, tiebeamd_program};
 
 /// The programs that it takes, each with the Debian package that has it.
 const PROGRAMS: [(&str, &str); 4] = [
@@ -28,7 +28,7 @@ const PROGRAMS: [(&str, &str); 4] = [
 /// Where programs are found inside.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// How long the machine may take to boot, and to halt.
-const PATIENCE: Duration = Duration::from_secs(60);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The data folder inside, as the unit has it.
 pub const DATA: &str = "var/lib/tiebeam";
 /// The password of `admin`.
@@ -39,11 +39,11 @@ pub struct Machine {
     container: Child,
     /// PID 1 of the machine, as the host counts.
     leader: u32,
-    tree: Tree,
+    tree: MachineRootFs,
 }
 
 /// The machine's files: the tree that was made once, with an overlay on top.
-pub struct Tree {
+pub struct MachineRootFs {
     folder: PathBuf,
     mounted: bool,
 }
@@ -63,12 +63,17 @@ impl Machine {
     ///
     /// # Errors
     /// What this host lacks for it.
-    pub fn boot_cluster(net: &Net, count: usize, settings: &str) -> Result<Vec<Machine>, String> {
+    pub fn boot_cluster(
+        net: &TestNetwork,
+        count: usize,
+        settings: &str,
+    ) -> Result<Vec<Machine>, String> {
         net.outside(prepare_host)?;
         let mut machines: Vec<Machine> = Vec::new();
         for place in 0..count {
             let address = net.address(place).to_string();
-            let network = format!("--network-namespace-path={}", net.side(place).display());
+            let network =
+                format!("--network-namespace-path={}", net.namespace_path(place).display());
             let name = place.to_string();
             let machine = Machine::boot_with(&name, &network, |tree| {
                 if place == 0 {
@@ -77,7 +82,7 @@ impl Machine {
                 }
             })?;
             if let Some(first) = machines.first() {
-                first.take_in(&machine, 11 + place, &address, &net.address(0).to_string());
+                first.add_to_cluster(&machine, 11 + place, &address, &net.address(0).to_string());
                 machine.tree.add_settings(settings);
                 machine.run(&["systemctl", "start", "tiebeamd"]).ok();
             }
@@ -90,10 +95,11 @@ impl Machine {
     ///
     /// # Errors
     /// What this host lacks for it.
-    pub fn boot_bare(net: &Net, count: usize) -> Result<Vec<Machine>, String> {
+    pub fn boot_bare(net: &TestNetwork, count: usize) -> Result<Vec<Machine>, String> {
         net.outside(prepare_host)?;
         let boot = |place: usize| {
-            let network = format!("--network-namespace-path={}", net.side(place).display());
+            let network =
+                format!("--network-namespace-path={}", net.namespace_path(place).display());
             Machine::boot_with(&place.to_string(), &network, |_| {})
         };
         (0..count).map(boot).collect()
@@ -101,7 +107,7 @@ impl Machine {
 
     /// Makes another machine a member of this one's cluster.
     #[track_caller]
-    fn take_in(&self, other: &Machine, id: usize, address: &str, own: &str) {
+    fn add_to_cluster(&self, other: &Machine, id: usize, address: &str, own: &str) {
         let token = self.exec("node_token", json!({}))["result_output"]["token"].clone();
         let file = other.path("root/token");
         fs::write(file, token.as_str().expect("a token")).expect("a new file");
@@ -114,17 +120,17 @@ impl Machine {
     fn boot_with(
         place: &str,
         network: &str,
-        prepare: impl FnOnce(&Tree),
+        prepare: impl FnOnce(&MachineRootFs),
     ) -> Result<Machine, String> {
         let made = prepare_host()?;
         let name = format!("tiebeam-{}-{place}", std::process::id());
-        let tree = Tree::new(&name, &made);
+        let tree = MachineRootFs::new(&name, &made);
         tree.install();
         prepare(&tree);
         Machine::start(&name, network, tree)
     }
 
-    fn start(name: &str, network: &str, tree: Tree) -> Result<Machine, String> {
+    fn start(name: &str, network: &str, tree: MachineRootFs) -> Result<Machine, String> {
         let console = File::create(tree.folder.join("console.log")).expect("a new file");
         let errors = console.try_clone().expect("a file can be shared");
         let container = command("systemd-nspawn", &["--quiet", "--register=no", "--keep-unit"])
@@ -138,12 +144,12 @@ impl Machine {
             .spawn()
             .map_err(|error| format!("systemd-nspawn cannot be started: {error}"))?;
         let mut machine = Machine { container, leader: 0, tree };
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + BOOT_TIMEOUT;
         while Instant::now() < until {
             if let Ok(Some(status)) = machine.container.try_wait() {
                 return Err(format!("systemd-nspawn ended with {status}: {}", machine.console()));
             }
-            machine.leader = leader_of(machine.container.id()).unwrap_or_default();
+            machine.leader = find_init_pid(machine.container.id()).unwrap_or_default();
             if machine.leader != 0 && machine.is_booted() {
                 return Ok(machine);
             }
@@ -166,7 +172,7 @@ impl Machine {
 
     /// Runs a program inside, as root.
     #[track_caller]
-    pub fn run(&self, argv: &[&str]) -> Ended {
+    pub fn run(&self, argv: &[&str]) -> ProgramOutput {
         let target = self.leader.to_string();
         let mut inside = command("nsenter", &["--target", &target, "--all", "--"]);
         run(inside.args(argv).env_clear().env("PATH", PATH), "")
@@ -208,14 +214,14 @@ impl Machine {
 
     /// Starts a job: its id.
     #[track_caller]
-    pub fn begin(&self, job: &str, params: Value) -> String {
+    pub fn start_job(&self, job: &str, params: Value) -> String {
         let id = self.call("job_start", json!([job, {"params": params}])).expect("a job");
         id.as_str().expect("an id is text").to_owned()
     }
 
     /// Waits for a job's end, over restarts of the daemon: its result object.
     #[track_caller]
-    pub fn end(&self, id: &str) -> Value {
+    pub fn wait_for_job(&self, id: &str) -> Value {
         eventually("the job ends", || {
             let ended = self.call("job_wait", json!([id, 30])).expect("the job is known");
             (ended == true).then_some(())
@@ -226,8 +232,8 @@ impl Machine {
     /// Runs a job to its end: its result object.
     #[track_caller]
     pub fn exec(&self, job: &str, params: Value) -> Value {
-        let id = self.begin(job, params);
-        self.end(&id)
+        let id = self.start_job(job, params);
+        self.wait_for_job(&id)
     }
 
     /// Runs a job that must end with `ok`: what it gives for the node.
@@ -251,7 +257,7 @@ impl Drop for Machine {
         // systemd-nspawn halts the machine; if that takes too long, its PID 1 is killed, and with
         // it everything in the machine.
         signal(self.container.id(), Signal::SIGTERM);
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + BOOT_TIMEOUT;
         while Instant::now() < until {
             if !matches!(self.container.try_wait(), Ok(None)) {
                 return;
@@ -274,7 +280,7 @@ pub fn signal(pid: u32, signal: Signal) {
 }
 
 /// The child of the container's process that has become systemd.
-pub fn leader_of(container: u32) -> Option<u32> {
+pub fn find_init_pid(container: u32) -> Option<u32> {
     let children = fs::read_to_string(format!("/proc/{container}/task/{container}/children"));
     let children = children.ok()?;
     let mut children = children.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok());
@@ -284,11 +290,11 @@ pub fn leader_of(container: u32) -> Option<u32> {
     })
 }
 
-impl Tree {
+impl MachineRootFs {
     /// The tree of a new machine. Where an overlay cannot be mounted it is a copy.
-    pub fn new(name: &str, made: &Path) -> Tree {
+    pub fn new(name: &str, made: &Path) -> MachineRootFs {
         let folder = std::env::temp_dir().join(name);
-        let mut tree = Tree { folder, mounted: false };
+        let mut tree = MachineRootFs { folder, mounted: false };
         for part in ["root", "upper", "work"] {
             fs::create_dir_all(tree.folder.join(part)).expect("a new folder");
         }
@@ -357,7 +363,7 @@ impl Tree {
     }
 }
 
-impl Drop for Tree {
+impl Drop for MachineRootFs {
     fn drop(&mut self) {
         // What is still mounted must not be removed with everything in it.
         if self.mounted
@@ -377,7 +383,7 @@ pub fn prepare_host() -> Result<PathBuf, String> {
         return Err("it takes root to boot a container".to_owned());
     }
     for (program, package) in PROGRAMS {
-        have(program, package)?;
+        require_program(program, package)?;
     }
     let profile = profile_folder();
     let folder = profile.parent().unwrap_or(&profile).join("systemd");
@@ -391,7 +397,7 @@ pub fn prepare_host() -> Result<PathBuf, String> {
 }
 
 /// Looks for a program; where nothing may be missing, installs it.
-fn have(program: &str, package: &str) -> Result<(), String> {
+fn require_program(program: &str, package: &str) -> Result<(), String> {
     let found = || {
         let folders = std::env::var_os("PATH").unwrap_or_default();
         let folders: Vec<PathBuf> = std::env::split_paths(&folders).collect();

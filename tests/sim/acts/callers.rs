@@ -1,12 +1,12 @@
 //! The people, and their bad luck: random calls and events, and then a wait until all is over.
 
 use super::clock::SECOND;
-use super::machine::Phase::{Booting, Hung, Off, Unfed, Up};
+use super::machine::Phase::{Booting, Hung, Off, Unpowered, Up};
 use super::machine::{DEVICES, VOTERS};
 use super::setup::HOLDER;
-use super::site::{Sim, Site};
+use super::site::{Sim, SimulatedSite};
 use serde_json::{Value, json};
-use tiebeam_core::admit::Kwargs;
+use tiebeam_core::validate_call::Kwargs;
 
 /// Events of one seed. Seeds are short, because one failed act on a voter protects the other
 /// voters for a quarter of an hour.
@@ -18,80 +18,82 @@ pub fn kwargs(params: Value) -> Kwargs {
     Kwargs { params: serde_json::from_value(params).unwrap(), ..Kwargs::default() }
 }
 
-pub async fn work(sim: Sim) {
+pub async fn run_workload(sim: Sim) {
     // Some seeds have nothing but voters, so that acts on those meet often.
     let devices = sim.site().pick(&[&DEVICES[..], &DEVICES[..], &DEVICES[..VOTERS.len()]]);
     issue_permit(&mut sim.site());
     if sim.site().one_in(4) {
-        lose_patience(&sim).await;
+        act_after_timed_out_reboot(&sim).await;
     }
     for _ in 0..EVENTS {
         let most_s = sim.site().pick(&[1, 10, 30, 60]);
-        sim.dawdle(most_s * SECOND).await;
-        event(&mut sim.site(), devices);
+        sim.sleep_random(most_s * SECOND).await;
+        random_event(&mut sim.site(), devices);
     }
-    let is_quiet = |site: &Site| site.state.jobs.is_empty() && site.are_machines_at_rest();
-    let have_ended = sim.until(END_US, is_quiet).await;
+    let is_quiet = |site: &SimulatedSite| site.state.jobs.is_empty() && site.are_machines_at_rest();
+    let have_ended = sim.wait_until(END_US, is_quiet).await;
     sim.site().require(have_ended, format_args!("a job never ends"));
     // A program's lock stays in doubt until its member is back.
-    DEVICES.iter().for_each(|name| sim.site().turn_from(name, &[Hung, Off, Unfed], Up));
-    let are_free = sim.until(END_US, |site| site.state.locks_held.is_empty()).await;
+    DEVICES.iter().for_each(|name| sim.site().set_phase_from(name, &[Hung, Off, Unpowered], Up));
+    let are_free = sim.wait_until(END_US, |site| site.state.locks_held.is_empty()).await;
     sim.site().require(are_free, format_args!("a lock is left"));
     sim.site().count("seed");
 }
 
 /// Gives up on a voter that may still shut down, does something else to it, and turns to the next
 /// voter. Chance alone hardly ever lines these up.
-async fn lose_patience(sim: &Sim) {
+async fn act_after_timed_out_reboot(sim: &Sim) {
     let reboot = ("device_reboot", json!({"devices": "n12"}));
     let note = ("device_run", json!({"devices": "n12", "program": "note"}));
     let between = sim.site().pick(&[&reboot, &note]).clone();
     let next = ("device_power", json!({"devices": "n13", "to": "off"}));
     for ((job, params), deadline_s) in [(reboot, Some(9)), (between, None), (next, None)] {
         sim.site().start("admin", job, Kwargs { deadline_s, ..kwargs(params) }).unwrap();
-        sim.until(END_US, |site| site.state.jobs.is_empty()).await;
+        sim.wait_until(END_US, |site| site.state.jobs.is_empty()).await;
     }
 }
 
-fn event(site: &mut Site, devices: &[&'static str]) {
+fn random_event(site: &mut SimulatedSite, devices: &[&'static str]) {
     let (device, node) = (site.pick(devices), site.pick(&VOTERS));
     let voter = format!("n{node}");
     match site.dice.below(60) {
-        0 => manage(site, "device_hold", json!({"devices": device, "why": "on loan"})),
-        1..=2 => manage(site, "device_release", json!({"devices": "group:rack"})),
-        3 => manage(site, "device_set", json!({"devices": voter, "unset": ["node"]})),
-        4..=5 => manage(site, "device_set", json!({"devices": voter, "node": node})),
+        0 => start_as_root(site, "device_hold", json!({"devices": device, "why": "on loan"})),
+        1..=2 => start_as_root(site, "device_release", json!({"devices": "group:rack"})),
+        3 => start_as_root(site, "device_set", json!({"devices": voter, "unset": ["node"]})),
+        4..=5 => start_as_root(site, "device_set", json!({"devices": voter, "node": node})),
         6 => issue_permit(site),
         7..=8 => site.elect(),
         9..=11 => site.machine(device).busy_until_us = site.now_us() + 90 * SECOND,
-        12..=13 => site.turn_from(device, &[Hung, Off, Unfed], Booting),
+        12..=13 => site.set_phase_from(device, &[Hung, Off, Unpowered], Booting),
         // No rule could keep the majority if voters also failed by themselves at any moment.
-        14 if !DEVICES[..VOTERS.len()].contains(&device) => site.turn_from(device, &[Up], Hung),
+        14 if !DEVICES[..VOTERS.len()].contains(&device) => {
+            site.set_phase_from(device, &[Up], Hung)
+        }
         15..=18 if !site.state.jobs.is_empty() => {
             let job = site.pick(&Vec::from_iter(site.state.jobs.keys().copied()));
             site.cancel(job, false);
         }
-        _ => act(site, device),
+        _ => start_random_act(site, device),
     }
 }
 
-fn manage(site: &mut Site, job: &str, params: Value) {
+fn start_as_root(site: &mut SimulatedSite, job: &str, params: Value) {
     site.start("root", job, kwargs(params)).unwrap();
 }
 
-fn issue_permit(site: &mut Site) {
+fn issue_permit(site: &mut SimulatedSite) {
     let (uses, may) = (site.pick(&[1, 2, 3]), ["device_reboot", "device_power", "device_run"]);
     site.ledger.uses_left += uses;
     let permit = json!({"to": HOLDER, "may": may, "devices": "group:rack", "uses": uses});
-    manage(site, "permit_issue", permit);
+    start_as_root(site, "permit_issue", permit);
 }
 
-fn act(site: &mut Site, device: &str) {
+fn start_random_act(site: &mut SimulatedSite, device: &str) {
     let verbs = ["on", "on", "off", "soft_off", "reset", "cycle"];
     let (job, mut params) = match site.dice.below(6) {
         0 => ("device_run", json!({"program": site.pick(&["kick", "note"])})),
         1..=2 => ("device_power", json!({"to": site.pick(&verbs)})),
-        _ => ("device_reboot", reboot(site)),
+        _ => ("device_reboot", random_reboot_params(site)),
     };
     params["devices"] = json!(device);
     if site.one_in(8) {
@@ -113,7 +115,7 @@ fn act(site: &mut Site, device: &str) {
     }
 }
 
-fn reboot(site: &mut Site) -> Value {
+fn random_reboot_params(site: &mut SimulatedSite) -> Value {
     let mut params = json!({});
     if site.one_in(3) {
         params =

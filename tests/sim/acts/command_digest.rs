@@ -4,16 +4,16 @@
 use super::callers::kwargs;
 use super::clock::SECOND;
 use super::setup;
-use super::site::{Sim, Site};
+use super::site::{Sim, SimulatedSite};
 use serde_json::{Value, json};
 
 #[test]
-fn a_request_for_power_is_written_as_at_the_feature_level_before_acts() {
+fn a_power_request_serializes_as_at_the_feature_level_before_acts() {
     let sim = Sim::new(setup::state(), 0, None);
     let call = kwargs(json!({"devices": "d1", "to": "off"}));
     let (id, waiter) = (sim.site().start("admin", "device_power", call).unwrap(), sim.clone());
-    let has_intent = |site: &Site| site.state.jobs.values().any(|job| job.has_acted());
-    sim.run(async move { assert!(waiter.until(60 * SECOND, has_intent).await) });
+    let has_intent = |site: &SimulatedSite| site.state.jobs.values().any(|job| job.has_acted());
+    sim.run(async move { assert!(waiter.wait_until(60 * SECOND, has_intent).await) });
     let state = sim.site().state.clone();
     let command = &state.live_job(&id).unwrap().commands[0];
     let revision = state.config.at(&["credentials", "a"]).unwrap().revision();

@@ -2,7 +2,7 @@
 
 use super::machine::VOTERS;
 use super::setup::HOLDER;
-use super::site::Site;
+use super::site::SimulatedSite;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tiebeam_core::Job;
 use tiebeam_core::act::ActTarget;
 use tiebeam_core::job::parse_job_id;
 use tiebeam_core::proposal::Plan;
-use tiebeam_devices::act::DRAIN_MARK;
+use tiebeam_devices::act::DRAIN_REASON_PREFIX;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
 
@@ -52,13 +52,13 @@ impl Ledger {
     }
 }
 
-impl Site {
+impl SimulatedSite {
     pub fn count(&mut self, what: &str) {
         *self.ledger.counts.entry(what.to_owned()).or_default() += 1;
     }
 
     /// Adds a line to what a failed seed prints.
-    pub fn tell(&mut self, what: String) {
+    pub fn trace(&mut self, what: String) {
         self.ledger.trace.push((self.clock.now_us(), what));
     }
 
@@ -71,15 +71,15 @@ impl Site {
     /// After a voter went down.
     pub fn check_majority(&mut self) {
         self.count("voter went down");
-        let down = VOTERS.iter().filter(|node| self.life_of(**node).is_none()).count();
+        let down = VOTERS.iter().filter(|node| self.current_boot(**node).is_none()).count();
         self.require(down < 2, format_args!("two voters are down"));
     }
 
     /// Before a request takes effect.
     pub fn check_arrival(&mut self, sequence: u64, key: &str) {
         let job = self.state.jobs[&sequence].clone();
-        let (record, device) = (&job.record, job.aim().unwrap().device.as_str());
-        self.tell(format!("job {sequence}: {key} arrives for {device}"));
+        let (record, device) = (&job.record, job.act_target().unwrap().device.as_str());
+        self.trace(format!("job {sequence}: {key} arrives for {device}"));
         self.count("request");
         let call = record.request.request_id.clone().unwrap_or_else(|| record.job.to_string());
         let is_new = self.ledger.arrived.insert((call, key.to_owned()));
@@ -115,26 +115,30 @@ impl Site {
             let is_dry = job.commands.is_empty() && job.locks.is_empty() && !has_parts;
             return self.require(is_dry, format_args!("the dry run {id} did something"));
         }
-        let Some(aim) = job.aim() else { return };
+        let Some(aim) = job.act_target() else { return };
         let output = record.result.result_output.as_ref();
-        let told = output.map_or(&Value::Null, |all| &all[&aim.device]);
+        let device_result = output.map_or(&Value::Null, |all| &all[&aim.device]);
         let machine = &self.machines[aim.device.as_str()];
         let warns = record.result.result_warnings.iter().any(|one| one.contains("still drained"));
-        let drains = machine.drain == Some(format!("{DRAIN_MARK}{id}")) && !warns;
-        let hides_cut = machine.cut_by == Some(job.sequence) && told["result"] != "left off";
+        let drains = machine.drain == Some(format!("{DRAIN_REASON_PREFIX}{id}")) && !warns;
+        let hides_cut =
+            machine.cut_by == Some(job.sequence) && device_result["result"] != "left off";
         self.require(job.has_acted() || !drains, format_args!("job {id} leaves its drain"));
-        self.require(!hides_cut, format_args!("job {id} leaves the power off and says {told}"));
+        self.require(
+            !hides_cut,
+            format_args!("job {id} leaves the power off and says {device_result}"),
+        );
         match record.outcome {
-            Some(Outcome::Ok) => self.check_ok(job, aim, told),
+            Some(Outcome::Ok) => self.check_ok(job, aim, device_result),
             Some(Outcome::Declined) => {
                 self.require(!job.has_acted(), format_args!("job {id} acted and is declined"));
             }
-            _ if told["result"] == "left off" => self.count("left off"),
+            _ if device_result["result"] == "left off" => self.count("left off"),
             _ => {}
         }
     }
 
-    fn check_ok(&mut self, job: &Job, aim: &ActTarget, told: &Value) {
+    fn check_ok(&mut self, job: &Job, aim: &ActTarget, device_result: &Value) {
         self.count(&format!("ok {}", job.record.name));
         if aim.member.is_some() && job.has_acted() {
             self.count("ok on a voter");
@@ -147,14 +151,14 @@ impl Site {
                 has_restarted,
                 format_args!("job {} is ok without a restart", job.sequence),
             );
-            self.count(&format!("ok by {}", told["by"].as_str().unwrap()));
+            self.count(&format!("ok by {}", device_result["by"].as_str().unwrap()));
         }
     }
 
     pub fn archive(&mut self, record: Arc<JobRecord>) {
         let (outcome, why) = (record.outcome.unwrap(), record.result.result_desc.as_deref());
         let why = why.unwrap_or_default();
-        self.tell(format!("job {} ends {} {why}", record.job, outcome.name()));
+        self.trace(format!("job {} ends {} {why}", record.job, outcome.name()));
         if record.kind == tiebeam_proto::Kind::Act && record.mode != Mode::DryRun {
             self.count(&format!("ended {}", outcome.name()));
             let rule =

@@ -1,12 +1,12 @@
 //! The hardware: how machines go down and come up, and what a look at them shows.
 
 use super::clock::SECOND;
-use super::site::{Plant, Site};
+use super::site::{ActFault, SimulatedSite};
 use serde_json::{Value, json};
-use tiebeam_devices::cell::{Cell, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::ProbeTarget;
-use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, SurveyResult};
+use tiebeam_devices::check_result::{Cell, CheckFailureKind};
+use tiebeam_devices::device_config::ProbeTarget;
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
 use tiebeam_devices::state::DeviceState;
 
 pub const VOTERS: [u32; 3] = [11, 12, 13];
@@ -21,7 +21,7 @@ pub enum Phase {
     Hung,
     Off,
     /// The outlets are off, so the BMC is silent, too.
-    Unfed,
+    Unpowered,
 }
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ pub struct Machine {
     pub cut_by: Option<u64>,
 }
 
-impl Site {
+impl SimulatedSite {
     pub fn machine(&mut self, name: &str) -> &mut Machine {
         self.machines.get_mut(name).expect("a machine")
     }
@@ -51,7 +51,7 @@ impl Site {
     }
 
     /// The boot in which a member runs; `None` while it is down.
-    pub fn life_of(&self, node: u32) -> Option<u64> {
+    pub fn current_boot(&self, node: u32) -> Option<u64> {
         Some(self.machine_of(node)).filter(|one| one.phase == Phase::Up).map(|one| one.boots)
     }
 
@@ -59,29 +59,29 @@ impl Site {
     pub fn seems_online(&self, node: u32) -> bool {
         let (machine, now_us) = (self.machine_of(node), self.now_us());
         let seems_up = (machine.phase == Phase::Up) == (now_us >= machine.noticed_us);
-        self.plant == Some(Plant::AllOnline)
+        self.plant == Some(ActFault::AllOnline)
             || node == self.master
-            || seems_up && now_us >= self.deaf_until_us
+            || seems_up && now_us >= self.no_contact_until_us
     }
 
     /// The end of a shutdown or a boot. Some take far longer than `down_s` and `up_s`.
-    fn some_time_us(&mut self) -> u64 {
+    fn random_end_us(&mut self) -> u64 {
         let most_s = self.pick(&[3, 3, 3, 12, 12, 90]);
         self.now_us() + SECOND + self.dice.below(most_s * SECOND)
     }
 
     /// A machine that shuts down answers as ever until the very end.
     pub fn shut_down(&mut self, name: &str, then: Phase) {
-        let (at_us, machine) = (self.some_time_us(), self.machine(name));
+        let (at_us, machine) = (self.random_end_us(), self.machine(name));
         if machine.phase == Phase::Up {
             machine.next.get_or_insert((at_us, then));
         }
     }
 
     /// Every change of a machine comes through here.
-    pub fn turn(&mut self, name: &str, phase: Phase) {
-        self.tell(format!("{name} is {phase:?}"));
-        let booted = (self.some_time_us(), if self.one_in(20) { Phase::Hung } else { Phase::Up });
+    pub fn set_phase(&mut self, name: &str, phase: Phase) {
+        self.trace(format!("{name} is {phase:?}"));
+        let booted = (self.random_end_us(), if self.one_in(20) { Phase::Hung } else { Phase::Up });
         let noticed_us = self.now_us() + self.dice.below(2 * SECOND);
         let machine = self.machine(name);
         let was_up = std::mem::replace(&mut machine.phase, phase) == Phase::Up;
@@ -94,25 +94,25 @@ impl Site {
         if was_up && DEVICES[..VOTERS.len()].contains(&name) {
             self.check_majority();
         }
-        if self.life_of(self.master).is_none() {
+        if self.current_boot(self.master).is_none() {
             self.elect();
         }
     }
 
     /// Changes a machine only if it is in one of these phases.
-    pub fn turn_from(&mut self, name: &str, from: &[Phase], to: Phase) {
+    pub fn set_phase_from(&mut self, name: &str, from: &[Phase], to: Phase) {
         if from.contains(&self.machines[name].phase) {
-            self.turn(name, to);
+            self.set_phase(name, to);
         }
     }
 
-    pub fn move_machines(&mut self) {
+    pub fn advance_machines(&mut self) {
         let now_us = self.now_us();
         let due = |(name, one): (&&'static str, &Machine)| {
             one.next.filter(|(at_us, _)| *at_us <= now_us).map(|(_, phase)| (*name, phase))
         };
         while let Some((name, phase)) = self.machines.iter().find_map(due) {
-            self.turn(name, phase);
+            self.set_phase(name, phase);
         }
     }
 
@@ -120,16 +120,19 @@ impl Site {
         self.machines.values().all(|machine| machine.next.is_none())
     }
 
-    pub fn survey(&self, node: u32, survey: &Survey) -> SurveyResult {
-        self.life_of(node).ok_or_else(|| CheckFailureKind::Failed.because("the member is down"))?;
+    pub fn survey(&self, node: u32, survey: &DeviceSurvey) -> SurveyResult {
+        self.current_boot(node)
+            .ok_or_else(|| CheckFailureKind::Failed.with_reason("the member is down"))?;
         if survey.question == SurveyKind::Slurm {
-            return Ok(DEVICES.map(|name| (name.to_owned(), self.in_slurm(name))).into());
+            return Ok(DEVICES.map(|name| (name.to_owned(), self.slurm_report(name))).into());
         }
         let targets = survey.targets.iter();
-        Ok(targets.map(|(one, checks)| (one.name.clone(), self.look(one, checks))).collect())
+        Ok(targets
+            .map(|(one, checks)| (one.name.clone(), self.probe_device(one, checks)))
+            .collect())
     }
 
-    fn in_slurm(&self, name: &str) -> DeviceReport {
+    fn slurm_report(&self, name: &str) -> DeviceReport {
         let machine = &self.machines[name];
         let word = match (self.now_us() < machine.busy_until_us, machine.drain.is_some()) {
             (true, true) => "draining",
@@ -141,13 +144,13 @@ impl Site {
         DeviceReport { cells: cells.into(), ..DeviceReport::default() }
     }
 
-    fn look(&self, target: &ProbeTarget, checks: &[Check]) -> DeviceReport {
+    fn probe_device(&self, target: &ProbeTarget, checks: &[Check]) -> DeviceReport {
         let state = match self.machines[target.name.as_str()].phase {
-            Phase::Up if target.can_be_up() => DeviceState::Up,
+            Phase::Up if target.has_liveness_check() => DeviceState::Up,
             Phase::Up => DeviceState::Partly,
             Phase::Booting | Phase::Hung => DeviceState::Hung,
             Phase::Off => DeviceState::Off,
-            Phase::Unfed => DeviceState::Unknown,
+            Phase::Unpowered => DeviceState::Unknown,
         };
         let cells = checks.iter().map(|check| (check.clone(), self.cell(target, check))).collect();
         DeviceReport { cells, state: Some(state), ..DeviceReport::default() }
@@ -155,17 +158,17 @@ impl Site {
 
     fn cell(&self, target: &ProbeTarget, check: &Check) -> Cell {
         let machine = &self.machines[target.name.as_str()];
-        let is_planted = self.plant == Some(Plant::NewBootIds);
+        let is_planted = self.plant == Some(ActFault::NewBootIds);
         let boot = if is_planted { self.now_us() } else { machine.boots };
         match (check, machine.phase) {
-            (Check::Power | Check::Bmc, Phase::Unfed) => {
-                Err(CheckFailureKind::Silent.because("no answer"))
+            (Check::Power | Check::Bmc, Phase::Unpowered) => {
+                Err(CheckFailureKind::Silent.with_reason("no answer"))
             }
             (Check::Power, Phase::Off) => Ok(json!("off")),
             (Check::Power, _) => Ok(json!("on")),
             _ if target.ssh.is_none() => Ok(Value::Null),
             (Check::Ssh | Check::Boot, Phase::Up) => Ok(json!(boot.to_string())),
-            (Check::Ssh | Check::Boot, _) => Err(CheckFailureKind::Silent.because("no answer")),
+            (Check::Ssh | Check::Boot, _) => Err(CheckFailureKind::Silent.with_reason("no answer")),
             _ => Ok(Value::Null),
         }
     }

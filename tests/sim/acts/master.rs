@@ -3,7 +3,7 @@
 
 use super::clock::SECOND;
 use super::machine::VOTERS;
-use super::site::{Sim, Site};
+use super::site::{Sim, SimulatedSite};
 use super::world::JobWorld;
 use serde_json::{Value, json};
 use std::future::poll_fn;
@@ -11,28 +11,31 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
-use tiebeam_core::admit::Kwargs;
 use tiebeam_core::declaration::{Declaration, Params, Principal};
 use tiebeam_core::proposal::{Body, Committed, Plan, Schedule};
+use tiebeam_core::validate_call::Kwargs;
 use tiebeam_executor::fault_injection::NoFaults;
-use tiebeam_executor::run::{ClockReading, JobDriver, ProposalOutcome, RunAction, STOP_GRACE_US};
+use tiebeam_executor::job_runner::{
+    ClockReading, JobDriver, ProposalOutcome, RunAction, STOP_GRACE_US,
+};
 use tiebeam_executor::submit::{self, AdmissionError, CallContext, RedactedParams, SubmitOutcome};
 use tiebeam_jobs::JobError;
 use tiebeam_proto::record::{Mode, RequestFacts};
 use tiebeam_proto::time::Time;
 
-impl Site {
+impl SimulatedSite {
     /// Admits and submits a call; returns the job's id. Only parts have request ids here.
     pub fn start(&mut self, user: &str, job: &str, kwargs: Kwargs) -> Result<String, JobError> {
-        let (state, declaration) = (&*self.state, &tiebeam_jobs::find(job).unwrap().declaration);
+        let (state, declaration) =
+            (&*self.state, &tiebeam_jobs::find_job(job).unwrap().declaration);
         let principal =
-            Principal { user, now: tiebeam_core::expiry::Now::of_cluster_time(self.now_us()) };
+            Principal { user, now: tiebeam_core::expiry::Now::from_cluster_time(self.now_us()) };
         let protocol = if kwargs.request_id.is_some() { "internal" } else { "jsonrpc" }.to_owned();
         let request = Arc::new(RequestFacts { protocol, ..RequestFacts::default() });
         let caller =
             CallContext { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };
         let needs = |declaration: &Declaration, params: &Params| {
-            tiebeam_jobs::needs_of(state, principal, declaration, params)
+            tiebeam_jobs::scoped_rights(state, principal, declaration, params)
         };
         let others = (needs, Value::to_string, NoFaults);
         let call = match submit::admit(state, declaration, caller, kwargs, others) {
@@ -40,16 +43,16 @@ impl Site {
             Err(AdmissionError::Denied(why)) => return Err(JobError::Declined(why)),
             Err(AdmissionError::Malformed(error)) => panic!("{job}: {error:?}"),
         };
-        if let Some(id) = call.made_before(state) {
+        if let Some(id) = call.existing_job_id(state) {
             return Ok(id);
         }
         (declaration.state_check)(state, principal, &call.params)?;
         let (inputs, master) = (json!(call.params).to_string(), (self.master, state.term));
         let submission =
             call.submission(state, master, RedactedParams::default(), Some(inputs.clone()));
-        let answer = submit::answered(self.apply(Body::Submit(Box::new(submission))));
+        let answer = submit::submit_outcome(self.apply(Body::Submit(Box::new(submission))));
         let SubmitOutcome::Started(started) = answer else { panic!("{job}: {answer:?}") };
-        self.tell(format!("job {}: {user} calls {job} {inputs}", started.id));
+        self.trace(format!("job {}: {user} calls {job} {inputs}", started.id));
         let aim = call.needs.scope.as_ref().and_then(|scope| scope.aim.as_ref());
         if let Some(aim) = aim.filter(|_| !call.kwargs.dry_run) {
             self.ledger.boots.insert(started.id.clone(), self.machines[aim.device.as_str()].boots);
@@ -62,7 +65,7 @@ impl Site {
 /// Does what State says is due.
 pub fn run_scheduler(sim: &Sim) {
     let mut site = sim.site();
-    for job in site.state.overdue(site.now_us()) {
+    for job in site.state.overdue_jobs(site.now_us()) {
         site.cancel(job, true);
     }
     let (due, time) = (site.state.due(), Time(0));
@@ -74,7 +77,7 @@ pub fn run_scheduler(sim: &Sim) {
         site.apply(Body::Committed(Committed { jobs, time, applied, pending: Vec::new() }));
     }
     for job in due.run {
-        if site.conducted.insert(job) {
+        if site.running_jobs.insert(job) {
             let world = JobWorld { sim: sim.clone(), job, given_up: Arc::default() };
             sim.clock.spawn(while_leading(world, site.state.term));
         }
@@ -88,7 +91,7 @@ async fn while_leading(world: JobWorld, term: u64) {
     poll_fn(|context| if leads() { work.as_mut().poll(context) } else { Poll::Ready(()) }).await;
 }
 
-fn begin(site: &mut Site, job: u64) -> Option<JobDriver> {
+fn begin(site: &mut SimulatedSite, job: u64) -> Option<JobDriver> {
     let job = site.state.jobs.get(&job)?.clone();
     if job.has_acted() {
         site.count("run again after a request");
@@ -101,19 +104,19 @@ fn begin(site: &mut Site, job: u64) -> Option<JobDriver> {
 async fn run_to_end(world: &JobWorld) {
     let Some(mut run) = begin(&mut world.sim.site(), world.job) else { return };
     loop {
-        let plan = match run.conflict() {
+        let plan = match run.conflict_plan() {
             Some(ended) => ended,
             None => plan(world, &mut run).await,
         };
-        world.reach_log().await;
+        world.delay_for_log().await;
         let mut site = world.sim.site();
         let finish = run.finish(site.leadership(), plan, Time(0)).expect("it leads");
         let answer = site.apply(Body::Finish(Box::new(finish)));
         if run.on_proposal_outcome(
-            ProposalOutcome::Answered(&answer),
+            ProposalOutcome::Applied(&answer),
             site.leadership(),
             &site.state,
-        ) != RunAction::Plan
+        ) != RunAction::Replan
         {
             return;
         }
@@ -125,7 +128,7 @@ async fn plan(world: &JobWorld, run: &mut JobDriver) -> Plan {
     let params = serde_json::from_str(job.inputs.as_ref().unwrap()).unwrap();
     let user = job.record.user.to_string();
     let handle = tiebeam_jobs::Run::new(user, params, view, Arc::new(world.clone()));
-    let mut function = (tiebeam_jobs::find(&job.record.name).unwrap().run)(handle.clone());
+    let mut function = (tiebeam_jobs::find_job(&job.record.name).unwrap().run)(handle.clone());
     loop {
         let result = tokio::select! {
             biased;
@@ -137,15 +140,15 @@ async fn plan(world: &JobWorld, run: &mut JobDriver) -> Plan {
         if let Some(result) = result {
             let plan = handle.into_plan(result, job.record.mode == Mode::DryRun);
             world.sim.site().check_plan(world.job, &plan);
-            return run.ended(&state, now_us, plan);
+            return run.final_plan(&state, now_us, plan);
         }
         if is_stopping
-            && now_us >= run.patience_us()
+            && now_us >= run.next_deadline_us()
             && !run.extend_grace(&state, now_us)
             && world.given_up.swap(true, Relaxed)
         {
             world.sim.site().count("function abandoned");
-            return run.abandoned(&state);
+            return run.abandoned_plan(&state);
         }
     }
 }

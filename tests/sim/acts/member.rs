@@ -1,11 +1,13 @@
 //! A member's side of a request: it begins late, is ignored, dies half way, or is never reported.
 
 use super::clock::SECOND;
-use super::machine::Phase::{self, Booting, Hung, Off, Unfed, Up};
-use super::site::{Plant, Sim, Site};
+use super::machine::Phase::{self, Booting, Hung, Off, Unpowered, Up};
+use super::site::{ActFault, Sim, SimulatedSite};
 use tiebeam_core::job::Command;
 use tiebeam_core::proposal::{Body, CommandEnded};
-use tiebeam_devices::act::{Act, DeviceRequest, DrainRequest, INCOMPLETE, NOT_SENT, Power};
+use tiebeam_devices::act::{
+    DeviceAction, DeviceRequest, DrainRequest, INCOMPLETE, NOT_SENT, PowerRequest,
+};
 use tiebeam_executor::expiry;
 use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::record::CommandRecord;
@@ -20,12 +22,12 @@ pub fn poll_commands(sim: &Sim) {
     let mut site = sim.site();
     for job in site.state.clone().jobs.values() {
         for command in job.open_commands() {
-            if let Some(life) = site.life_of(command.node)
+            if let Some(life) = site.current_boot(command.node)
                 && site.journal.insert((job.sequence, command.key.clone()))
             {
                 let request: CommandRequest = serde_json::from_str(&command.spec).unwrap();
                 let (job, command, act) = (job.sequence, command.clone(), request.act.unwrap());
-                sim.clock.spawn(Request { sim: sim.clone(), job, command, act, life }.run());
+                sim.clock.spawn(Request { sim: sim.clone(), job, command, act, boot: life }.run());
             }
         }
     }
@@ -35,21 +37,21 @@ struct Request {
     sim: Sim,
     job: u64,
     command: Command,
-    act: Box<Act>,
+    act: Box<DeviceAction>,
     /// The boot of the member in which the request began.
-    life: u64,
+    boot: u64,
 }
 
 impl Request {
     async fn run(self) {
         let Request { sim, job, command: Command { key, node, terms, .. }, .. } = &self;
         self.lag().await;
-        let status = self.carry_out().await;
+        let status = self.execute().await;
         if terms.expires && sim.site().one_in(25) {
             return;
         }
         self.lag().await;
-        sim.until(u64::MAX, |site| site.life_of(*node).is_some()).await;
+        sim.wait_until(u64::MAX, |site| site.current_boot(*node).is_some()).await;
         let result = match status {
             Some(0) => "ok",
             None if terms.expires => "indeterminate",
@@ -63,23 +65,24 @@ impl Request {
             status: status.map(i32::from),
             ..CommandRecord::default()
         };
-        sim.site().tell(format!("job {job}: {key} is reported with {status:?}"));
+        sim.site().trace(format!("job {job}: {key} is reported with {status:?}"));
         let ended = CommandEnded { job: *job, key: key.clone(), record };
         sim.site().apply(Body::CommandEnded(Box::new(ended)));
     }
 
     async fn lag(&self) {
         let most_s = if self.sim.site().one_in(30) { 100 } else { 1 };
-        self.sim.dawdle(most_s * SECOND).await;
+        self.sim.sleep_random(most_s * SECOND).await;
     }
 
-    fn has_died(&self, site: &Site) -> bool {
-        site.life_of(self.command.node) != Some(self.life)
+    fn has_died(&self, site: &SimulatedSite) -> bool {
+        site.current_boot(self.command.node) != Some(self.boot)
     }
 
-    fn may_begin(&self, site: &Site) -> bool {
-        let left_us = expiry::left_us(&site.state, (self.job, &self.command.key), site.now_us());
-        let has_bmc = site.machines[self.act.target.name.as_str()].phase != Unfed;
+    fn may_begin(&self, site: &SimulatedSite) -> bool {
+        let left_us =
+            expiry::send_window_us(&site.state, (self.job, &self.command.key), site.now_us());
+        let has_bmc = site.machines[self.act.target.name.as_str()].phase != Unpowered;
         let is_reached = match &self.act.to {
             DeviceRequest::Power(_) => has_bmc,
             DeviceRequest::Cycle { feeds, .. } => has_bmc || !feeds.is_empty(),
@@ -89,7 +92,7 @@ impl Request {
     }
 
     /// The exit status; `None` if the probe died.
-    async fn carry_out(&self) -> Option<u8> {
+    async fn execute(&self) -> Option<u8> {
         if !self.may_begin(&self.sim.site()) {
             return Some(NOT_SENT);
         }
@@ -108,7 +111,7 @@ impl Request {
 
     async fn cycle(&self, by_outlets: bool) -> Option<u8> {
         let name = &self.act.target.name;
-        self.sim.site().turn(name, if by_outlets { Unfed } else { Off });
+        self.sim.site().set_phase(name, if by_outlets { Unpowered } else { Off });
         self.sim.site().machine(name).cut_by = Some(self.job);
         self.sim.clock.sleep(5 * SECOND).await;
         let mut site = self.sim.site();
@@ -119,37 +122,37 @@ impl Request {
         let on = if by_outlets {
             DeviceRequest::Feed(Vec::new())
         } else {
-            DeviceRequest::Power(Power::On)
+            DeviceRequest::Power(PowerRequest::On)
         };
         take_effect(&mut site, name, &on);
         Some(0)
     }
 }
 
-fn take_effect(site: &mut Site, name: &str, step: &DeviceRequest) {
+fn take_effect(site: &mut SimulatedSite, name: &str, step: &DeviceRequest) {
     match step {
         DeviceRequest::Update(_) | DeviceRequest::Maintenance { .. } => {
             unreachable!("no act updates firmware")
         }
         DeviceRequest::Ssh => site.shut_down(name, Booting),
-        DeviceRequest::Power(Power::SoftOff) => site.shut_down(name, Off),
-        DeviceRequest::Power(Power::On) => site.turn_from(name, &[Off], Booting),
-        DeviceRequest::Power(Power::Off) => site.turn_from(name, POWERED, Off),
-        DeviceRequest::Power(Power::Reset) => site.turn_from(name, POWERED, Booting),
+        DeviceRequest::Power(PowerRequest::SoftOff) => site.shut_down(name, Off),
+        DeviceRequest::Power(PowerRequest::On) => site.set_phase_from(name, &[Off], Booting),
+        DeviceRequest::Power(PowerRequest::Off) => site.set_phase_from(name, POWERED, Off),
+        DeviceRequest::Power(PowerRequest::Reset) => site.set_phase_from(name, POWERED, Booting),
         DeviceRequest::Program { program, .. } if program.argv[0] == KICK => {
-            site.turn_from(name, POWERED, Booting);
+            site.set_phase_from(name, POWERED, Booting);
         }
         DeviceRequest::Feed(_) => {
             let fed = site.pick(&[Booting, Off]);
-            site.turn_from(name, &[Unfed], fed);
+            site.set_phase_from(name, &[Unpowered], fed);
         }
         DeviceRequest::Slurm { change, reason, .. } => change_drain(site, name, *change, reason),
         DeviceRequest::Program { .. } | DeviceRequest::Cycle { .. } => {}
     }
 }
 
-fn change_drain(site: &mut Site, name: &str, change: DrainRequest, reason: &str) {
-    let is_sound = site.plant != Some(Plant::NoUndrain);
+fn change_drain(site: &mut SimulatedSite, name: &str, change: DrainRequest, reason: &str) {
+    let is_sound = site.plant != Some(ActFault::NoUndrain);
     let drain = &mut site.machine(name).drain;
     match change {
         DrainRequest::Drain if drain.is_none() => *drain = Some(reason.to_owned()),

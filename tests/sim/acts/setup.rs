@@ -19,7 +19,7 @@ pub const HOLDER: &str = "bob";
 pub fn state() -> Arc<State> {
     static STATE: LazyLock<Arc<State>> = LazyLock::new(|| {
         let mut state = fixture::state();
-        VOTERS[1..].iter().for_each(|node| role(&mut state, *node));
+        VOTERS[1..].iter().for_each(|node| add_voter(&mut state, *node));
         let sim = Sim::new(Arc::new(state), 0, None);
         sim.run(register(sim.clone()));
         sim.site().state.clone()
@@ -27,34 +27,36 @@ pub fn state() -> Arc<State> {
     STATE.clone()
 }
 
-fn role(state: &mut State, node: u32) {
+fn add_voter(state: &mut State, node: u32) {
     let raft_id = state.next_raft_id(node);
     let added = MemberChange::Add { node, raft_id, key_hash: node.to_string() };
     for change in [added, MemberChange::Promote { node, raft_id }] {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: VOTERS[0] };
         let (role, body) = (change.role(), Body::Member(MemberStep::Seated { change }));
-        assert!(state.apply_conf(state.applied + 1, 1, role, Some(&Proposal { header, body })).2);
+        assert!(
+            state.apply_conf_change(state.applied + 1, 1, role, Some(&Proposal { header, body })).2
+        );
     }
     let mut value = state.config.value(&State::node_path(VOTERS[0])).unwrap();
     (value["id"], value["name"]) = (json!(node), json!(format!("n{node}")));
     value["address"] = json!(format!("127.0.0.{node}:20003"));
     let writes = vec![Write::Set { path: State::node_path(node).to_string(), value }];
-    let plan = Plan { writes, error: None, ..Plan::ended(state.revision, Outcome::Ok, "") };
+    let plan = Plan { writes, error: None, ..Plan::unsuccessful(state.revision, Outcome::Ok, "") };
     let entry = RunOnce { submission: fixture::submission(state), plan, times: Stages::default() };
     fixture::apply(state, Body::RunOnce(Box::new(entry)));
 }
 
 async fn register(sim: Sim) {
-    for (job, params) in calls() {
+    for (job, params) in setup_calls() {
         sim.site().start("admin", job, kwargs(params)).unwrap();
-        sim.until(u64::MAX, |site| site.state.jobs.is_empty()).await;
+        sim.wait_until(u64::MAX, |site| site.state.jobs.is_empty()).await;
     }
     for record in sim.site().ledger.history.values() {
         assert_eq!(record.outcome, Some(Outcome::Ok), "{record:?}");
     }
 }
 
-fn calls() -> Vec<(&'static str, Value)> {
+fn setup_calls() -> Vec<(&'static str, Value)> {
     let user = json!({"username": HOLDER, "userid": 1001, "group": "exausers",
         "password": "a-password"});
     let profile = json!({"bmc": {"address": "{name}-bmc", "credential": "a"}, "scheduler": "slurm",

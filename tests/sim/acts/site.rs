@@ -10,13 +10,13 @@ use tiebeam_core::effect::Effect;
 use tiebeam_core::proposal::{Body, Cancel, Header, Proposal};
 use tiebeam_core::{ApplyResult, State};
 use tiebeam_executor::Leadership;
-use tiebeam_executor::run::should_stop;
+use tiebeam_executor::job_runner::should_stop;
 use tiebeam_proto::time::Time;
-use tiebeam_tests::crash::Dice;
+use tiebeam_tests::crash::SplitMixRng;
 
 /// A fault in the simulated world that an invariant has to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plant {
+pub enum ActFault {
     /// The master takes every member for online.
     AllOnline,
     /// Each look shows another boot id.
@@ -27,16 +27,16 @@ pub enum Plant {
     NoUndrain,
 }
 
-pub struct Site {
+pub struct SimulatedSite {
     pub clock: Arc<Clock>,
-    pub dice: Dice,
-    pub plant: Option<Plant>,
+    pub dice: SplitMixRng,
+    pub plant: Option<ActFault>,
     pub state: Arc<State>,
     pub master: u32,
     /// Until then a new master has heard no other member.
-    pub deaf_until_us: u64,
+    pub no_contact_until_us: u64,
     /// The jobs whose functions run on this master.
-    pub conducted: BTreeSet<u64>,
+    pub running_jobs: BTreeSet<u64>,
     /// The commands that members have begun.
     pub journal: BTreeSet<(u64, String)>,
     pub machines: BTreeMap<&'static str, Machine>,
@@ -44,7 +44,7 @@ pub struct Site {
     is_over: bool,
 }
 
-impl Site {
+impl SimulatedSite {
     pub fn now_us(&self) -> u64 {
         self.clock.now_us()
     }
@@ -58,10 +58,10 @@ impl Site {
     }
 
     pub fn leadership(&self) -> Leadership {
-        Leadership { leads: true, term: self.state.term }
+        Leadership { is_leader: true, term: self.state.term }
     }
 
-    pub fn is_to_stop(&self, job: u64) -> bool {
+    pub fn must_stop(&self, job: u64) -> bool {
         should_stop(&self.state, job, self.now_us())
     }
 
@@ -87,21 +87,21 @@ impl Site {
     }
 
     pub fn cancel(&mut self, job: u64, late: bool) {
-        self.tell(format!("job {job} is cancelled"));
+        self.trace(format!("job {job} is cancelled"));
         self.apply(Body::Cancel(Cancel { job, user: "admin".into(), time: Time(0), late }));
     }
 
     /// Makes another voter the master, also one that is about to go down.
     pub fn elect(&mut self) {
-        let fit = |node: &u32| *node != self.master && self.life_of(*node).is_some();
+        let fit = |node: &u32| *node != self.master && self.current_boot(*node).is_some();
         let others = Vec::from_iter(VOTERS.into_iter().filter(fit));
         if !others.is_empty() {
             self.master = self.pick(&others);
         }
-        self.tell(format!("node {} is the master", self.master));
-        self.deaf_until_us = self.now_us() + self.dice.below(SECOND);
-        self.conducted.clear();
-        if self.plant == Some(Plant::NoJournal) {
+        self.trace(format!("node {} is the master", self.master));
+        self.no_contact_until_us = self.now_us() + self.dice.below(SECOND);
+        self.running_jobs.clear();
+        if self.plant == Some(ActFault::NoJournal) {
             self.journal.clear();
         }
         let state = Arc::make_mut(&mut self.state);
@@ -113,20 +113,20 @@ impl Site {
 #[derive(Clone)]
 pub struct Sim {
     pub clock: Arc<Clock>,
-    site: Arc<Mutex<Site>>,
+    site: Arc<Mutex<SimulatedSite>>,
 }
 
 impl Sim {
-    pub fn new(state: Arc<State>, seed: u64, plant: Option<Plant>) -> Sim {
+    pub fn new(state: Arc<State>, seed: u64, plant: Option<ActFault>) -> Sim {
         let clock = Clock::at(state.clock_us);
-        let site = Site {
+        let site = SimulatedSite {
             clock: clock.clone(),
-            dice: Dice::new(seed),
+            dice: SplitMixRng::new(seed),
             plant,
             state,
             master: VOTERS[0],
-            deaf_until_us: 0,
-            conducted: BTreeSet::new(),
+            no_contact_until_us: 0,
+            running_jobs: BTreeSet::new(),
             journal: BTreeSet::new(),
             machines: DEVICES.map(|name| (name, Machine::default())).into(),
             ledger: Ledger::default(),
@@ -135,7 +135,7 @@ impl Sim {
         Sim { clock, site: Arc::new(Mutex::new(site)) }
     }
 
-    pub fn site(&self) -> MutexGuard<'_, Site> {
+    pub fn site(&self) -> MutexGuard<'_, SimulatedSite> {
         self.site.try_lock().expect("the one thread has the site once at most")
     }
 
@@ -148,13 +148,13 @@ impl Sim {
         });
         self.clock.spawn(async move {
             loop {
-                sim.site().move_machines();
+                sim.site().advance_machines();
                 master::run_scheduler(&sim);
                 member::poll_commands(&sim);
                 sim.clock.sleep(TICK).await;
             }
         });
-        let goes_on = |site: &Site| !site.is_over && site.ledger.broken.is_none();
+        let goes_on = |site: &SimulatedSite| !site.is_over && site.ledger.broken.is_none();
         while goes_on(&self.site()) {
             self.clock.step();
         }
@@ -162,15 +162,19 @@ impl Sim {
     }
 
     /// Waits for a random time below this one.
-    pub async fn dawdle(&self, most_us: u64) {
+    pub async fn sleep_random(&self, most_us: u64) {
         let us = self.site().dice.below(most_us);
         self.clock.sleep(us).await;
     }
 
     /// Waits until something is so; false if the time is over first.
-    pub async fn until(&self, most_us: u64, is_so: impl Fn(&Site) -> bool) -> bool {
+    pub async fn wait_until(
+        &self,
+        most_us: u64,
+        condition: impl Fn(&SimulatedSite) -> bool,
+    ) -> bool {
         let end_us = self.clock.now_us().saturating_add(most_us);
-        while !is_so(&self.site()) {
+        while !condition(&self.site()) {
             match end_us - self.clock.now_us() {
                 0 => return false,
                 left_us => self.clock.sleep(left_us.min(TICK)).await,

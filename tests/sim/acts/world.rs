@@ -1,23 +1,23 @@
 //! The outside of a job function, driven as in `daemon/src/pipeline`.
 
 use super::clock::{Later, SECOND, TICK};
-use super::site::{Sim, Site};
+use super::site::{Sim, SimulatedSite};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use tiebeam_core::admit::Kwargs;
 use tiebeam_core::job::parse_job_id;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::member::NodeState;
-use tiebeam_core::proposal::{Acquire, Body, Expire, Intent, RecordedValue};
+use tiebeam_core::proposal::{AcquireLock, Body, ExpireRequest, Intent, RecordedValue};
+use tiebeam_core::validate_call::Kwargs;
 use tiebeam_core::{Job, Path, State};
-use tiebeam_devices::cell::CheckFailureKind;
-use tiebeam_devices::probe_protocol::{Survey, SurveyResult};
-use tiebeam_executor::command::{self, CommandAction, IntentOutcome, Presence};
+use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
+use tiebeam_executor::command::{self, CommandAction, IntentOutcome, NodePresence};
 use tiebeam_executor::expiry;
-use tiebeam_executor::run::ProposalOutcome;
+use tiebeam_executor::job_runner::ProposalOutcome;
 use tiebeam_jobs::world::stub;
 use tiebeam_jobs::world::{ChildJob, SealedSecret};
 use tiebeam_jobs::world::{Clock, Cluster, Devices, Secrets};
@@ -35,33 +35,34 @@ pub struct JobWorld {
 
 impl JobWorld {
     /// The way to the log or back. Masters often change here, where a second run differs most.
-    pub async fn reach_log(&self) {
+    pub async fn delay_for_log(&self) {
         if self.sim.site().one_in(100) {
             self.sim.site().elect();
         }
         self.sim.clock.sleep(SECOND / 50).await;
     }
 
-    async fn put(self, body: Body) -> Result<(), JobError> {
-        self.reach_log().await;
+    async fn propose(self, body: Body) -> Result<(), JobError> {
+        self.delay_for_log().await;
         let answer = self.sim.site().apply(body);
-        self.reach_log().await;
+        self.delay_for_log().await;
         let site = self.sim.site();
-        match command::intended(
+        match command::after_intent(
             &site.state,
             self.job,
-            ProposalOutcome::Answered(&answer),
+            ProposalOutcome::Applied(&answer),
             site.leadership(),
         ) {
-            IntentOutcome::AskIn(_) => Ok(()),
+            IntentOutcome::RetryIn(_) => Ok(()),
             IntentOutcome::Refused(refusal) => Err(refusal.into()),
         }
     }
 
-    fn ask(&self, request: &CommandRequest, digest: &str, began_us: u64) -> CommandAction {
+    fn next_action(&self, request: &CommandRequest, digest: &str, began_us: u64) -> CommandAction {
         let site = self.sim.site();
-        let online = site.seems_online(request.node) || site.is_to_stop(self.job);
-        let node = Presence::of(online, site.now_us() - began_us, request.timeout_s * SECOND);
+        let online = site.seems_online(request.node) || site.must_stop(self.job);
+        let node =
+            NodePresence::from_wait(online, site.now_us() - began_us, request.timeout_s * SECOND);
         command::next_action(
             &site.state,
             (self.job, &request.key),
@@ -74,11 +75,11 @@ impl JobWorld {
     async fn run_command(self, request: CommandRequest) -> Result<CommandRecord, JobError> {
         let (intent, began_us) = (self.intent(&request), self.clock_us());
         loop {
-            let due_us = expiry::due_us(&self.latest_state(), (self.job, &request.key));
-            match due_us.ok_or_else(|| self.ask(&request, &intent.digest, began_us)) {
+            let due_us = expiry::request_expiry_us(&self.latest_state(), (self.job, &request.key));
+            match due_us.ok_or_else(|| self.next_action(&request, &intent.digest, began_us)) {
                 Ok(due_us) if due_us <= self.clock_us() => {
-                    let expire = Expire { job: self.job, key: request.key.clone() };
-                    self.clone().put(Body::Expire(expire)).await?;
+                    let expire = ExpireRequest { job: self.job, key: request.key.clone() };
+                    self.clone().propose(Body::Expire(expire)).await?;
                     self.sim.site().count("request expired");
                 }
                 Ok(_) | Err(CommandAction::Await | CommandAction::AwaitNode) => {
@@ -87,8 +88,8 @@ impl JobWorld {
                 Err(CommandAction::Ended(record)) => return Ok(*record),
                 Err(CommandAction::Refused(refusal)) => return Err(refusal.into()),
                 Err(CommandAction::GiveUpNode(key)) => drop(self.record(&key, Value::Null).await?),
-                Err(CommandAction::Intend) => {
-                    self.clone().put(Body::Intent(intent.clone())).await?
+                Err(CommandAction::ProposeIntent) => {
+                    self.clone().propose(Body::Intent(intent.clone())).await?
                 }
             }
         }
@@ -108,42 +109,42 @@ impl JobWorld {
         }
     }
 
-    async fn run_part(self, part: ChildJob) -> Result<Arc<JobRecord>, JobError> {
+    async fn run_child_job(self, part: ChildJob) -> Result<Arc<JobRecord>, JobError> {
         let key = format!("part {}", part.key);
         let id = match self.recorded(&key) {
             Some(id) => id,
-            None => self.record(&key, json!(self.start_part(part)?)).await?,
+            None => self.record(&key, json!(self.start_child_job(part)?)).await?,
         };
         let (_, child) = parse_job_id(id.as_str().unwrap()).unwrap();
-        let has_ended = |site: &Site| site.ledger.history.contains_key(&child);
-        self.sim.until(u64::MAX, |site| has_ended(site) || site.is_to_stop(self.job)).await;
+        let has_ended = |site: &SimulatedSite| site.ledger.history.contains_key(&child);
+        self.sim.wait_until(u64::MAX, |site| has_ended(site) || site.must_stop(self.job)).await;
         if !has_ended(&self.sim.site()) {
             self.sim.site().cancel(child, false);
-            self.sim.until(u64::MAX, has_ended).await;
+            self.sim.wait_until(u64::MAX, has_ended).await;
         }
         Ok(self.sim.site().ledger.history[&child].clone())
     }
 
-    fn start_part(&self, part: ChildJob) -> Result<String, JobError> {
-        let (whole, mut site) = (self.own_job().unwrap(), self.sim.site());
-        if let Some(begun) = site.state.live_child(&whole, &part.key) {
+    fn start_child_job(&self, part: ChildJob) -> Result<String, JobError> {
+        let (parent, mut site) = (self.own_job().unwrap(), self.sim.site());
+        if let Some(begun) = site.state.live_child(&parent, &part.key) {
             return Ok(begun.record.job.to_string());
         }
-        JobError::to_stop(&whole, site.now_us()).map_or(Ok(()), Err)?;
+        JobError::stop_reason(&parent, site.now_us()).map_or(Ok(()), Err)?;
         let kwargs = Kwargs {
             params: part.params,
-            request_id: Some(format!("{}/{}", whole.record.job, part.key)),
-            reason: whole.record.reason.clone(),
+            request_id: Some(format!("{}/{}", parent.record.job, part.key)),
+            reason: parent.record.reason.clone(),
             deadline_s: Some(part.deadline_s),
             ..Kwargs::default()
         };
         site.count("part");
-        site.start(&whole.record.user, part.job, kwargs)
+        site.start(&parent.record.user, part.job, kwargs)
     }
 
     /// Waits; true as soon as the job is to stop.
     async fn is_stopped_within(&self, us: u64) -> bool {
-        self.sim.until(us, |site| site.is_to_stop(self.job)).await
+        self.sim.wait_until(us, |site| site.must_stop(self.job)).await
     }
 }
 
@@ -177,19 +178,19 @@ impl stub::StubWorld for JobWorld {
     }
 
     fn run_child(&self, part: ChildJob) -> Later<Result<Arc<JobRecord>, JobError>> {
-        Box::pin(self.clone().run_part(part))
+        Box::pin(self.clone().run_child_job(part))
     }
 
     fn acquire(&self, lock: Lock) -> Later<Result<(), JobError>> {
-        Box::pin(self.clone().put(Body::Acquire(Acquire { job: self.job, lock })))
+        Box::pin(self.clone().propose(Body::Acquire(AcquireLock { job: self.job, lock })))
     }
 
     fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        command::unasked(&World::latest_state(self), self.job, asked)
+        command::unrequested_command(&World::latest_state(self), self.job, asked)
     }
 
     fn recorded(&self, key: &str) -> Option<Value> {
-        command::recorded(&World::latest_state(self), self.job, key)
+        command::recorded_value(&World::latest_state(self), self.job, key)
     }
 
     fn record(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
@@ -197,7 +198,7 @@ impl stub::StubWorld for JobWorld {
         Box::pin(async move {
             if World::recorded(&world, &key).is_none() {
                 let recorded = RecordedValue { job: world.job, key: key.clone(), value };
-                world.clone().put(Body::Recorded(recorded)).await?;
+                world.clone().propose(Body::Recorded(recorded)).await?;
             }
             Ok(World::recorded(&world, &key).unwrap())
         })
@@ -257,7 +258,7 @@ impl stub::StubCluster for JobWorld {
 }
 
 impl stub::StubDevices for JobWorld {
-    fn survey(&self, node: u32, survey: Survey) -> Later<SurveyResult> {
+    fn survey(&self, node: u32, survey: DeviceSurvey) -> Later<SurveyResult> {
         let world = self.clone();
         Box::pin(async move {
             // A poll's result is already old when the job gets it.
@@ -265,7 +266,7 @@ impl stub::StubDevices for JobWorld {
             let takes_us = world.sim.site().dice.below(2 * SECOND);
             let is_stopped = world.is_stopped_within(takes_us).await;
             if is_stopped {
-                Err(CheckFailureKind::Late.because("the look was stopped"))
+                Err(CheckFailureKind::Late.with_reason("the look was stopped"))
             } else {
                 found
             }

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const PASSWORD: &str = "a-password-for-rounds";
 
 /// A node under test.
-pub struct Subject {
+pub struct CrashTestNode {
     /// Its data folder.
     pub data: PathBuf,
     /// The file to which commands add their own names.
@@ -39,9 +39,9 @@ pub struct Subject {
 }
 
 /// How a start went.
-pub enum Started {
+pub enum StartOutcome {
     /// It answered a call of a logged-in user after this time.
-    Answers(Duration),
+    Serving(Duration),
     /// It ended by itself.
     Ended(ExitStatus),
     /// It stays up, says that it found damage, and serves nothing else.
@@ -79,17 +79,17 @@ fn own_address(number: u8) -> SocketAddr {
 }
 
 /// The name of the user that runs this.
-fn own_name() -> Result<String, Failure> {
+fn current_user_name() -> Result<String, Failure> {
     let output = Command::new("id").arg("-un").output()?;
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
-impl Subject {
+impl CrashTestNode {
     /// A folder for a run of this name, with the program in it.
     ///
     /// # Errors
     /// There is no program, or the folder cannot be made.
-    pub fn new(name: &str, options: &Options) -> Result<Subject, Failure> {
+    pub fn new(name: &str, options: &Options) -> Result<CrashTestNode, Failure> {
         let above = options.folder.clone().unwrap_or_else(std::env::temp_dir);
         let name = format!("tiebeam-{name}-{}", std::process::id());
         let folder = above.join(&name);
@@ -98,7 +98,7 @@ impl Subject {
         // A build that runs beside this must not change what is started in the next round.
         let (from, program) = (program(options)?, folder.join("tiebeamd"));
         fs::hard_link(&from, &program).or_else(|_| fs::copy(&from, &program).map(drop))?;
-        Ok(Subject {
+        Ok(CrashTestNode {
             data: folder.join("node"),
             marks: folder.join("marks"),
             address: own_address(options.number),
@@ -131,12 +131,12 @@ impl Subject {
     }
 
     /// The same node with another folder as its data.
-    pub fn move_to(&mut self, data: PathBuf) {
+    pub fn set_data_dir(&mut self, data: PathBuf) {
         self.data = data;
     }
 
     /// Leaves the folder behind, for whoever looks into a failure.
-    pub fn keep(&mut self) {
+    pub fn preserve_files(&mut self) {
         self.keep = true;
     }
 
@@ -159,7 +159,7 @@ impl Subject {
     /// # Errors
     /// It cannot be started.
     pub fn launch(&mut self, crash_at: Option<&str>) -> Result<(), Failure> {
-        let words = File::options().create(true).append(true).open(self.words())?;
+        let words = File::options().create(true).append(true).open(self.log_path())?;
         // The shell joins the cgroup before the daemon is there, so that nothing is ever outside.
         let join = "[ -z \"$1\" ] || echo $$ > \"$1\"; shift; exec \"$@\"";
         let procs = self.cgroup.as_ref().map(Cgroup::procs).unwrap_or_default();
@@ -172,7 +172,7 @@ impl Subject {
             command.env_remove(name);
         }
         command.env("TIEBEAMD_EXEC_ENABLED", "true").env("TIEBEAMD_EXEC_ALLOW", "/bin/sh");
-        command.env("TIEBEAMD_EXEC_USERS", own_name()?).env("RUST_LOG", "info");
+        command.env("TIEBEAMD_EXEC_USERS", current_user_name()?).env("RUST_LOG", "info");
         // The images of the power rounds are small.
         command.env("TIEBEAMD_DISK_FREE_BYTES_MIN", "1MiB");
         command.env("TIEBEAMD_DISK_FREE_PERCENT_MIN", "1");
@@ -189,7 +189,7 @@ impl Subject {
     ///
     /// # Errors
     /// It cannot be started, or neither answers nor ends.
-    pub async fn start(&mut self) -> Result<Started, Failure> {
+    pub async fn start(&mut self) -> Result<StartOutcome, Failure> {
         let begun = Instant::now();
         self.launch(None)?;
         self.wait_for_answer(begun).await
@@ -199,11 +199,11 @@ impl Subject {
     ///
     /// # Errors
     /// Neither within 30 s.
-    pub async fn wait_for_answer(&mut self, begun: Instant) -> Result<Started, Failure> {
+    pub async fn wait_for_answer(&mut self, begun: Instant) -> Result<StartOutcome, Failure> {
         let mut rpc = None;
         while begun.elapsed() < START_WAIT {
             if let Some(status) = self.ended()? {
-                return Ok(Started::Ended(status));
+                return Ok(StartOutcome::Ended(status));
             }
             if tokio::net::TcpStream::connect(self.address).await.is_ok() {
                 if self.token.is_empty() {
@@ -214,15 +214,15 @@ impl Subject {
                     None => rpc.insert(self.rpc()?),
                 };
                 if rpc.call("user_state", json!([])).await.is_ok() {
-                    return Ok(Started::Answers(begun.elapsed()));
+                    return Ok(StartOutcome::Serving(begun.elapsed()));
                 }
-                if self.last_words(20).contains("this node found damage") {
-                    return Ok(Started::Damaged);
+                if self.log_tail(20).contains("this node found damage") {
+                    return Ok(StartOutcome::Damaged);
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(format!("no answer within {START_WAIT:?}: {}", self.last_words(5)).into())
+        Err(format!("no answer within {START_WAIT:?}: {}", self.log_tail(5)).into())
     }
 
     async fn log_in(&mut self) -> Result<(), Failure> {
@@ -265,7 +265,7 @@ impl Subject {
     ///
     /// # Errors
     /// The operating system does not say.
-    pub fn runs(&mut self) -> Result<bool, Failure> {
+    pub fn is_running(&mut self) -> Result<bool, Failure> {
         self.ended()?;
         Ok(self.child.is_some())
     }
@@ -302,7 +302,7 @@ impl Subject {
             Some(cgroup) => cgroup.kill()?,
             None => {
                 self.signal_daemon("STOP");
-                let mut family = processes::family(self.pid(), &self.data);
+                let mut family = processes::process_tree(self.pid(), &self.data);
                 let begun = Instant::now();
                 while !family.is_empty() {
                     if begun.elapsed() > START_WAIT {
@@ -310,7 +310,7 @@ impl Subject {
                     }
                     processes::signal("KILL", &family);
                     self.kill()?;
-                    family = processes::family(None, &self.data);
+                    family = processes::process_tree(None, &self.data);
                 }
             }
         }
@@ -323,9 +323,9 @@ impl Subject {
     }
 
     /// How the whole cgroup is killed here.
-    pub fn killing(&self) -> &'static str {
+    pub fn kill_method(&self) -> &'static str {
         match &self.cgroup {
-            Some(cgroup) if cgroup.kills() => "cgroup.kill",
+            Some(cgroup) if cgroup.supports_kill() => "cgroup.kill",
             Some(_) => "each process of the cgroup",
             None => "each descendant (no cgroup of version 2 here)",
         }
@@ -342,7 +342,7 @@ impl Subject {
         Ok((output.status.success(), String::from_utf8_lossy(&text).into_owned()))
     }
 
-    fn words(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.folder.join("words")
     }
 
@@ -350,19 +350,19 @@ impl Subject {
     ///
     /// # Errors
     /// The file cannot be emptied.
-    pub fn forget_words(&self) -> Result<(), Failure> {
-        Ok(fs::write(self.words(), "")?)
+    pub fn clear_log(&self) -> Result<(), Failure> {
+        Ok(fs::write(self.log_path(), "")?)
     }
 
     /// The last lines that the daemon said.
-    pub fn last_words(&self, lines: usize) -> String {
-        let text = fs::read_to_string(self.words()).unwrap_or_default();
+    pub fn log_tail(&self, lines: usize) -> String {
+        let text = fs::read_to_string(self.log_path()).unwrap_or_default();
         let all: Vec<&str> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 }
 
-impl Drop for Subject {
+impl Drop for CrashTestNode {
     fn drop(&mut self) {
         let _ = self.kill_all();
         self.cgroup = None;

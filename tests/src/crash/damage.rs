@@ -17,7 +17,7 @@ const STAMP: u64 = 32;
 const DURABLE_TO: u64 = 40;
 
 /// One kind of damage.
-pub struct Case {
+pub struct CorruptionCase {
     /// What is damaged, in words.
     pub what: &'static str,
     /// Does it to a data folder.
@@ -33,35 +33,65 @@ const fn case(
     damage: fn(&Path) -> Result<(), Failure>,
     may_refuse: bool,
     check_must_name: bool,
-) -> Case {
-    Case { what, damage, may_refuse, check_must_name }
+) -> CorruptionCase {
+    CorruptionCase { what, damage, may_refuse, check_must_name }
 }
 
 /// Every case, in the order of the table. Of the open history segment, what was not synced is cut
 /// and made again from the log: whether damage there is one depends on the moment. A log without
 /// its last segment has no wrong byte: node and check know by the history.
-pub const CASES: &[Case] = &[
-    case("log: bit in the last record", |data| log_record(data, Which::Last), true, true),
-    case("log: bit in a middle record", |data| log_record(data, Which::Middle), true, true),
-    case("log: bit in the first record", |data| log_record(data, Which::First), true, true),
-    case("log: bit in the newer head", |data| log_head(data, &[0]), true, false),
-    case("log: bit in the older head", |data| log_head(data, &[1]), false, false),
-    case("log: bits in both heads", |data| log_head(data, &[0, 1]), true, true),
-    case("log: newest segment cut in half", log_cut, true, true),
-    case("log: a segment in between deleted", log_gap, true, true),
-    case("log: newest segment deleted", log_end, true, true),
-    case("snapshot: bit in the newest", |data| snapshot(data, 1), false, true),
-    case("snapshot: bit in both", |data| snapshot(data, 2), true, true),
-    case("snapshot: newest deleted", snapshot_gone, false, false),
-    case("history: bit in the last block", |data| history(data, Place::LastBlock), true, false),
-    case("history: bit in the middle, open", |data| history(data, Place::Open), true, false),
-    case("history: bit in the middle, sealed", |data| history(data, Place::Sealed), true, true),
-    case("history: bit in an index file", history_index, false, false),
-    case("history: sealed segment deleted", history_gone, true, true),
-    case("history: open segment deleted", history_end, true, false),
-    case("index/ deleted", index_gone, false, false),
-    case("index/: random bytes", index_noise, false, false),
-    case("index/: sled's file cut in half", index_cut, false, false),
+pub const CASES: &[CorruptionCase] = &[
+    case(
+        "log: bit in the last record",
+        |data| corrupt_log_record(data, RecordPosition::Last),
+        true,
+        true,
+    ),
+    case(
+        "log: bit in a middle record",
+        |data| corrupt_log_record(data, RecordPosition::Middle),
+        true,
+        true,
+    ),
+    case(
+        "log: bit in the first record",
+        |data| corrupt_log_record(data, RecordPosition::First),
+        true,
+        true,
+    ),
+    case("log: bit in the newer head", |data| corrupt_log_headers(data, &[0]), true, false),
+    case("log: bit in the older head", |data| corrupt_log_headers(data, &[1]), false, false),
+    case("log: bits in both heads", |data| corrupt_log_headers(data, &[0, 1]), true, true),
+    case("log: newest segment cut in half", truncate_log, true, true),
+    case("log: a segment in between deleted", delete_middle_segment, true, true),
+    case("log: newest segment deleted", delete_last_segment, true, true),
+    case("snapshot: bit in the newest", |data| corrupt_snapshots(data, 1), false, true),
+    case("snapshot: bit in both", |data| corrupt_snapshots(data, 2), true, true),
+    case("snapshot: newest deleted", delete_snapshot, false, false),
+    case(
+        "history: bit in the last block",
+        |data| corrupt_history(data, HistoryRegion::LastBlock),
+        true,
+        false,
+    ),
+    case(
+        "history: bit in the middle, open",
+        |data| corrupt_history(data, HistoryRegion::Open),
+        true,
+        false,
+    ),
+    case(
+        "history: bit in the middle, sealed",
+        |data| corrupt_history(data, HistoryRegion::Sealed),
+        true,
+        true,
+    ),
+    case("history: bit in an index file", corrupt_history_index, false, false),
+    case("history: sealed segment deleted", delete_sealed_history, true, true),
+    case("history: open segment deleted", delete_open_history, true, false),
+    case("index/ deleted", delete_index, false, false),
+    case("index/: random bytes", corrupt_index, false, false),
+    case("index/: sled's file cut in half", truncate_index, false, false),
 ];
 
 /// Files of a folder whose names begin and end so, in the order of their names.
@@ -87,7 +117,7 @@ fn newest(folder: &Path, begin: &str, end: &str) -> Result<PathBuf, Failure> {
 ///
 /// # Errors
 /// The folder cannot be read.
-pub fn snapshots(data: &Path) -> Result<usize, Failure> {
+pub fn snapshot_count(data: &Path) -> Result<usize, Failure> {
     let made_later = |path: &&PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         name.trim_start_matches("snap-").parse::<u64>().is_ok_and(|index| index > 10)
@@ -108,7 +138,7 @@ pub fn has_first_log_segment(data: &Path) -> bool {
 pub fn is_complete(data: &Path) -> Result<bool, Failure> {
     let history = data.join("history");
     let (segments, sealed) = (files(&history, "", ".seg")?, files(&history, "", ".idx")?);
-    Ok(snapshots(data)? >= 2
+    Ok(snapshot_count(data)? >= 2
         && files(&data.join("log"), "seg-", "")?.len() >= 3
         && !sealed.is_empty()
         && segments.len() > sealed.len()
@@ -127,13 +157,13 @@ fn flip(path: &Path, at: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-fn cut(path: &Path) -> Result<(), Failure> {
+fn truncate_to_half(path: &Path) -> Result<(), Failure> {
     let file = open(path)?;
     let half = file.metadata()?.len() / 2;
     Ok(file.set_len(half)?)
 }
 
-fn number(file: &File, at: u64) -> Result<u64, Failure> {
+fn read_u64(file: &File, at: u64) -> Result<u64, Failure> {
     let mut bytes = [0; 8];
     file.read_exact_at(&mut bytes, at)?;
     Ok(u64::from_le_bytes(bytes))
@@ -141,18 +171,18 @@ fn number(file: &File, at: u64) -> Result<u64, Failure> {
 
 /// Which of a segment's two head sectors is the newer one.
 fn newer_head(file: &File) -> Result<usize, Failure> {
-    Ok(usize::from(number(file, HEADS[1] + STAMP)? > number(file, HEADS[0] + STAMP)?))
+    Ok(usize::from(read_u64(file, HEADS[1] + STAMP)? > read_u64(file, HEADS[0] + STAMP)?))
 }
 
 /// The newest log segment that has records, and where they begin.
 fn log_records(data: &Path) -> Result<(PathBuf, Vec<u64>), Failure> {
     for path in files(&data.join("log"), "seg-", "")?.into_iter().rev() {
         let file = open(&path)?;
-        let end = number(&file, HEADS[newer_head(&file)?] + DURABLE_TO)?;
+        let end = read_u64(&file, HEADS[newer_head(&file)?] + DURABLE_TO)?;
         let (mut at, mut records) = (RECORDS_START, Vec::new());
         while at + RECORD_HEADER <= end {
             records.push(at);
-            let length = number(&file, at)? >> 32;
+            let length = read_u64(&file, at)? >> 32;
             at += RECORD_HEADER + length;
         }
         // The first one only ties the segment to the one before.
@@ -163,45 +193,45 @@ fn log_records(data: &Path) -> Result<(PathBuf, Vec<u64>), Failure> {
     Err("the log has no records".into())
 }
 
-enum Which {
+enum RecordPosition {
     First,
     Middle,
     Last,
 }
 
-fn log_record(data: &Path, which: Which) -> Result<(), Failure> {
+fn corrupt_log_record(data: &Path, which: RecordPosition) -> Result<(), Failure> {
     let (path, records) = log_records(data)?;
     let at = match which {
-        Which::First => records[1],
-        Which::Middle => records[records.len() / 2],
-        Which::Last => records[records.len() - 1],
+        RecordPosition::First => records[1],
+        RecordPosition::Middle => records[records.len() / 2],
+        RecordPosition::Last => records[records.len() - 1],
     };
     // A byte of the record's index: every record has it.
     flip(&path, at + 9)
 }
 
 /// Damages the newer (0) or the older (1) head of the newest segment.
-fn log_head(data: &Path, which: &[usize]) -> Result<(), Failure> {
+fn corrupt_log_headers(data: &Path, which: &[usize]) -> Result<(), Failure> {
     let (path, _) = log_records(data)?;
     let newer = newer_head(&open(&path)?)?;
     which.iter().try_for_each(|older| flip(&path, HEADS[newer ^ older] + 17))
 }
 
-fn log_cut(data: &Path) -> Result<(), Failure> {
+fn truncate_log(data: &Path) -> Result<(), Failure> {
     let (path, records) = log_records(data)?;
     Ok(open(&path)?.set_len(records[records.len() / 2])?)
 }
 
-fn log_gap(data: &Path) -> Result<(), Failure> {
+fn delete_middle_segment(data: &Path) -> Result<(), Failure> {
     let all = files(&data.join("log"), "seg-", "")?;
     Ok(fs::remove_file(&all[all.len() / 2])?)
 }
 
-fn log_end(data: &Path) -> Result<(), Failure> {
+fn delete_last_segment(data: &Path) -> Result<(), Failure> {
     Ok(fs::remove_file(log_records(data)?.0)?)
 }
 
-fn snapshot(data: &Path, count: usize) -> Result<(), Failure> {
+fn corrupt_snapshots(data: &Path, count: usize) -> Result<(), Failure> {
     for path in files(&data.join("snapshots"), "snap-", "")?.iter().rev().take(count) {
         // The middle of the body. The middle of a small file is unused room behind the head.
         flip(path, fs::metadata(path)?.len().midpoint(4096))?;
@@ -209,56 +239,56 @@ fn snapshot(data: &Path, count: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-fn snapshot_gone(data: &Path) -> Result<(), Failure> {
+fn delete_snapshot(data: &Path) -> Result<(), Failure> {
     Ok(fs::remove_file(newest(&data.join("snapshots"), "snap-", "")?)?)
 }
 
-enum Place {
+enum HistoryRegion {
     LastBlock,
     Open,
     Sealed,
 }
 
-fn history(data: &Path, place: Place) -> Result<(), Failure> {
+fn corrupt_history(data: &Path, place: HistoryRegion) -> Result<(), Failure> {
     let folder = data.join("history");
     let path = match place {
-        Place::LastBlock | Place::Open => newest(&folder, "", ".seg")?,
-        Place::Sealed => newest(&folder, "", ".idx")?.with_extension("seg"),
+        HistoryRegion::LastBlock | HistoryRegion::Open => newest(&folder, "", ".seg")?,
+        HistoryRegion::Sealed => newest(&folder, "", ".idx")?.with_extension("seg"),
     };
     let bytes = fs::metadata(&path)?.len();
     let at = match place {
-        Place::LastBlock => bytes - 40,
-        Place::Open | Place::Sealed => bytes / 2,
+        HistoryRegion::LastBlock => bytes - 40,
+        HistoryRegion::Open | HistoryRegion::Sealed => bytes / 2,
     };
     flip(&path, at)
 }
 
-fn history_index(data: &Path) -> Result<(), Failure> {
+fn corrupt_history_index(data: &Path) -> Result<(), Failure> {
     let path = newest(&data.join("history"), "", ".idx")?;
     flip(&path, fs::metadata(&path)?.len() / 2)
 }
 
-fn history_gone(data: &Path) -> Result<(), Failure> {
+fn delete_sealed_history(data: &Path) -> Result<(), Failure> {
     let index = newest(&data.join("history"), "", ".idx")?;
     fs::remove_file(index.with_extension("seg"))?;
     Ok(fs::remove_file(index)?)
 }
 
-fn history_end(data: &Path) -> Result<(), Failure> {
+fn delete_open_history(data: &Path) -> Result<(), Failure> {
     Ok(fs::remove_file(newest(&data.join("history"), "", ".seg")?)?)
 }
 
-fn index_gone(data: &Path) -> Result<(), Failure> {
+fn delete_index(data: &Path) -> Result<(), Failure> {
     Ok(fs::remove_dir_all(data.join("index"))?)
 }
 
-fn index_noise(data: &Path) -> Result<(), Failure> {
+fn corrupt_index(data: &Path) -> Result<(), Failure> {
     let path = data.join("index/db");
     let bytes = fs::metadata(&path)?.len();
-    let noise = super::Dice::new(bytes).text(4096);
+    let noise = super::SplitMixRng::new(bytes).text(4096);
     Ok(open(&path)?.write_all_at(noise.as_bytes(), bytes / 3)?)
 }
 
-fn index_cut(data: &Path) -> Result<(), Failure> {
-    cut(&data.join("index/db"))
+fn truncate_index(data: &Path) -> Result<(), Failure> {
+    truncate_to_half(&data.join("index/db"))
 }

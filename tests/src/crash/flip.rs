@@ -6,13 +6,13 @@
 //! says so. Wrong content, or content that is silently missing, is a finding; so is damage of what
 //! cannot be made again that `tiebeamd check` does not name.
 
-use super::daemon::{Started, Subject};
-use super::damage::{self, CASES, Case};
+use super::daemon::{CrashTestNode, StartOutcome};
+use super::damage::{self, CASES, CorruptionCase};
 use super::ledger::{Ledger, history_after};
-use super::load::{Call, End, Seen};
-use super::rounds::{first_answer, print_findings};
+use super::load::{Call, CallResponse, FinishedJob};
+use super::rounds::{print_findings, start_until_serving};
 use super::rpc::Rpc;
-use super::{Dice, Failure, Options, block_on};
+use super::{Failure, Options, SplitMixRng, block_on};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
@@ -29,11 +29,11 @@ const TAIL: u32 = 60;
 /// Longest wait for the log to be cut once the second snapshot is there.
 const CUT_WAIT: Duration = Duration::from_secs(60);
 /// Calls at once.
-const AT_ONCE: u32 = 4;
+const CONCURRENT_CALLS: u32 = 4;
 
 /// What came of one case.
 #[derive(Clone, Debug)]
-pub struct Row {
+pub struct CorruptionResult {
     /// What was damaged.
     pub what: &'static str,
     /// What `tiebeamd check` said.
@@ -46,19 +46,20 @@ pub struct Row {
 
 /// What the cases found.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct CorruptionReport {
     /// One row per case.
-    pub rows: Vec<Row>,
+    pub rows: Vec<CorruptionResult>,
     /// Jobs that were acknowledged before the damage.
     pub jobs: usize,
     /// The whole time.
     pub took: Duration,
 }
 
-impl Report {
+impl CorruptionReport {
     /// Everything that is wrong.
     pub fn findings(&self) -> Vec<String> {
-        let wrong = |row: &Row| row.wrong.as_ref().map(|why| format!("{}: {why}", row.what));
+        let wrong =
+            |row: &CorruptionResult| row.wrong.as_ref().map(|why| format!("{}: {why}", row.what));
         self.rows.iter().filter_map(wrong).collect()
     }
 
@@ -67,7 +68,7 @@ impl Report {
         let (count, jobs, took) = (self.rows.len(), self.jobs, self.took.as_secs_f64());
         println!("{count} cases of damage, {jobs} acknowledged jobs, {took:.1} s");
         println!("what | check says | node says | verdict");
-        for Row { what, check, node, wrong } in &self.rows {
+        for CorruptionResult { what, check, node, wrong } in &self.rows {
             println!("{what} | {check} | {node} | {}", wrong.as_deref().unwrap_or("right"));
         }
         print_findings(&self.findings());
@@ -78,23 +79,23 @@ impl Report {
 ///
 /// # Errors
 /// The cases cannot be made; what they find is in the report.
-pub fn bit_flips(options: &Options) -> Result<Report, Failure> {
-    let report = block_on(cases(options))?;
+pub fn bit_flips(options: &Options) -> Result<CorruptionReport, Failure> {
+    let report = block_on(run_cases(options))?;
     report.print();
     Ok(report)
 }
 
-async fn cases(options: &Options) -> Result<Report, Failure> {
+async fn run_cases(options: &Options) -> Result<CorruptionReport, Failure> {
     let begun = Instant::now();
-    let mut subject = Subject::new("flip", options)?;
+    let mut subject = CrashTestNode::new("flip", options)?;
     subject.init()?;
-    first_answer(&mut subject).await?;
-    let mut dice = Dice::new(options.seed);
+    start_until_serving(&mut subject).await?;
+    let mut dice = SplitMixRng::new(options.seed);
     let filled = fill(&mut subject, &mut dice).await;
-    let mut ledger = filled.inspect_err(|_| subject.keep())?;
+    let mut ledger = filled.inspect_err(|_| subject.preserve_files())?;
     subject.kill_all()?;
     let sound = subject.data.clone();
-    let mut report = Report { jobs: ledger.ends().len(), ..Report::default() };
+    let mut report = CorruptionReport { jobs: ledger.ends().len(), ..CorruptionReport::default() };
     if !ledger.findings.is_empty() {
         return Err(ledger.findings.join("\n").into());
     }
@@ -102,7 +103,7 @@ async fn cases(options: &Options) -> Result<Report, Failure> {
         let data = subject.folder.join("damaged");
         let _ = fs::remove_dir_all(&data);
         copy(&sound, &data)?;
-        subject.move_to(data);
+        subject.set_data_dir(data);
         let row = run_case(case, &mut subject, &mut ledger).await?;
         if options.loud {
             println!("{row:?}");
@@ -121,7 +122,7 @@ fn copy(from: &Path, to: &Path) -> Result<(), Failure> {
 
 /// Writes until the folder has everything that is to be damaged. Between the two snapshots the
 /// node is started again: the log must be cut behind the older one all the same.
-async fn fill(subject: &mut Subject, dice: &mut Dice) -> Result<Ledger, Failure> {
+async fn fill(subject: &mut CrashTestNode, dice: &mut SplitMixRng) -> Result<Ledger, Failure> {
     let mut rpc = subject.rpc()?;
     let mut ledger = Ledger::open(&rpc, subject.marks.clone()).await?;
     let (mut written, mut again) = (0, false);
@@ -131,11 +132,11 @@ async fn fill(subject: &mut Subject, dice: &mut Dice) -> Result<Ledger, Failure>
         }
         for _ in 0..10 {
             write(&rpc, &mut ledger, written, || dice.text(VALUE_BYTES)).await?;
-            written += AT_ONCE;
+            written += CONCURRENT_CALLS;
         }
-        if !again && damage::snapshots(&subject.data)? == 1 {
+        if !again && damage::snapshot_count(&subject.data)? == 1 {
             subject.kill()?;
-            first_answer(subject).await?;
+            start_until_serving(subject).await?;
             (rpc, again) = (subject.rpc()?, true);
         }
     }
@@ -146,9 +147,9 @@ async fn fill(subject: &mut Subject, dice: &mut Dice) -> Result<Ledger, Failure>
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    for _ in 0..TAIL / AT_ONCE {
+    for _ in 0..TAIL / CONCURRENT_CALLS {
         write(&rpc, &mut ledger, written, || "small".to_owned()).await?;
-        written += AT_ONCE;
+        written += CONCURRENT_CALLS;
     }
     Ok(ledger)
 }
@@ -161,22 +162,26 @@ async fn write(
     mut text: impl FnMut() -> String,
 ) -> Result<(), Failure> {
     let mut calls = Vec::new();
-    for number in first..first + AT_ONCE {
+    for number in first..first + CONCURRENT_CALLS {
         let value = format!("{number} {}", text());
         let params = json!({"path": format!("app/rounds/v{}", number % 20), "value": value});
         let key = format!("flip-{number}");
-        calls.push(Call { key, job: "config_set", params, seen: Seen::Nothing });
+        calls.push(Call { key, job: "config_set", params, response: CallResponse::Nothing });
     }
     let arguments = calls.iter().map(Call::arguments).collect();
-    for (call, answer) in calls.iter_mut().zip(rpc.all("job_exec", arguments).await?) {
-        let end = End::of(&answer?).ok_or("a config_set did not end")?;
-        call.seen = Seen::End(end);
+    for (call, answer) in calls.iter_mut().zip(rpc.call_batch("job_exec", arguments).await?) {
+        let end = FinishedJob::from_result(&answer?).ok_or("a config_set did not end")?;
+        call.response = CallResponse::End(end);
     }
-    ledger.take(&calls);
+    ledger.record_calls(&calls);
     Ok(())
 }
 
-async fn run_case(case: &Case, subject: &mut Subject, ledger: &mut Ledger) -> Result<Row, Failure> {
+async fn run_case(
+    case: &CorruptionCase,
+    subject: &mut CrashTestNode,
+    ledger: &mut Ledger,
+) -> Result<CorruptionResult, Failure> {
     (case.damage)(&subject.data)?;
     let (sound, text) = subject.check()?;
     let named = text.lines().find(|line| line.contains("WRONG"));
@@ -185,13 +190,13 @@ async fn run_case(case: &Case, subject: &mut Subject, ledger: &mut Ledger) -> Re
         (false, Some(line)) => line.to_owned(),
         (false, None) => text.lines().last().unwrap_or("nothing").to_owned(),
     };
-    let mut row = Row { what: case.what, check, node: String::new(), wrong: None };
-    subject.forget_words()?;
+    let mut row = CorruptionResult { what: case.what, check, node: String::new(), wrong: None };
+    subject.clear_log()?;
     match subject.start().await? {
-        refuses @ (Started::Ended(_) | Started::Damaged) => {
-            let words = subject.last_words(1);
+        refuses @ (StartOutcome::Ended(_) | StartOutcome::Damaged) => {
+            let words = subject.log_tail(1);
             row.node = match refuses {
-                Started::Ended(status) => format!("ends ({status}): {words}"),
+                StartOutcome::Ended(status) => format!("ends ({status}): {words}"),
                 _ => format!("stays up for its health only: {words}"),
             };
             if words.trim().is_empty() || words.contains("panicked") {
@@ -200,11 +205,11 @@ async fn run_case(case: &Case, subject: &mut Subject, ledger: &mut Ledger) -> Re
                 row.wrong = Some("it need not refuse: nothing is lost".to_owned());
             }
         }
-        Started::Answers(_) => {
-            let held = Held::ask(&subject.rpc()?, ledger).await?;
-            row.node = format!("runs; {}", held.words());
+        StartOutcome::Serving(_) => {
+            let held = SurvivingData::query(&subject.rpc()?, ledger).await?;
+            row.node = format!("runs; {}", held.summary());
             row.wrong = held.wrong.first().cloned();
-            if held.told > 0 && sound && row.wrong.is_none() {
+            if held.unreadable > 0 && sound && row.wrong.is_none() {
                 row.wrong = Some("check calls it sound".to_owned());
             }
         }
@@ -220,32 +225,36 @@ async fn run_case(case: &Case, subject: &mut Subject, ledger: &mut Ledger) -> Re
 
 /// What a node with damaged files still has.
 #[derive(Default)]
-struct Held {
+struct SurvivingData {
     /// Jobs with the result that was acknowledged.
     right: usize,
     /// Jobs for which the node says that it cannot tell.
-    told: usize,
+    unreadable: usize,
     /// How it says it, once.
-    words: String,
+    last_error: String,
     /// What `history_verify` says.
     verified: String,
     /// What is wrong or silently missing.
     wrong: Vec<String>,
 }
 
-impl Held {
-    async fn ask(rpc: &Rpc, ledger: &mut Ledger) -> Result<Held, Failure> {
-        let mut held = Held::default();
+impl SurvivingData {
+    async fn query(rpc: &Rpc, ledger: &mut Ledger) -> Result<SurvivingData, Failure> {
+        let mut held = SurvivingData::default();
         let ends = ledger.ends().to_vec();
         let ids = ends.iter().map(|end| json!([end.id])).collect();
-        for (end, result) in ends.iter().zip(rpc.all("job_result", ids).await?) {
+        for (end, result) in ends.iter().zip(rpc.call_batch("job_result", ids).await?) {
             match result {
-                Ok(result) if End::of(&result).as_ref() == Some(end) => held.right += 1,
-                Ok(result) => held.wrong.push(format!("{end:?} is now {:?}", End::of(&result))),
+                Ok(result) if FinishedJob::from_result(&result).as_ref() == Some(end) => {
+                    held.right += 1
+                }
+                Ok(result) => held
+                    .wrong
+                    .push(format!("{end:?} is now {:?}", FinishedJob::from_result(&result))),
                 Err(error) => {
-                    held.told += 1;
-                    held.words = error.to_string();
-                    if held.words.contains("-32004") {
+                    held.unreadable += 1;
+                    held.last_error = error.to_string();
+                    if held.last_error.contains("-32004") {
                         held.wrong.push(format!("{} is said not to exist", end.id));
                     }
                 }
@@ -253,15 +262,15 @@ impl Held {
         }
         ledger.compare_values(rpc).await?;
         held.wrong.append(&mut ledger.findings);
-        held.pages(rpc, &ends).await;
+        held.check_search(rpc, &ends).await;
         held.verify(rpc).await?;
         Ok(held)
     }
 
     /// Every job is found by a search, or the search says that it failed.
-    async fn pages(&mut self, rpc: &Rpc, ends: &[End]) {
+    async fn check_search(&mut self, rpc: &Rpc, ends: &[FinishedJob]) {
         match history_after(rpc, 0).await {
-            Err(error) => self.words = format!("job_history: {error}"),
+            Err(error) => self.last_error = format!("job_history: {error}"),
             Ok(found) => {
                 let missing: BTreeSet<&str> = ends
                     .iter()
@@ -270,7 +279,8 @@ impl Held {
                     .collect();
                 let page = rpc.call("job_history", json!([{"limit": 1}])).await.unwrap_or_default();
                 if !missing.is_empty() && page["missing"].is_array() {
-                    self.words = format!("job_history says that {} are missing", page["missing"]);
+                    self.last_error =
+                        format!("job_history says that {} are missing", page["missing"]);
                 } else if let Some(first) = missing.first() {
                     let count = missing.len();
                     self.wrong.push(format!("job_history is silent about {count}, as {first}"));
@@ -290,19 +300,19 @@ impl Held {
             }
             (_, text) => format!("history_verify: {}", text.unwrap_or_default()),
         };
-        let silent = output["ok"] == true && self.told > 0;
+        let silent = output["ok"] == true && self.unreadable > 0;
         if silent {
             self.wrong.push("history_verify calls it sound".to_owned());
         }
         Ok(())
     }
 
-    fn words(&self) -> String {
-        let told = match self.told {
-            0 => self.words.clone(),
-            count => format!("{count} told as unreadable ({})", self.words),
+    fn summary(&self) -> String {
+        let errors = match self.unreadable {
+            0 => self.last_error.clone(),
+            count => format!("{count} told as unreadable ({})", self.last_error),
         };
-        [format!("{} jobs right", self.right), told, self.verified.clone()]
+        [format!("{} jobs right", self.right), errors, self.verified.clone()]
             .into_iter()
             .filter(|part| !part.is_empty())
             .collect::<Vec<_>>()

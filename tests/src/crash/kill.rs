@@ -6,11 +6,13 @@
 //! it starts. SIGKILL keeps the page cache: what is tested is the order of writes and effects,
 //! not the disk; that is what [`super::power`] is for.
 
-use super::daemon::{self, Subject};
-use super::ledger::{Ledger, Tally};
+use super::daemon::{self, CrashTestNode};
+use super::ledger::{CallStats, Ledger};
 use super::load::Call;
-use super::rounds::{self, Ground, Rounds, first_answer, print_findings, verification};
-use super::{Dice, Failure, Options, Spread, block_on};
+use super::rounds::{
+    self, CrashFixture, Rounds, print_findings, start_until_serving, verification,
+};
+use super::{DurationSamples, Failure, Options, SplitMixRng, block_on};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -43,7 +45,7 @@ pub const CRASH_POINTS: [(&str, u64); 11] = [
 
 /// Who dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Victim {
+pub enum KillScope {
     /// The daemon.
     Daemon,
     /// The daemon and its exec-shims.
@@ -52,38 +54,38 @@ pub enum Victim {
     All,
 }
 
-impl Victim {
-    fn of(round: u32) -> Victim {
-        [Victim::Daemon, Victim::Shims, Victim::All][round as usize % 3]
+impl KillScope {
+    fn for_round(round: u32) -> KillScope {
+        [KillScope::Daemon, KillScope::Shims, KillScope::All][round as usize % 3]
     }
 
     fn name(self) -> &'static str {
         match self {
-            Victim::Daemon => "the daemon",
-            Victim::Shims => "daemon and shims",
-            Victim::All => "the whole cgroup",
+            KillScope::Daemon => "the daemon",
+            KillScope::Shims => "daemon and shims",
+            KillScope::All => "the whole cgroup",
         }
     }
 }
 
 /// What the rounds found.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct KillReport {
     /// The seed.
     pub seed: u64,
     /// Rounds that were made.
     pub rounds: u32,
     /// Rounds by who died, with their counts.
-    pub by_victim: BTreeMap<&'static str, (u32, Tally)>,
+    pub by_victim: BTreeMap<&'static str, (u32, CallStats)>,
     /// Rounds by the crash point that was hit.
     pub by_point: BTreeMap<&'static str, u32>,
     /// Rounds in which the daemon was killed again while it started.
     pub twice: u32,
     /// From start to the first answer of a logged-in user.
-    pub start: Spread,
+    pub start: DurationSamples,
     /// The same in the first and in the last quarter of the rounds: the log grows between
     /// snapshots, and with it what a start has to read.
-    pub start_ends: [Spread; 2],
+    pub start_ends: [DurationSamples; 2],
     /// Jobs that were compared once more at the end.
     pub compared: usize,
     /// How the whole cgroup was killed.
@@ -94,7 +96,7 @@ pub struct Report {
     pub findings: Vec<String>,
 }
 
-impl Report {
+impl KillReport {
     /// Prints the table and the findings.
     pub fn print(&self) {
         println!(
@@ -134,43 +136,44 @@ impl Report {
 ///
 /// # Errors
 /// The rounds cannot be made; what they find is in the report.
-pub fn kill_rounds(options: &Options) -> Result<Report, Failure> {
+pub fn kill_rounds(options: &Options) -> Result<KillReport, Failure> {
     let report = block_on(kill(options))?;
     report.print();
     Ok(report)
 }
 
-struct Kills<'a> {
+struct KillRun<'a> {
     options: &'a Options,
-    ground: Ground,
-    report: Report,
+    ground: CrashFixture,
+    report: KillReport,
 }
 
-async fn kill(options: &Options) -> Result<Report, Failure> {
+async fn kill(options: &Options) -> Result<KillReport, Failure> {
     let begun = Instant::now();
     if !daemon::has_crash_points(&daemon::program(options)?) {
         return Err("tiebeamd has no crash points: build it with `tests/run build`".into());
     }
-    let mut subject = Subject::new("kill", options)?;
+    let mut subject = CrashTestNode::new("kill", options)?;
     subject.init()?;
-    first_answer(&mut subject).await?;
+    start_until_serving(&mut subject).await?;
     let ledger = Ledger::open(&subject.rpc()?, subject.marks.clone()).await?;
-    let report = Report { seed: options.seed, killing: subject.killing(), ..Report::default() };
-    let ground = Ground { subject, ledger, dice: Dice::new(options.seed) };
-    let mut kills = Kills { options, ground, report };
+    let report =
+        KillReport { seed: options.seed, killing: subject.kill_method(), ..KillReport::default() };
+    let ground = CrashFixture { subject, ledger, dice: SplitMixRng::new(options.seed) };
+    let mut kills = KillRun { options, ground, report };
     kills.report.rounds = rounds::run(&mut kills, options).await?;
     kills.finish().await?;
     kills.report.took = begun.elapsed();
     Ok(kills.report)
 }
 
-impl Rounds for Kills<'_> {
-    fn ground(&mut self) -> &mut Ground {
+impl Rounds for KillRun<'_> {
+    fn fixture(&mut self) -> &mut CrashFixture {
         &mut self.ground
     }
 
     async fn round(&mut self, round: u32) -> Result<(), Failure> {
-        let victim = Victim::of(round);
+        let victim = KillScope::for_round(round);
         let before = std::mem::take(&mut self.ground.ledger.tally);
         let calls = self.load_and_kill(round, victim).await?;
         if self.ground.dice.below(TWICE_EVERY) == 0 {
@@ -179,7 +182,7 @@ impl Rounds for Kills<'_> {
             self.ground.subject.kill()?;
             self.report.twice += 1;
         }
-        let after = first_answer(&mut self.ground.subject).await?;
+        let after = start_until_serving(&mut self.ground.subject).await?;
         self.report.start.add(after);
         match round * 4 / self.options.rounds.max(1) {
             0 => self.report.start_ends[0].add(after),
@@ -187,7 +190,7 @@ impl Rounds for Kills<'_> {
             _ => {}
         }
         let settling = Instant::now();
-        self.ground.ledger.settle(&self.ground.subject.rpc()?, calls).await?;
+        self.ground.ledger.verify_round(&self.ground.subject.rpc()?, calls).await?;
         let tally = std::mem::replace(&mut self.ground.ledger.tally, before);
         if self.options.loud {
             println!(
@@ -205,11 +208,11 @@ impl Rounds for Kills<'_> {
     }
 }
 
-impl Kills<'_> {
+impl KillRun<'_> {
     /// One round's load, and its end.
-    async fn load_and_kill(&mut self, round: u32, victim: Victim) -> Result<Vec<Call>, Failure> {
-        let point = self.arm(round).await?;
-        let commands = victim == Victim::Shims
+    async fn load_and_kill(&mut self, round: u32, victim: KillScope) -> Result<Vec<Call>, Failure> {
+        let point = self.arm_crash_point(round).await?;
+        let commands = victim == KillScope::Shims
             || (round / 3).is_multiple_of(3)
             || point.is_some_and(|point| !point.starts_with("log."));
         let marks = commands.then(|| self.ground.subject.marks.clone());
@@ -219,9 +222,9 @@ impl Kills<'_> {
             self.wait_for_crash(point).await?;
         }
         match victim {
-            Victim::Daemon => self.ground.subject.kill()?,
-            Victim::Shims => self.ground.subject.kill_with_shims()?,
-            Victim::All => self.ground.subject.kill_all()?,
+            KillScope::Daemon => self.ground.subject.kill()?,
+            KillScope::Shims => self.ground.subject.kill_with_shims()?,
+            KillScope::All => self.ground.subject.kill_all()?,
         }
         let mut calls = load.end().await?;
         if round % VERIFY_EVERY == VERIFY_EVERY - 1 {
@@ -231,7 +234,7 @@ impl Kills<'_> {
     }
 
     /// In some rounds: starts the daemon once more, with a crash point in its environment.
-    async fn arm(&mut self, round: u32) -> Result<Option<&'static str>, Failure> {
+    async fn arm_crash_point(&mut self, round: u32) -> Result<Option<&'static str>, Failure> {
         if !round.is_multiple_of(CRASH_POINT_EVERY) {
             return Ok(None);
         }
@@ -263,13 +266,13 @@ impl Kills<'_> {
         let mut calls = vec![verification(self.report.rounds)];
         if self.ground.ledger.findings.is_empty() {
             self.report.compared = self.ground.ledger.compare_all(&rpc).await?;
-            self.ground.ledger.settle(&rpc, std::mem::take(&mut calls)).await?;
+            self.ground.ledger.verify_round(&rpc, std::mem::take(&mut calls)).await?;
         }
         self.ground.subject.kill_all()?;
         let (sound, text) = self.ground.subject.check()?;
         if !sound {
             self.ground.ledger.findings.push(format!("tiebeamd check: {text}"));
-            self.ground.subject.keep();
+            self.ground.subject.preserve_files();
         }
         self.report.findings = std::mem::take(&mut self.ground.ledger.findings);
         Ok(())

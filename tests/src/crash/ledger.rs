@@ -1,13 +1,13 @@
 //! What was acknowledged, and whether it is there: exactly once, with the same result.
 //!
-//! Owns what is known of every call of a run. After each crash [`Ledger::settle`] asks the daemon
+//! Owns what is known of every call of a run. After each crash [`Ledger::verify_round`] asks the daemon
 //! for everything: each acknowledged job has the result that was acknowledged; each call without
 //! answer is sent again under its key and is then a job like the others; the history holds these
 //! jobs and no other; the revisions are theirs without a gap; the configuration is what the last
 //! of them wrote; no command ran twice. It tells findings in words and goes on.
 
 use super::Failure;
-use super::load::{Call, End, Seen};
+use super::load::{Call, CallResponse, FinishedJob};
 use super::rpc::Rpc;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ const FINDINGS_MAX: usize = 50;
 
 /// What a run has seen.
 #[derive(Clone, Debug, Default)]
-pub struct Tally {
+pub struct CallStats {
     /// Calls that were acknowledged before a crash.
     pub acknowledged: u64,
     /// Calls without an answer, sent again after it.
@@ -45,9 +45,9 @@ pub struct Tally {
     pub doubtful_ran: u64,
 }
 
-impl Tally {
+impl CallStats {
     /// Adds another's counts.
-    pub fn add(&mut self, other: &Tally) {
+    pub fn add(&mut self, other: &CallStats) {
         self.acknowledged += other.acknowledged;
         self.sent_again += other.sent_again;
         self.had_run += other.had_run;
@@ -64,13 +64,13 @@ impl Tally {
 #[derive(Default)]
 pub struct Ledger {
     /// Counts.
-    pub tally: Tally,
+    pub tally: CallStats,
     /// What is wrong.
     pub findings: Vec<String>,
     /// Whether each writer's user exists.
     pub users: BTreeMap<u64, bool>,
     marks: PathBuf,
-    ends: Vec<End>,
+    ends: Vec<FinishedJob>,
     values: BTreeMap<String, (u64, Value)>,
     commands: BTreeMap<String, i64>,
     newest: u64,
@@ -94,7 +94,7 @@ impl Ledger {
     }
 
     /// The jobs whose ends are known.
-    pub fn ends(&self) -> &[End] {
+    pub fn ends(&self) -> &[FinishedJob] {
         &self.ends
     }
 
@@ -113,7 +113,7 @@ impl Ledger {
         self.values.get(path).map_or(0, |(revision, _)| *revision)
     }
 
-    fn find(&mut self, what: String) {
+    fn add_finding(&mut self, what: String) {
         if self.findings.len() < FINDINGS_MAX {
             self.findings.push(what);
         }
@@ -123,12 +123,12 @@ impl Ledger {
     ///
     /// # Errors
     /// The daemon does not answer; findings are no errors.
-    pub async fn settle(&mut self, rpc: &Rpc, mut calls: Vec<Call>) -> Result<(), Failure> {
+    pub async fn verify_round(&mut self, rpc: &Rpc, mut calls: Vec<Call>) -> Result<(), Failure> {
         self.compare(rpc, &calls).await?;
         self.send_again(rpc, &mut calls).await?;
         self.await_ends(rpc, &mut calls).await?;
         self.compare_history(rpc, &calls).await?;
-        self.take(&calls);
+        self.record_calls(&calls);
         self.compare_values(rpc).await?;
         self.compare_marks(rpc, &calls).await
     }
@@ -136,33 +136,34 @@ impl Ledger {
     /// Acknowledged results are what they were; acknowledged errors made no job (the history
     /// would show it).
     async fn compare(&mut self, rpc: &Rpc, calls: &[Call]) -> Result<(), Failure> {
-        let seen = calls.iter().filter(|call| call.seen != Seen::Nothing).count();
-        self.tally.acknowledged += seen as u64;
+        let acknowledged =
+            calls.iter().filter(|call| call.response != CallResponse::Nothing).count();
+        self.tally.acknowledged += acknowledged as u64;
         for call in calls {
-            if let Seen::Refused(why) = &call.seen {
-                self.find(format!("{} {} was refused: {why}", call.job, call.key));
+            if let CallResponse::Refused(why) = &call.response {
+                self.add_finding(format!("{} {} was refused: {why}", call.job, call.key));
             }
         }
-        let ends = calls.iter().filter_map(|call| match &call.seen {
-            Seen::End(end) => Some(end.clone()),
+        let ends = calls.iter().filter_map(|call| match &call.response {
+            CallResponse::End(end) => Some(end.clone()),
             _ => None,
         });
-        let ends: Vec<End> = ends.collect();
+        let ends: Vec<FinishedJob> = ends.collect();
         self.compare_ends(rpc, &ends).await
     }
 
-    async fn compare_ends(&mut self, rpc: &Rpc, ends: &[End]) -> Result<(), Failure> {
+    async fn compare_ends(&mut self, rpc: &Rpc, ends: &[FinishedJob]) -> Result<(), Failure> {
         let ids = ends.iter().map(|end| json!([end.id])).collect();
-        for (end, result) in ends.iter().zip(rpc.all("job_result", ids).await?) {
+        for (end, result) in ends.iter().zip(rpc.call_batch("job_result", ids).await?) {
             let now = match result {
-                Ok(result) => End::of(&result),
+                Ok(result) => FinishedJob::from_result(&result),
                 Err(error) => {
-                    self.find(format!("{end:?} was acknowledged; job_result now: {error}"));
+                    self.add_finding(format!("{end:?} was acknowledged; job_result now: {error}"));
                     continue;
                 }
             };
             if now.as_ref() != Some(end) {
-                self.find(format!("{end:?} was acknowledged; job_result now: {now:?}"));
+                self.add_finding(format!("{end:?} was acknowledged; job_result now: {now:?}"));
             }
         }
         Ok(())
@@ -181,36 +182,38 @@ impl Ledger {
 
     /// Calls without answer go again under their key; of the others a few do, too.
     async fn send_again(&mut self, rpc: &Rpc, calls: &mut [Call]) -> Result<(), Failure> {
-        let is_open = |call: &Call| call.seen == Seen::Nothing;
+        let is_open = |call: &Call| call.response == CallResponse::Nothing;
         let chosen: Vec<usize> =
             (0..calls.len()).filter(|at| is_open(&calls[*at]) || at % AGAIN_EVERY == 0).collect();
         let arguments = chosen.iter().map(|at| calls[*at].arguments()).collect();
         let newest_before = newest(rpc).await?;
-        for (at, answer) in chosen.into_iter().zip(rpc.all("job_start", arguments).await?) {
+        for (at, answer) in chosen.into_iter().zip(rpc.call_batch("job_start", arguments).await?) {
             let call = &mut calls[at];
             let id = match answer {
                 Ok(answer) => answer.as_str().unwrap_or_default().to_owned(),
                 Err(error) => {
                     let key = call.key.clone();
-                    self.find(format!("{key} sent again: {error}"));
+                    self.add_finding(format!("{key} sent again: {error}"));
                     continue;
                 }
             };
-            let first = match &call.seen {
-                Seen::Nothing => None,
-                Seen::Id(first) | Seen::End(End { id: first, .. }) => Some(first),
-                Seen::Refused(_) => continue,
+            let first = match &call.response {
+                CallResponse::Nothing => None,
+                CallResponse::Id(first) | CallResponse::End(FinishedJob { id: first, .. }) => {
+                    Some(first)
+                }
+                CallResponse::Refused(_) => continue,
             };
             match first {
                 Some(first) if *first != id => {
                     let what = format!("{} was {first}; sent again it is {id}", call.key);
-                    self.find(what);
+                    self.add_finding(what);
                 }
                 Some(_) => {}
                 None => {
                     self.tally.sent_again += 1;
                     self.tally.had_run += u64::from(sequence(&id) <= newest_before);
-                    call.seen = Seen::Id(id);
+                    call.response = CallResponse::Id(id);
                 }
             }
         }
@@ -224,8 +227,8 @@ impl Ledger {
             let open: Vec<(usize, String)> = calls
                 .iter()
                 .enumerate()
-                .filter_map(|(at, call)| match &call.seen {
-                    Seen::Id(id) => Some((at, id.clone())),
+                .filter_map(|(at, call)| match &call.response {
+                    CallResponse::Id(id) => Some((at, id.clone())),
                     _ => None,
                 })
                 .collect();
@@ -233,17 +236,17 @@ impl Ledger {
                 return Ok(());
             }
             if begun.elapsed() > END_WAIT {
-                self.find(format!("{open:?} did not end within {END_WAIT:?}"));
+                self.add_finding(format!("{open:?} did not end within {END_WAIT:?}"));
                 return Ok(());
             }
             let ids = open.iter().map(|(_, id)| json!([id])).collect();
-            for ((at, id), result) in open.iter().zip(rpc.all("job_result", ids).await?) {
-                match result.map(|result| End::of(&result)) {
-                    Ok(Some(end)) => calls[*at].seen = Seen::End(end),
+            for ((at, id), result) in open.iter().zip(rpc.call_batch("job_result", ids).await?) {
+                match result.map(|result| FinishedJob::from_result(&result)) {
+                    Ok(Some(end)) => calls[*at].response = CallResponse::End(end),
                     Ok(None) => {}
                     Err(error) => {
-                        self.find(format!("{id} was acknowledged; job_result now: {error}"));
-                        calls[*at].seen = Seen::Refused(error.to_string());
+                        self.add_finding(format!("{id} was acknowledged; job_result now: {error}"));
+                        calls[*at].response = CallResponse::Refused(error.to_string());
                     }
                 }
             }
@@ -256,41 +259,43 @@ impl Ledger {
     async fn compare_history(&mut self, rpc: &Rpc, calls: &[Call]) -> Result<(), Failure> {
         let mut expected = BTreeMap::new();
         for call in calls {
-            if let Seen::End(End { id, .. }) | Seen::Id(id) = &call.seen
+            if let CallResponse::End(FinishedJob { id, .. }) | CallResponse::Id(id) = &call.response
                 && let Some(other) = expected.insert(id.clone(), call.key.clone())
             {
-                self.find(format!("{id} is the job of {other} and of {}", call.key));
+                self.add_finding(format!("{id} is the job of {other} and of {}", call.key));
             }
         }
-        let kept = history_with(rpc, self.newest, &expected).await?;
+        let recorded = wait_for_history(rpc, self.newest, &expected).await?;
         let mut revisions = BTreeSet::new();
-        for (id, revision) in &kept {
+        for (id, revision) in &recorded {
             if expected.remove(id).is_none() {
-                self.find(format!("{id} is a job that nobody called, or ran a second time"));
+                self.add_finding(format!("{id} is a job that nobody called, or ran a second time"));
             }
             if let Some(revision) = revision
                 && !revisions.insert(*revision)
             {
-                self.find(format!("revision {revision} was made twice"));
+                self.add_finding(format!("revision {revision} was made twice"));
             }
         }
         for (id, key) in expected {
-            self.find(format!("{key} is {id}, and the history does not have it"));
+            self.add_finding(format!("{key} is {id}, and the history does not have it"));
         }
         let now = revision(rpc).await?;
         if !revisions.iter().copied().eq(self.revision + 1..=now) {
             let (from, made) = (self.revision, revisions.len());
-            self.find(format!("from revision {from} to {now}, jobs made {made}: {revisions:?}"));
+            self.add_finding(format!(
+                "from revision {from} to {now}, jobs made {made}: {revisions:?}"
+            ));
         }
         self.revision = now;
-        self.newest = kept.keys().map(|id| sequence(id)).max().unwrap_or(self.newest);
+        self.newest = recorded.keys().map(|id| sequence(id)).max().unwrap_or(self.newest);
         Ok(())
     }
 
     /// Takes what acknowledged jobs did into the ledger.
-    pub fn take(&mut self, calls: &[Call]) {
+    pub fn record_calls(&mut self, calls: &[Call]) {
         for call in calls {
-            let Seen::End(end) = &call.seen else { continue };
+            let CallResponse::End(end) = &call.response else { continue };
             self.tally.jobs += 1;
             self.ends.push(end.clone());
             match call.job {
@@ -309,14 +314,14 @@ impl Ledger {
             }
             if end.code != 0 {
                 self.tally.failed += 1;
-                self.find(format!("{} {} ended with {}", call.job, call.key, end.code));
+                self.add_finding(format!("{} {} ended with {}", call.job, call.key, end.code));
             }
         }
     }
 
-    fn note_value(&mut self, params: &Value, end: &End) {
+    fn note_value(&mut self, params: &Value, end: &FinishedJob) {
         let (Some(path), Some(revision)) = (params["path"].as_str(), end.revision) else {
-            self.find(format!("{} changed nothing: {params}", end.id));
+            self.add_finding(format!("{} changed nothing: {params}", end.id));
             return;
         };
         let newest = self.values.get(path).is_none_or(|(older, _)| *older < revision);
@@ -343,7 +348,7 @@ impl Ledger {
                 wrong.push(format!("{path} is {there}; revision {revision} made it {value}"));
             }
         }
-        wrong.into_iter().for_each(|what| self.find(what));
+        wrong.into_iter().for_each(|what| self.add_finding(what));
         Ok(())
     }
 
@@ -363,7 +368,7 @@ impl Ledger {
             .map(|(key, times)| format!("the command of {key} ran {times} times"))
             .collect();
         for call in calls.iter().filter(|call| call.job == "command_run") {
-            let Seen::End(end) = &call.seen else { continue };
+            let CallResponse::End(end) = &call.response else { continue };
             let ran = marks.contains_key(&call.key);
             if end.code == 0 && !ran {
                 wrong.push(format!("the command of {} is ok and did not run", call.key));
@@ -372,23 +377,27 @@ impl Ledger {
                 self.tally.doubtful_ran += u64::from(ran);
             }
             if end.code != 0 {
-                wrong.extend(evidence(rpc, end, ran).await?);
+                wrong.extend(check_evidence(rpc, end, ran).await?);
             }
         }
-        wrong.into_iter().for_each(|what| self.find(what));
+        wrong.into_iter().for_each(|what| self.add_finding(what));
         Ok(())
     }
 }
 
 /// What is wrong with the record of a command that is not ok.
-async fn evidence(rpc: &Rpc, end: &End, ran: bool) -> Result<Option<String>, Failure> {
+async fn check_evidence(
+    rpc: &Rpc,
+    end: &FinishedJob,
+    ran: bool,
+) -> Result<Option<String>, Failure> {
     let record = rpc.call("job_info", json!([end.id])).await?;
     let command = &record["commands"][0];
     let result = command["result"].as_str().unwrap_or_default();
-    let told = command["evidence"].as_str().is_some_and(|text| !text.is_empty());
+    let has_evidence = command["evidence"].as_str().is_some_and(|text| !text.is_empty());
     let right = match result {
-        "indeterminate" => told && end.code == 7,
-        "refused" => told && !ran,
+        "indeterminate" => has_evidence && end.code == 7,
+        "refused" => has_evidence && !ran,
         // Killed together with the program, the shim may have seen the program go first.
         "failed" => end.code == 1,
         _ => false,
@@ -410,17 +419,17 @@ async fn newest(rpc: &Rpc) -> Result<u64, Failure> {
 
 /// As [`history_after`], once it has these jobs: a change that was answered is in the history with
 /// its committed stamp, which may take a busy machine a while.
-async fn history_with(
+async fn wait_for_history(
     rpc: &Rpc,
     newest: u64,
     expected: &BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, Option<u64>>, Failure> {
     let begun = Instant::now();
     loop {
-        let kept = history_after(rpc, newest).await?;
-        let whole = expected.keys().all(|id| kept.contains_key(id));
-        if whole || begun.elapsed() > STAMP_WAIT {
-            return Ok(kept);
+        let recorded = history_after(rpc, newest).await?;
+        let is_complete = expected.keys().all(|id| recorded.contains_key(id));
+        if is_complete || begun.elapsed() > STAMP_WAIT {
+            return Ok(recorded);
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -434,7 +443,7 @@ pub async fn history_after(
     rpc: &Rpc,
     newest: u64,
 ) -> Result<BTreeMap<String, Option<u64>>, Failure> {
-    let mut kept = BTreeMap::new();
+    let mut recorded = BTreeMap::new();
     let mut cursor = Value::Null;
     loop {
         let filter = json!({"limit": PAGE, "cursor": cursor});
@@ -445,13 +454,13 @@ pub async fn history_after(
             let Some(id) = record["job"].as_str() else { continue };
             reached |= sequence(id) <= newest;
             if sequence(id) > newest {
-                kept.insert(id.to_owned(), record["revision"].as_u64());
+                recorded.insert(id.to_owned(), record["revision"].as_u64());
             }
         }
         cursor = page["cursor"].take();
         // Records enter the history as they end, not by number: one more page is looked at.
         if cursor.is_null() || (reached && records.iter().all(|r| is_older(r, newest))) {
-            return Ok(kept);
+            return Ok(recorded);
         }
     }
 }

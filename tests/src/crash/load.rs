@@ -3,7 +3,7 @@
 //! Owns what is called and in which order. What came back goes into the calls that a writer
 //! gives back; whether that is right is the ledger's to say.
 
-use super::Dice;
+use super::SplitMixRng;
 use super::rpc::{CallError, Rpc};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ const COMMAND_EVERY: u64 = 4;
 
 /// How a job ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct End {
+pub struct FinishedJob {
     /// The job's id.
     pub id: String,
     /// `result_code`.
@@ -34,24 +34,24 @@ pub struct End {
     pub revision: Option<u64>,
 }
 
-impl End {
+impl FinishedJob {
     /// What a result object says; `None` while the job runs.
-    pub fn of(result: &Value) -> Option<End> {
+    pub fn from_result(result: &Value) -> Option<FinishedJob> {
         let code = result["result_code"].as_i64().filter(|code| *code != 5)?;
         let id = result["result_jobid"].as_str()?.to_owned();
-        Some(End { id, code, revision: result["result_revision"].as_u64() })
+        Some(FinishedJob { id, code, revision: result["result_revision"].as_u64() })
     }
 }
 
 /// What the writer has seen of a call.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Seen {
+pub enum CallResponse {
     /// No answer.
     Nothing,
     /// The job's id, as `job_start` gave it.
     Id(String),
     /// The job's end.
-    End(End),
+    End(FinishedJob),
     /// An error: there is no job.
     Refused(String),
 }
@@ -66,19 +66,19 @@ pub struct Call {
     /// The job's parameters.
     pub params: Value,
     /// What came back.
-    pub seen: Seen,
+    pub response: CallResponse,
 }
 
-impl Seen {
+impl CallResponse {
     /// What an answer of `job_start` or `job_exec` says.
-    pub fn of(answer: &Value) -> Seen {
-        match (answer.as_str(), End::of(answer)) {
-            (Some(id), _) => Seen::Id(id.to_owned()),
-            (None, Some(end)) => Seen::End(end),
+    pub fn from_answer(answer: &Value) -> CallResponse {
+        match (answer.as_str(), FinishedJob::from_result(answer)) {
+            (Some(id), _) => CallResponse::Id(id.to_owned()),
+            (None, Some(end)) => CallResponse::End(end),
             // A draining daemon says 5 and the id.
             (None, None) => match answer["result_jobid"].as_str() {
-                Some(id) => Seen::Id(id.to_owned()),
-                None => Seen::Refused(format!("an answer that is no result: {answer}")),
+                Some(id) => CallResponse::Id(id.to_owned()),
+                None => CallResponse::Refused(format!("an answer that is no result: {answer}")),
             },
         }
     }
@@ -102,15 +102,15 @@ pub struct Writer {
     /// Where commands leave their names; no commands without it.
     pub marks: Option<PathBuf>,
     /// Its choices.
-    pub dice: Dice,
+    pub dice: SplitMixRng,
 }
 
 /// What a writer gives back: the calls in their order.
-pub type Writing = JoinHandle<Vec<Call>>;
+pub type WriterTask = JoinHandle<Vec<Call>>;
 
 impl Writer {
     /// Starts calling until `stop` is set or an answer does not come.
-    pub fn spawn(mut self, rpc: Rpc, stop: Arc<AtomicBool>) -> Writing {
+    pub fn spawn(mut self, rpc: Rpc, stop: Arc<AtomicBool>) -> WriterTask {
         tokio::spawn(async move {
             let mut calls: Vec<Call> = Vec::new();
             let mut open: Option<usize> = None;
@@ -118,7 +118,7 @@ impl Writer {
                 let key = format!("{}-{}-{}", self.round, self.number, calls.len());
                 let mut call = self.next(key);
                 let starts = open.is_none() && self.dice.below(START_EVERY) == 0;
-                let answered = make(&rpc, &mut call, starts).await;
+                let answered = send_call(&rpc, &mut call, starts).await;
                 calls.push(call);
                 if !answered {
                     break;
@@ -126,7 +126,7 @@ impl Writer {
                 if starts {
                     open = Some(calls.len() - 1);
                 } else if let Some(at) = open.take()
-                    && !collect(&rpc, &mut calls[at]).await
+                    && !fetch_result(&rpc, &mut calls[at]).await
                 {
                     break;
                 }
@@ -144,7 +144,7 @@ impl Writer {
             _ if self.dice.below(USER_EVERY) == 0 => self.user_call(),
             _ => ("config_set", self.value(&key)),
         };
-        Call { key, job, params, seen: Seen::Nothing }
+        Call { key, job, params, response: CallResponse::Nothing }
     }
 
     fn value(&mut self, key: &str) -> Value {
@@ -172,41 +172,41 @@ impl Writer {
 }
 
 /// A program that adds its own name to a file, in one write at its end, and lives a little.
-fn command(key: &str, marks: &Path, dice: &mut Dice) -> Value {
+fn command(key: &str, marks: &Path, dice: &mut SplitMixRng) -> Value {
     let script = "echo \"$1\" >> \"$2\"; sleep \"$3\"";
     let seconds = format!("0.{:03}", dice.below(60));
     json!({"argv": ["/bin/sh", "-c", script, "sh", key, marks, seconds]})
 }
 
 /// Makes the call; false if no answer came.
-async fn make(rpc: &Rpc, call: &mut Call, starts: bool) -> bool {
+async fn send_call(rpc: &Rpc, call: &mut Call, starts: bool) -> bool {
     let method = if starts { "job_start" } else { "job_exec" };
     match rpc.call(method, call.arguments()).await {
         Ok(answer) => {
-            call.seen = Seen::of(&answer);
+            call.response = CallResponse::from_answer(&answer);
             true
         }
         Err(CallError::Refused { code: -32010, .. } | CallError::Unanswered(_)) => false,
         Err(refused) => {
-            call.seen = Seen::Refused(refused.to_string());
+            call.response = CallResponse::Refused(refused.to_string());
             true
         }
     }
 }
 
 /// Asks for the result of a job that was started; false if no answer came.
-async fn collect(rpc: &Rpc, call: &mut Call) -> bool {
-    let Seen::Id(id) = &call.seen else { return true };
+async fn fetch_result(rpc: &Rpc, call: &mut Call) -> bool {
+    let CallResponse::Id(id) = &call.response else { return true };
     let answered = match rpc.call("job_result", json!([id])).await {
-        Ok(result) => End::of(&result),
+        Ok(result) => FinishedJob::from_result(&result),
         Err(CallError::Unanswered(_)) => return false,
         Err(refused) => {
-            call.seen = Seen::Refused(format!("job_result of {id}: {refused}"));
+            call.response = CallResponse::Refused(format!("job_result of {id}: {refused}"));
             None
         }
     };
     if let Some(end) = answered {
-        call.seen = Seen::End(end);
+        call.response = CallResponse::End(end);
     }
     true
 }

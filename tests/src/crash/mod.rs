@@ -71,7 +71,7 @@ impl Default for Options {
 
 /// One kind of rounds, as a subcommand of the tests' program.
 #[derive(Clone, Copy, Debug)]
-pub enum Kind {
+pub enum CrashSuite {
     /// [`kill_rounds`].
     Kill,
     /// [`power_rounds`].
@@ -80,13 +80,13 @@ pub enum Kind {
     Flip,
 }
 
-impl Kind {
+impl CrashSuite {
     /// Makes the rounds, prints their table, and fails if something was found.
     pub fn execute(self, options: &Options) -> ExitCode {
         let findings = match self {
-            Kind::Kill => kill_rounds(options).map(|report| report.findings),
-            Kind::Power => power_rounds(options).map(|report| report.findings),
-            Kind::Flip => bit_flips(options).map(|report| report.findings()),
+            CrashSuite::Kill => kill_rounds(options).map(|report| report.findings),
+            CrashSuite::Power => power_rounds(options).map(|report| report.findings),
+            CrashSuite::Flip => bit_flips(options).map(|report| report.findings()),
         };
         match findings {
             Ok(findings) if findings.is_empty() => ExitCode::SUCCESS,
@@ -101,16 +101,16 @@ impl Kind {
 
 /// Random choices from a seed (splitmix64).
 #[derive(Clone, Debug)]
-pub struct Dice(u64);
+pub struct SplitMixRng(u64);
 
-impl Dice {
+impl SplitMixRng {
     /// The choices of this seed.
-    pub fn new(seed: u64) -> Dice {
-        Dice(seed)
+    pub fn new(seed: u64) -> SplitMixRng {
+        SplitMixRng(seed)
     }
 
     /// The next 64 bits.
-    pub fn bits(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -120,7 +120,7 @@ impl Dice {
 
     /// A number below `end`.
     pub fn below(&mut self, end: u64) -> u64 {
-        self.bits() % end.max(1)
+        self.next_u64() % end.max(1)
     }
 
     /// A time between two.
@@ -134,7 +134,7 @@ impl Dice {
             b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
         let mut text = String::with_capacity(bytes + 10);
         while text.len() < bytes {
-            let bits = self.bits();
+            let bits = self.next_u64();
             text.extend((0..10).map(|at| LETTERS[(bits >> (6 * at)) as usize & 63] as char));
         }
         text.truncate(bytes);
@@ -144,9 +144,9 @@ impl Dice {
 
 /// The spread of measured times.
 #[derive(Clone, Debug, Default)]
-pub struct Spread(Vec<Duration>);
+pub struct DurationSamples(Vec<Duration>);
 
-impl Spread {
+impl DurationSamples {
     /// Adds one.
     pub fn add(&mut self, time: Duration) {
         let at = self.0.partition_point(|other| *other <= time);
@@ -154,15 +154,15 @@ impl Spread {
     }
 
     /// The time that `share` (0 to 1) of all stay within.
-    pub fn at(&self, share: f64) -> Duration {
+    pub fn quantile(&self, share: f64) -> Duration {
         let last = self.0.len().saturating_sub(1);
         self.0.get((last as f64 * share).round() as usize).copied().unwrap_or_default()
     }
 }
 
-impl std::fmt::Display for Spread {
+impl std::fmt::Display for DurationSamples {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ms = |share| self.at(share).as_secs_f64() * 1e3;
+        let ms = |share| self.quantile(share).as_secs_f64() * 1e3;
         write!(
             f,
             "min {:.0} ms, median {:.0} ms, 90 % {:.0} ms, 99 % {:.0} ms, max {:.0} ms",
@@ -189,10 +189,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dice_are_the_same_for_a_seed_and_stay_in_their_range() {
-        let (mut one, mut other) = (Dice::new(7), Dice::new(7));
+    fn random_values_repeat_for_a_seed_and_stay_in_range() {
+        let (mut one, mut other) = (SplitMixRng::new(7), SplitMixRng::new(7));
         for _ in 0..1000 {
-            assert_eq!(one.bits(), other.bits());
+            assert_eq!(one.next_u64(), other.next_u64());
             let time = one.millis(20, 30).as_millis();
             assert_eq!(other.millis(20, 30).as_millis(), time);
             assert!((20..30).contains(&time));
@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn a_spread_is_sorted() {
-        let mut spread = Spread::default();
+    fn quantiles_come_from_sorted_samples() {
+        let mut spread = DurationSamples::default();
         for ms in [30, 10, 20] {
             spread.add(Duration::from_millis(ms));
         }
-        assert_eq!(spread.at(0.0).as_millis(), 10);
-        assert_eq!(spread.at(0.5).as_millis(), 20);
-        assert_eq!(spread.at(1.0).as_millis(), 30);
-        assert_eq!(Spread::default().at(0.5), Duration::ZERO);
+        assert_eq!(spread.quantile(0.0).as_millis(), 10);
+        assert_eq!(spread.quantile(0.5).as_millis(), 20);
+        assert_eq!(spread.quantile(1.0).as_millis(), 30);
+        assert_eq!(DurationSamples::default().quantile(0.5), Duration::ZERO);
     }
 }

@@ -6,10 +6,12 @@
 //! at it, the daemon is started on it, and everything that was acknowledged before the copy must
 //! be there. Needs root, `mkfs.ext4` and loop devices; says so where it cannot run.
 
-use super::daemon::Subject;
-use super::ledger::{Ledger, Tally};
-use super::rounds::{self, Ground, Rounds, first_answer, print_findings, verification};
-use super::{Dice, Failure, Options, Spread, block_on};
+use super::daemon::CrashTestNode;
+use super::ledger::{CallStats, Ledger};
+use super::rounds::{
+    self, CrashFixture, Rounds, print_findings, start_until_serving, verification,
+};
+use super::{DurationSamples, Failure, Options, SplitMixRng, block_on};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +24,7 @@ const ARRIVAL: Duration = Duration::from_millis(30);
 
 /// What the rounds found.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct PowerLossReport {
     /// Why nothing was run, if nothing was.
     pub not_run: Option<String>,
     /// The seed.
@@ -30,19 +32,19 @@ pub struct Report {
     /// Rounds that were made.
     pub rounds: u32,
     /// Counts.
-    pub tally: Tally,
+    pub tally: CallStats,
     /// Rounds in which a file that was written just before, and never synced, was lost: the proof
     /// that a round loses what it is meant to lose.
     pub control_lost: u32,
     /// From start to the first answer.
-    pub start: Spread,
+    pub start: DurationSamples,
     /// The whole time.
     pub took: Duration,
     /// Everything that is wrong; empty if nothing is.
     pub findings: Vec<String>,
 }
 
-impl Report {
+impl PowerLossReport {
     /// Prints the table and the findings.
     pub fn print(&self) {
         if let Some(reason) = &self.not_run {
@@ -56,7 +58,7 @@ impl Report {
             self.seed
         );
         println!("acknowledged | sent again | of these had run | jobs | findings");
-        let Tally { acknowledged, sent_again, had_run, jobs, .. } = &self.tally;
+        let CallStats { acknowledged, sent_again, had_run, jobs, .. } = &self.tally;
         let found = self.findings.len();
         println!("{acknowledged} | {sent_again} | {had_run} | {jobs} | {found}");
         println!("a file that was not synced was lost in {} rounds", self.control_lost);
@@ -69,9 +71,9 @@ impl Report {
 ///
 /// # Errors
 /// The rounds cannot be made; what they find is in the report.
-pub fn power_rounds(options: &Options) -> Result<Report, Failure> {
-    let report = match missing() {
-        Some(reason) => Report { not_run: Some(reason), ..Report::default() },
+pub fn power_rounds(options: &Options) -> Result<PowerLossReport, Failure> {
+    let report = match missing_prerequisite() {
+        Some(reason) => PowerLossReport { not_run: Some(reason), ..PowerLossReport::default() },
         None => block_on(power(options))?,
     };
     report.print();
@@ -79,7 +81,7 @@ pub fn power_rounds(options: &Options) -> Result<Report, Failure> {
 }
 
 /// What this machine lacks.
-pub fn missing() -> Option<String> {
+pub fn missing_prerequisite() -> Option<String> {
     let output = Command::new("id").arg("-u").output().ok()?;
     if output.stdout.trim_ascii() != b"0" {
         return Some("only root mounts".to_owned());
@@ -135,15 +137,15 @@ impl Drop for Mount {
 
 /// The parts of a run, in the order in which they must go: the daemon before its file system,
 /// the file system before the folder with its image.
-struct Cuts {
+struct PowerLossRun {
     mount: Option<Mount>,
-    ground: Ground,
+    ground: CrashFixture,
     image: PathBuf,
     loud: bool,
-    report: Report,
+    report: PowerLossReport,
 }
 
-impl Drop for Cuts {
+impl Drop for PowerLossRun {
     fn drop(&mut self) {
         // Nothing of the run may hold the mount when it goes.
         let _ = self.ground.subject.kill_all();
@@ -151,34 +153,35 @@ impl Drop for Cuts {
     }
 }
 
-async fn power(options: &Options) -> Result<Report, Failure> {
+async fn power(options: &Options) -> Result<PowerLossReport, Failure> {
     let begun = Instant::now();
-    let mut subject = Subject::new("power", options)?;
+    let mut subject = CrashTestNode::new("power", options)?;
     let image = subject.folder.join("image-0");
     fs::File::create(&image)?.set_len(IMAGE_BYTES)?;
     run("mkfs.ext4", &["-q", "-F", &image.to_string_lossy()])?;
     let at = subject.folder.join("disk");
     let mount = Mount::new(&image, &at)?;
-    subject.move_to(at.join("node"));
-    let report = Report { seed: options.seed, ..Report::default() };
-    let ground = Ground { subject, ledger: Ledger::default(), dice: Dice::new(options.seed) };
-    let mut cuts = Cuts { mount: Some(mount), ground, image, loud: options.loud, report };
-    let Ground { subject, ledger, .. } = &mut cuts.ground;
+    subject.set_data_dir(at.join("node"));
+    let report = PowerLossReport { seed: options.seed, ..PowerLossReport::default() };
+    let ground =
+        CrashFixture { subject, ledger: Ledger::default(), dice: SplitMixRng::new(options.seed) };
+    let mut cuts = PowerLossRun { mount: Some(mount), ground, image, loud: options.loud, report };
+    let CrashFixture { subject, ledger, .. } = &mut cuts.ground;
     subject.init()?;
-    first_answer(subject).await?;
+    start_until_serving(subject).await?;
     *ledger = Ledger::open(&subject.rpc()?, PathBuf::new()).await?;
     cuts.report.rounds = rounds::run(&mut cuts, options).await?;
-    let Ground { subject, ledger, .. } = &mut cuts.ground;
+    let CrashFixture { subject, ledger, .. } = &mut cuts.ground;
     cuts.report.compared_at_end(ledger, subject).await?;
     cuts.report.took = begun.elapsed();
     Ok(std::mem::take(&mut cuts.report))
 }
 
-impl Report {
+impl PowerLossReport {
     async fn compared_at_end(
         &mut self,
         ledger: &mut Ledger,
-        subject: &Subject,
+        subject: &CrashTestNode,
     ) -> Result<(), Failure> {
         if ledger.findings.is_empty() {
             ledger.compare_all(&subject.rpc()?).await?;
@@ -189,8 +192,8 @@ impl Report {
     }
 }
 
-impl Rounds for Cuts {
-    fn ground(&mut self) -> &mut Ground {
+impl Rounds for PowerLossRun {
+    fn fixture(&mut self) -> &mut CrashFixture {
         &mut self.ground
     }
 
@@ -207,15 +210,15 @@ impl Rounds for Cuts {
         let mut calls = load.end().await?;
         calls.push(verification(round));
         self.change_disk(copy)?;
-        let kept = fs::read(&control).unwrap_or_default();
-        self.report.control_lost += u32::from(kept != b"not synced");
+        let contents = fs::read(&control).unwrap_or_default();
+        self.report.control_lost += u32::from(contents != b"not synced");
         let (sound, text) = self.ground.subject.check()?;
         if !sound {
             self.ground.ledger.findings.push(format!("tiebeamd check after the cut: {text}"));
         }
-        let after = first_answer(&mut self.ground.subject).await?;
+        let after = start_until_serving(&mut self.ground.subject).await?;
         self.report.start.add(after);
-        self.ground.ledger.settle(&self.ground.subject.rpc()?, calls).await?;
+        self.ground.ledger.verify_round(&self.ground.subject.rpc()?, calls).await?;
         if self.loud {
             println!("round {round}: {:?}", self.ground.ledger.tally);
         }
@@ -223,7 +226,7 @@ impl Rounds for Cuts {
     }
 }
 
-impl Cuts {
+impl PowerLossRun {
     /// The copy takes the place of the disk that lost its power.
     fn change_disk(&mut self, copy: PathBuf) -> Result<(), Failure> {
         let at = self.ground.subject.folder.join("disk");

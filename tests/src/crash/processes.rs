@@ -61,7 +61,7 @@ pub fn shims(data: &Path) -> BTreeSet<u32> {
 }
 
 /// The daemon, its shims, and all that descend from them.
-pub fn family(daemon: Option<u32>, data: &Path) -> BTreeSet<u32> {
+pub fn process_tree(daemon: Option<u32>, data: &Path) -> BTreeSet<u32> {
     let parents = parents();
     let mut family = shims(data);
     family.extend(daemon.filter(|pid| parents.contains_key(pid)));
@@ -104,7 +104,7 @@ impl Cgroup {
     }
 
     /// Whether the kernel kills a whole cgroup at once.
-    pub fn kills(&self) -> bool {
+    pub fn supports_kill(&self) -> bool {
         self.folder.join("cgroup.kill").exists()
     }
 
@@ -121,7 +121,7 @@ impl Cgroup {
             if members.is_empty() {
                 return Ok(());
             }
-            if !self.kills() {
+            if !self.supports_kill() {
                 signal("KILL", &members);
             }
             if begun.elapsed() > DEATH_WAIT {

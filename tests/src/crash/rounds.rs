@@ -4,10 +4,10 @@
 //! [`super::kill`] and [`super::power`] say how a round ends; writers and their end, the words that
 //! a failure is told with, and what is kept of a failed run are here.
 
-use super::daemon::{Started, Subject};
+use super::daemon::{CrashTestNode, StartOutcome};
 use super::ledger::Ledger;
-use super::load::{Call, Seen, Writer, Writing};
-use super::{Dice, Failure, Options};
+use super::load::{Call, CallResponse, Writer, WriterTask};
+use super::{Failure, Options, SplitMixRng};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use std::time::Duration;
 /// Writers at once.
 const WRITERS: u64 = 4;
 /// Lines of the daemon's log that a failure is told with.
-const LAST_WORDS: usize = 20;
+const LOG_TAIL_LINES: usize = 20;
 
 /// The daemon of a run and what is known of it.
-pub(super) struct Ground {
-    pub subject: Subject,
+pub(super) struct CrashFixture {
+    pub subject: CrashTestNode,
     pub ledger: Ledger,
-    pub dice: Dice,
+    pub dice: SplitMixRng,
 }
 
 /// One kind of rounds.
 pub(super) trait Rounds {
     /// Its daemon.
-    fn ground(&mut self) -> &mut Ground;
+    fn fixture(&mut self) -> &mut CrashFixture;
 
     /// Makes a round, counted from 0.
     async fn round(&mut self, round: u32) -> Result<(), Failure>;
@@ -39,13 +39,13 @@ pub(super) trait Rounds {
 pub(super) async fn run(kind: &mut impl Rounds, options: &Options) -> Result<u32, Failure> {
     for round in 0..options.rounds {
         let ended = kind.round(round).await;
-        let Ground { subject, ledger, .. } = kind.ground();
+        let CrashFixture { subject, ledger, .. } = kind.fixture();
         let found = !ledger.findings.is_empty();
         if found || ended.is_err() {
-            subject.keep();
+            subject.preserve_files();
         }
         ended.map_err(|error| {
-            let words = subject.last_words(LAST_WORDS);
+            let words = subject.log_tail(LOG_TAIL_LINES);
             let findings = ledger.findings.join("\n");
             format!("round {round}, seed {}: {error}\n{findings}\n{words}", options.seed)
         })?;
@@ -59,10 +59,10 @@ pub(super) async fn run(kind: &mut impl Rounds, options: &Options) -> Result<u32
 /// Writers that call until they are stopped.
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
-    writings: Vec<Writing>,
+    writings: Vec<WriterTask>,
 }
 
-impl Ground {
+impl CrashFixture {
     /// Starts the writers of a round; `marks` is where their commands leave marks, if they may run
     /// any.
     pub(super) fn load(&mut self, round: &str, marks: Option<PathBuf>) -> Result<Load, Failure> {
@@ -73,7 +73,7 @@ impl Ground {
                 round: round.to_owned(),
                 user: self.ledger.users.get(&number).copied().unwrap_or(false),
                 marks: marks.clone(),
-                dice: Dice::new(self.dice.bits()),
+                dice: SplitMixRng::new(self.dice.next_u64()),
             };
             load.writings.push(writer.spawn(self.subject.rpc()?, load.stop.clone()));
         }
@@ -96,20 +96,20 @@ impl Load {
 /// The verification of the whole chain, as one more call that has no answer yet.
 pub(super) fn verification(round: u32) -> Call {
     let key = format!("verify-{round}");
-    Call { key, job: "history_verify", params: json!({}), seen: Seen::Nothing }
+    Call { key, job: "history_verify", params: json!({}), response: CallResponse::Nothing }
 }
 
 /// Starts the daemon; it must answer.
-pub(super) async fn first_answer(subject: &mut Subject) -> Result<Duration, Failure> {
+pub(super) async fn start_until_serving(subject: &mut CrashTestNode) -> Result<Duration, Failure> {
     match subject.start().await? {
-        Started::Answers(after) => Ok(after),
-        Started::Damaged => {
-            subject.keep();
-            Err(format!("the daemon found damage: {}", subject.last_words(3)).into())
+        StartOutcome::Serving(after) => Ok(after),
+        StartOutcome::Damaged => {
+            subject.preserve_files();
+            Err(format!("the daemon found damage: {}", subject.log_tail(3)).into())
         }
-        Started::Ended(status) => {
-            subject.keep();
-            Err(format!("the daemon did not start ({status}): {}", subject.last_words(1)).into())
+        StartOutcome::Ended(status) => {
+            subject.preserve_files();
+            Err(format!("the daemon did not start ({status}): {}", subject.log_tail(1)).into())
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Owns the difference that every round is about: an answer came, or none did. Alone with one node
 //! it never retries; what to do about a missing answer is the ledger's to decide. With a cluster
-//! ([`Rpc::of_cluster`]) it knows every node, goes where a redirect points, and asks again for as
+//! ([`Rpc::for_cluster`]) it knows every node, goes where a redirect points, and asks again for as
 //! long as it was told to: then its calls must be such that may be repeated.
 
 use super::Failure;
@@ -21,7 +21,7 @@ pub const BATCH_MAX: usize = 100;
 /// The longest time that any call of a round may take.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
 /// Pause before a node is asked again that has no answer now.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Why a call has no result.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub enum CallError {
 
 impl CallError {
     /// Whether another try, here or elsewhere, may bring an answer.
-    pub fn is_passing(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             CallError::Unanswered(_) => true,
             // Redirect, no master, draining; no_master, too_busy, outcome_unknown.
@@ -69,18 +69,18 @@ pub struct Rpc {
     /// The place in `urls` of the node to ask; clones agree on it.
     at: Arc<AtomicUsize>,
     login: Login,
-    patience: Duration,
+    retry_timeout: Duration,
 }
 
 /// How long a client of a cluster waits for what.
 #[derive(Clone, Copy, Debug)]
-pub struct Waits {
+pub struct RpcTimeouts {
     /// For a connection, with its handshake.
     pub connect: Duration,
     /// For an answer.
     pub answer: Duration,
     /// For calls to be asked again, here or elsewhere, until there is an answer.
-    pub again: Duration,
+    pub retry: Duration,
 }
 
 /// What a client shows of itself.
@@ -98,19 +98,20 @@ impl Rpc {
     /// # Errors
     /// The file cannot be read.
     pub fn new(ca: &Path, address: SocketAddr, login: Login) -> Result<Rpc, Failure> {
-        let waits = Waits { connect: ANSWER_WAIT, answer: ANSWER_WAIT, again: Duration::ZERO };
-        Rpc::of_cluster(ca, &[address], login, waits)
+        let waits =
+            RpcTimeouts { connect: ANSWER_WAIT, answer: ANSWER_WAIT, retry: Duration::ZERO };
+        Rpc::for_cluster(ca, &[address], login, waits)
     }
 
     /// A client of a cluster whose nodes have these addresses.
     ///
     /// # Errors
     /// The CA file cannot be read.
-    pub fn of_cluster(
+    pub fn for_cluster(
         ca: &Path,
         addresses: &[SocketAddr],
         login: Login,
-        waits: Waits,
+        waits: RpcTimeouts,
     ) -> Result<Rpc, Failure> {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_file_iter(ca)? {
@@ -130,7 +131,7 @@ impl Rpc {
             .timeout(waits.answer)
             .build()?;
         let urls = addresses.iter().map(|address| format!("https://{address}/")).collect();
-        Ok(Rpc { http, urls, at: Arc::default(), login, patience: waits.again })
+        Ok(Rpc { http, urls, at: Arc::default(), login, retry_timeout: waits.retry })
     }
 
     /// Sends a body until there is an answer, gives the JSON that came back.
@@ -142,19 +143,19 @@ impl Rpc {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            let moved = self.turn(at, &error);
-            if !error.is_passing() || begun.elapsed() >= self.patience {
+            let moved = self.switch_node(at, &error);
+            if !error.is_transient() || begun.elapsed() >= self.retry_timeout {
                 return Err(error);
             }
             if !moved {
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
     /// After an error of the node at `at`: asks where it points, else the next one. Whether it
     /// pointed anywhere.
-    fn turn(&self, at: usize, error: &CallError) -> bool {
+    fn switch_node(&self, at: usize, error: &CallError) -> bool {
         let pointed = match error {
             CallError::Refused { code: 302, message } => {
                 self.urls.iter().position(|url| message == url)
@@ -162,7 +163,7 @@ impl Rpc {
             _ => None,
         };
         let next = pointed.unwrap_or((at + 1) % self.urls.len().max(1));
-        if error.is_passing() {
+        if error.is_transient() {
             // Another call that shares this client may have turned already.
             let _ = self.at.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
         }
@@ -201,7 +202,7 @@ impl Rpc {
     ///
     /// # Errors
     /// A batch had no answer.
-    pub async fn all(
+    pub async fn call_batch(
         &self,
         method: &str,
         params: Vec<Value>,

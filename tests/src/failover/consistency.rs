@@ -4,16 +4,16 @@
 use crate::cluster::TestCluster;
 use crate::crash::Failure;
 use crate::node::TestNode;
-use crate::program::{Ended, run, tiebeamd_command};
+use crate::program::{ProgramOutput, run, tiebeamd_command};
 use crate::wire::{Login, Wire};
 use std::time::{Duration, Instant};
 
 /// How long nodes without load may take to apply the same.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a comparison gave.
 #[derive(Clone, Debug, Default)]
-pub struct Compared {
+pub struct NodeComparison {
     /// What is equal, as the first node says it.
     pub digest: String,
     /// What is wrong.
@@ -31,7 +31,7 @@ fn applied(node: &TestNode) -> Option<u64> {
 ///
 /// # Errors
 /// They do not.
-pub fn same_index(nodes: &[TestNode]) -> Result<u64, Failure> {
+pub fn wait_for_same_index(nodes: &[TestNode]) -> Result<u64, Failure> {
     let begun = Instant::now();
     loop {
         let all: Vec<Option<u64>> = nodes.iter().map(applied).collect();
@@ -40,8 +40,8 @@ pub fn same_index(nodes: &[TestNode]) -> Result<u64, Failure> {
         {
             return Ok(*first);
         }
-        if begun.elapsed() > PATIENCE {
-            return Err(format!("not the same index within {PATIENCE:?}: {all:?}").into());
+        if begun.elapsed() > CONVERGE_TIMEOUT {
+            return Err(format!("not the same index within {CONVERGE_TIMEOUT:?}: {all:?}").into());
         }
         std::thread::sleep(Duration::from_millis(50));
     }
@@ -51,7 +51,7 @@ pub fn same_index(nodes: &[TestNode]) -> Result<u64, Failure> {
 ///
 /// # Panics
 /// It cannot be started.
-pub fn digest(node: &TestNode, index: u64) -> Ended {
+pub fn digest(node: &TestNode, index: u64) -> ProgramOutput {
     let mut check = tiebeamd_command();
     check.arg("check").arg("--data").arg(&node.data);
     check.args(["--digest", "--at", &index.to_string()]);
@@ -62,9 +62,9 @@ pub fn digest(node: &TestNode, index: u64) -> Ended {
 ///
 /// # Errors
 /// They do not come to the same index.
-pub fn stop_and_compare(cluster: &mut TestCluster) -> Result<Compared, Failure> {
-    let index = same_index(&cluster.nodes)?;
-    let mut compared = Compared::default();
+pub fn stop_and_compare(cluster: &mut TestCluster) -> Result<NodeComparison, Failure> {
+    let index = wait_for_same_index(&cluster.nodes)?;
+    let mut compared = NodeComparison::default();
     for node in &mut cluster.nodes {
         let code = node.terminate();
         if code != 0 {
@@ -77,7 +77,7 @@ pub fn stop_and_compare(cluster: &mut TestCluster) -> Result<Compared, Failure> 
             compared.digest.clone_from(&digest.out);
         }
         if digest.code != 0 || digest.out != compared.digest {
-            let Ended { out, err, .. } = digest;
+            let ProgramOutput { out, err, .. } = digest;
             let first = &compared.digest;
             compared.findings.push(format!("{} at {index}: {out}{err}\nnot {first}", node.url));
         }

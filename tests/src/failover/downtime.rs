@@ -8,48 +8,52 @@ use std::time::{Duration, Instant};
 
 /// What all clients of a load have seen together.
 #[derive(Debug)]
-pub struct Pulse(Mutex<Seen>);
+pub struct DowntimeMeter(Mutex<AckStats>);
 
 #[derive(Debug)]
-struct Seen {
+struct AckStats {
     last: Instant,
     longest: Duration,
     beats: u64,
 }
 
-impl Default for Pulse {
-    fn default() -> Pulse {
-        Pulse(Mutex::new(Seen { last: Instant::now(), longest: Duration::ZERO, beats: 0 }))
+impl Default for DowntimeMeter {
+    fn default() -> DowntimeMeter {
+        DowntimeMeter(Mutex::new(AckStats {
+            last: Instant::now(),
+            longest: Duration::ZERO,
+            beats: 0,
+        }))
     }
 }
 
-impl Pulse {
+impl DowntimeMeter {
     /// From now on.
-    pub fn begin(&self) {
-        self.with(|seen| seen.longest = Duration::ZERO);
+    pub fn reset(&self) {
+        self.with_stats(|stats| stats.longest = Duration::ZERO);
     }
 
     /// A call was acknowledged.
-    pub fn beat(&self) {
-        self.with(|seen| {
+    pub fn record_ack(&self) {
+        self.with_stats(|stats| {
             let now = Instant::now();
-            seen.longest = seen.longest.max(now - seen.last);
-            seen.last = now;
-            seen.beats += 1;
+            stats.longest = stats.longest.max(now - stats.last);
+            stats.last = now;
+            stats.beats += 1;
         });
     }
 
     /// How many calls were acknowledged.
-    pub fn beats(&self) -> u64 {
-        self.with(|seen| seen.beats)
+    pub fn ack_count(&self) -> u64 {
+        self.with_stats(|stats| stats.beats)
     }
 
     /// The longest time without an acknowledged call, up to now.
     pub fn longest(&self) -> Duration {
-        self.with(|seen| seen.longest.max(seen.last.elapsed()))
+        self.with_stats(|stats| stats.longest.max(stats.last.elapsed()))
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut Seen) -> T) -> T {
-        look(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_stats<T>(&self, access: impl FnOnce(&mut AckStats) -> T) -> T {
+        access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

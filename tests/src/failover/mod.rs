@@ -11,12 +11,12 @@ pub mod downtime;
 pub mod writer;
 
 use crate::cluster::TestCluster;
-use crate::crash::ledger::{Ledger, Tally};
+use crate::crash::ledger::{CallStats, Ledger};
 use crate::crash::load::{Call, Writer};
-use crate::crash::rpc::{Login, Rpc, Waits};
-use crate::crash::{Dice, Failure, Spread};
+use crate::crash::rpc::{Login, Rpc, RpcTimeouts};
+use crate::crash::{DurationSamples, Failure, SplitMixRng};
 use crate::node;
-use downtime::Pulse;
+use downtime::DowntimeMeter;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
-use writer::Roamer;
+use writer::FailoverWriter;
 
 /// Rounds between two comparisons of the stopped nodes.
 const EQUAL_EVERY: u32 = 20;
@@ -36,10 +36,10 @@ const OTHERS_EVERY: u32 = 8;
 /// Findings after which a run ends: the next ones would follow from them.
 const FINDINGS_MAX: usize = 1;
 /// What a patient client waits for.
-const PATIENT: Waits = Waits {
+const LEDGER_TIMEOUTS: RpcTimeouts = RpcTimeouts {
     connect: Duration::from_secs(1),
     answer: Duration::from_secs(60),
-    again: Duration::from_secs(60),
+    retry: Duration::from_secs(60),
 };
 
 /// How a run is made.
@@ -92,7 +92,7 @@ impl Options {
 
 /// What happens to the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Blow {
+pub enum MasterFault {
     /// SIGKILL, and a start a little later.
     Kill,
     /// SIGSTOP, and SIGCONT seconds later: it wakes up and believes that it is the master.
@@ -101,46 +101,46 @@ pub enum Blow {
     Stop,
 }
 
-impl Blow {
-    fn of(round: u32, options: &Options) -> Blow {
+impl MasterFault {
+    fn for_round(round: u32, options: &Options) -> MasterFault {
         match round % OTHERS_EVERY {
-            2 if !options.kills_only => Blow::Pause,
-            5 if !options.kills_only => Blow::Stop,
-            _ => Blow::Kill,
+            2 if !options.kills_only => MasterFault::Pause,
+            5 if !options.kills_only => MasterFault::Stop,
+            _ => MasterFault::Kill,
         }
     }
 
     fn name(self) -> &'static str {
         match self {
-            Blow::Kill => "killed",
-            Blow::Pause => "paused",
-            Blow::Stop => "stopped in order",
+            MasterFault::Kill => "killed",
+            MasterFault::Pause => "paused",
+            MasterFault::Stop => "stopped in order",
         }
     }
 }
 
 /// What the rounds of one kind saw.
 #[derive(Clone, Debug, Default)]
-pub struct Kind {
+pub struct FailoverStats {
     /// Rounds.
     pub rounds: u32,
     /// Longest time of each round in which no client had an answer.
-    pub silence: Spread,
+    pub downtime: DurationSamples,
     /// From the start of the node, or its waking up, until all three were ready.
-    pub healed: Spread,
+    pub healed: DurationSamples,
     /// Counts.
-    pub tally: Tally,
+    pub tally: CallStats,
 }
 
 /// What the rounds found.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct FailoverReport {
     /// The seed.
     pub seed: u64,
     /// Rounds that were made.
     pub rounds: u32,
     /// By what happened to the master.
-    pub kinds: BTreeMap<Blow, Kind>,
+    pub kinds: BTreeMap<MasterFault, FailoverStats>,
     /// How often the stopped nodes were compared, and were equal.
     pub equal: u32,
     /// The last index at which they were compared, with what was equal.
@@ -153,7 +153,7 @@ pub struct Report {
     pub findings: Vec<String>,
 }
 
-impl Report {
+impl FailoverReport {
     /// Prints the table and the findings.
     pub fn print(&self) {
         let took = self.took.as_secs_f64();
@@ -164,7 +164,7 @@ impl Report {
             let counts = [tally.acknowledged, tally.sent_again, tally.had_run, tally.jobs];
             let counts = counts.map(|count| count.to_string()).join(" | ");
             println!("{name} | {} | {counts}", kind.rounds);
-            println!("  time without service: {}", kind.silence);
+            println!("  time without service: {}", kind.downtime);
             println!("  until all were ready: {}", kind.healed);
         }
         println!("jobs compared again at the end: {}", self.compared);
@@ -182,24 +182,24 @@ impl Report {
 ///
 /// # Panics
 /// The cluster does not come up.
-pub fn rounds(options: &Options) -> Result<Report, Failure> {
+pub fn rounds(options: &Options) -> Result<FailoverReport, Failure> {
     let begun = Instant::now();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let cluster = TestCluster::start(3, &node::Options::default());
     let token = token(&cluster)?;
-    let dice = Dice::new(options.seed);
-    let report = Report { seed: options.seed, ..Report::default() };
+    let dice = SplitMixRng::new(options.seed);
+    let report = FailoverReport { seed: options.seed, ..FailoverReport::default() };
     let (ledger, marks) = (Ledger::default(), PathBuf::new());
-    let mut run = Run { options, runtime, cluster, token, ledger, dice, report };
-    let rpc = run.rpc(PATIENT)?;
+    let mut run = FailoverRun { options, runtime, cluster, token, ledger, dice, report };
+    let rpc = run.rpc(LEDGER_TIMEOUTS)?;
     run.ledger = run.runtime.block_on(Ledger::open(&rpc, marks))?;
-    let ended = run.all();
+    let ended = run.run_rounds();
     run.report.findings.append(&mut run.ledger.findings);
     run.report.took = begun.elapsed();
     run.report.print();
     if ended.is_err() || !run.report.findings.is_empty() {
-        run.cluster.nodes.iter_mut().for_each(node::TestNode::keep);
+        run.cluster.nodes.iter_mut().for_each(node::TestNode::preserve_files);
     }
     ended.map(|()| run.report)
 }
@@ -212,25 +212,25 @@ fn token(cluster: &TestCluster) -> Result<String, Failure> {
     Ok(answer["token"].as_str().ok_or("user_login gave no token")?.to_owned())
 }
 
-struct Run<'a> {
+struct FailoverRun<'a> {
     options: &'a Options,
     runtime: Runtime,
     cluster: TestCluster,
     token: String,
     ledger: Ledger,
-    dice: Dice,
-    report: Report,
+    dice: SplitMixRng,
+    report: FailoverReport,
 }
 
 /// Writers of a round.
 struct Load {
     stop: Arc<AtomicBool>,
-    pulse: Arc<Pulse>,
+    pulse: Arc<DowntimeMeter>,
     writings: Vec<JoinHandle<Vec<Call>>>,
 }
 
-impl Run<'_> {
-    fn all(&mut self) -> Result<(), Failure> {
+impl FailoverRun<'_> {
+    fn run_rounds(&mut self) -> Result<(), Failure> {
         let begin = Instant::now();
         for round in 0..self.options.rounds {
             if self.options.within.is_some_and(|most| begin.elapsed().as_secs() >= most) {
@@ -246,25 +246,25 @@ impl Run<'_> {
             }
         }
         self.verify_history()?;
-        let rpc = self.rpc(PATIENT)?;
+        let rpc = self.rpc(LEDGER_TIMEOUTS)?;
         self.report.compared = self.runtime.block_on(self.ledger.compare_all(&rpc))?;
         self.compare_nodes()
     }
 
-    fn rpc(&self, waits: Waits) -> Result<Rpc, Failure> {
+    fn rpc(&self, waits: RpcTimeouts) -> Result<Rpc, Failure> {
         let nodes = &self.cluster.nodes;
         let addresses: Vec<_> = nodes.iter().map(|node| node.address).collect();
         let login = Login::Bearer(self.token.clone());
-        Rpc::of_cluster(&nodes[0].ca_file, &addresses, login, waits)
+        Rpc::for_cluster(&nodes[0].ca_file, &addresses, login, waits)
     }
 
     fn round(&mut self, round: u32) -> Result<(), Failure> {
-        let blow = Blow::of(round, self.options);
+        let blow = MasterFault::for_round(round, self.options);
         let load = self.load()?;
         std::thread::sleep(self.dice.millis(300, 1_500));
         let master = self.cluster.master();
-        load.pulse.begin();
-        let healed = self.strike(master, blow);
+        load.pulse.reset();
+        let healed = self.inject_fault(master, blow);
         // The load goes on a little on a cluster that is whole again.
         std::thread::sleep(self.dice.millis(100, 500));
         let silence = load.pulse.longest();
@@ -274,9 +274,9 @@ impl Run<'_> {
             calls.extend(self.runtime.block_on(writing)?);
         }
         let before = std::mem::take(&mut self.ledger.tally);
-        let rpc = self.rpc(PATIENT)?;
+        let rpc = self.rpc(LEDGER_TIMEOUTS)?;
         self.runtime
-            .block_on(self.ledger.settle(&rpc, calls))
+            .block_on(self.ledger.verify_round(&rpc, calls))
             .map_err(|error| format!("round {round}, seed {}: {error}", self.options.seed))?;
         let tally = std::mem::replace(&mut self.ledger.tally, before);
         if self.options.loud {
@@ -285,29 +285,29 @@ impl Run<'_> {
         }
         let kind = self.report.kinds.entry(blow).or_default();
         kind.rounds += 1;
-        kind.silence.add(silence);
+        kind.downtime.add(silence);
         kind.healed.add(healed);
         kind.tally.add(&tally);
         Ok(())
     }
 
     /// Hits the master and heals it; how long it then took until all nodes were ready.
-    fn strike(&mut self, master: usize, blow: Blow) -> Duration {
+    fn inject_fault(&mut self, master: usize, blow: MasterFault) -> Duration {
         let pause = match blow {
-            Blow::Kill | Blow::Stop => self.dice.millis(50, 2_500),
-            Blow::Pause => self.dice.millis(2_000, 6_000),
+            MasterFault::Kill | MasterFault::Stop => self.dice.millis(50, 2_500),
+            MasterFault::Pause => self.dice.millis(2_000, 6_000),
         };
         let node = &mut self.cluster.nodes[master];
         match blow {
-            Blow::Kill => node.kill9(),
-            Blow::Pause => node.signal(Signal::SIGSTOP),
-            Blow::Stop => drop(node.terminate()),
+            MasterFault::Kill => node.kill9(),
+            MasterFault::Pause => node.signal(Signal::SIGSTOP),
+            MasterFault::Stop => drop(node.terminate()),
         }
         std::thread::sleep(pause);
         let healing = Instant::now();
         match blow {
-            Blow::Kill | Blow::Stop => node.begin(),
-            Blow::Pause => node.signal(Signal::SIGCONT),
+            MasterFault::Kill | MasterFault::Stop => node.start_without_wait(),
+            MasterFault::Pause => node.signal(Signal::SIGCONT),
         }
         self.cluster.nodes.iter_mut().for_each(node::TestNode::wait_ready);
         healing.elapsed()
@@ -321,12 +321,12 @@ impl Run<'_> {
                 round: String::new(),
                 user: self.ledger.users.get(&number).copied().unwrap_or(false),
                 marks: None,
-                dice: Dice::new(self.dice.bits()),
+                dice: SplitMixRng::new(self.dice.next_u64()),
             };
-            let revision = self.ledger.revision_of(&writer::counter(number));
-            let rpc = self.rpc(writer::waits(number))?;
+            let revision = self.ledger.revision_of(&writer::counter_path(number));
+            let rpc = self.rpc(writer::timeouts(number))?;
             let (stop, pulse) = (load.stop.clone(), load.pulse.clone());
-            let roamer = Roamer { writer, rpc, revision, stop, pulse };
+            let roamer = FailoverWriter { writer, rpc, revision, stop, pulse };
             load.writings.push(self.runtime.spawn(roamer.run()));
         }
         Ok(load)
@@ -338,7 +338,7 @@ impl Run<'_> {
             self.ledger.findings.push(format!("history_verify: {result}"));
         }
         // It was a job that the ledger does not know.
-        let rpc = self.rpc(PATIENT)?;
+        let rpc = self.rpc(LEDGER_TIMEOUTS)?;
         self.runtime.block_on(self.ledger.skip(&rpc))
     }
 
@@ -347,7 +347,7 @@ impl Run<'_> {
         self.report.equal += u32::from(compared.findings.is_empty());
         self.report.digest = compared.digest;
         self.ledger.findings.extend(compared.findings);
-        self.cluster.nodes.iter_mut().for_each(node::TestNode::begin);
+        self.cluster.nodes.iter_mut().for_each(node::TestNode::start_without_wait);
         self.cluster.nodes.iter_mut().for_each(node::TestNode::wait_ready);
         Ok(())
     }

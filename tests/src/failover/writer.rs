@@ -5,10 +5,10 @@
 //! waiting after two seconds, as many clients do, and ask elsewhere under the same key; the others
 //! wait for as long as the connection stands.
 
-use super::downtime::Pulse;
-use crate::crash::Dice;
-use crate::crash::load::{Call, End, Seen, Writer};
-use crate::crash::rpc::{CallError, Rpc, Waits};
+use super::downtime::DowntimeMeter;
+use crate::crash::SplitMixRng;
+use crate::crash::load::{Call, CallResponse, FinishedJob, Writer};
+use crate::crash::rpc::{CallError, Rpc, RpcTimeouts};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,24 +19,24 @@ const COUNT_EVERY: u64 = 3;
 /// One call of so many is a start whose result is asked for later.
 const START_EVERY: u64 = 5;
 /// Pause before the next try.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The path on which a writer counts.
-pub fn counter(number: u64) -> String {
+pub fn counter_path(number: u64) -> String {
     format!("app/rounds/w{number}/count")
 }
 
 /// What a writer waits for.
-pub fn waits(number: u64) -> Waits {
+pub fn timeouts(number: u64) -> RpcTimeouts {
     let seconds = if number.is_multiple_of(2) { 2 } else { 60 };
     let answer = Duration::from_secs(seconds);
-    Waits { connect: Duration::from_secs(1), answer, again: Duration::ZERO }
+    RpcTimeouts { connect: Duration::from_secs(1), answer, retry: Duration::ZERO }
 }
 
 /// A key as clients make them: a UUIDv7.
-fn request_id(dice: &mut Dice) -> String {
+fn request_id(dice: &mut SplitMixRng) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    let (high, low) = (dice.bits(), dice.bits());
+    let (high, low) = (dice.next_u64(), dice.next_u64());
     let variant = 0x8000 | low >> 50;
     format!(
         "{:08x}-{:04x}-7{:03x}-{variant:04x}-{:012x}",
@@ -48,7 +48,7 @@ fn request_id(dice: &mut Dice) -> String {
 }
 
 /// A writer on its way.
-pub struct Roamer {
+pub struct FailoverWriter {
     /// What it writes.
     pub writer: Writer,
     /// Its client.
@@ -58,22 +58,22 @@ pub struct Roamer {
     /// Set when it is to end.
     pub stop: Arc<AtomicBool>,
     /// Where it tells that it was served.
-    pub pulse: Arc<Pulse>,
+    pub pulse: Arc<DowntimeMeter>,
 }
 
-impl Roamer {
+impl FailoverWriter {
     /// Calls until it is stopped: what it called, and what came of it.
     pub async fn run(mut self) -> Vec<Call> {
         let mut calls = Vec::new();
         while !self.stopped() {
             let key = request_id(&mut self.writer.dice);
             if self.writer.dice.below(COUNT_EVERY) == 0 {
-                calls.push(self.count(key).await);
+                calls.push(self.compare_and_set(key).await);
                 continue;
             }
             let mut call = self.writer.next(key);
             let starts = self.writer.dice.below(START_EVERY) == 0;
-            self.make(&mut call, if starts { "job_start" } else { "job_exec" }).await;
+            self.send_until_acked(&mut call, if starts { "job_start" } else { "job_exec" }).await;
             calls.push(call);
         }
         calls
@@ -83,42 +83,44 @@ impl Roamer {
         self.stop.load(Ordering::Relaxed)
     }
 
-    async fn count(&mut self, key: String) -> Call {
-        let path = counter(self.writer.number);
+    async fn compare_and_set(&mut self, key: String) -> Call {
+        let path = counter_path(self.writer.number);
         let params = json!({"path": path, "value": &key, "expect_revision": self.revision});
-        let mut call = Call { key, job: "config_set", params, seen: Seen::Nothing };
-        self.make(&mut call, "job_exec").await;
-        while let (Seen::Id(id), false) = (&call.seen, self.stopped()) {
+        let mut call = Call { key, job: "config_set", params, response: CallResponse::Nothing };
+        self.send_until_acked(&mut call, "job_exec").await;
+        while let (CallResponse::Id(id), false) = (&call.response, self.stopped()) {
             // A draining node gave the id; the result is with the next master.
             match self.rpc.call("job_result", json!([id])).await {
                 Ok(result) => {
-                    if let Some(end) = End::of(&result) {
-                        call.seen = Seen::End(end);
+                    if let Some(end) = FinishedJob::from_result(&result) {
+                        call.response = CallResponse::End(end);
                     }
                 }
-                Err(error) if error.is_passing() => tokio::time::sleep(AGAIN).await,
-                Err(error) => call.seen = Seen::Refused(format!("job_result of {id}: {error}")),
+                Err(error) if error.is_transient() => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error) => {
+                    call.response = CallResponse::Refused(format!("job_result of {id}: {error}"))
+                }
             }
         }
-        if let Seen::End(End { revision: Some(revision), .. }) = &call.seen {
+        if let CallResponse::End(FinishedJob { revision: Some(revision), .. }) = &call.response {
             self.revision = *revision;
         }
         call
     }
 
     /// Sends a call until it is acknowledged or the writer is stopped.
-    async fn make(&mut self, call: &mut Call, method: &str) {
+    async fn send_until_acked(&mut self, call: &mut Call, method: &str) {
         while !self.stopped() {
             match self.rpc.call(method, call.arguments()).await {
                 Ok(answer) => {
-                    self.pulse.beat();
-                    call.seen = Seen::of(&answer);
+                    self.pulse.record_ack();
+                    call.response = CallResponse::from_answer(&answer);
                     return;
                 }
                 Err(CallError::Refused { code: 302, .. }) => {}
-                Err(error) if error.is_passing() => tokio::time::sleep(AGAIN).await,
+                Err(error) if error.is_transient() => tokio::time::sleep(RETRY_DELAY).await,
                 Err(refused) => {
-                    call.seen = Seen::Refused(refused.to_string());
+                    call.response = CallResponse::Refused(refused.to_string());
                     return;
                 }
             }
@@ -132,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_key_is_a_uuid_of_version_7() {
-        let mut dice = Dice::new(1);
+        let mut dice = SplitMixRng::new(1);
         for _ in 0..100 {
             let key = request_id(&mut dice);
             assert_eq!((key.len(), &key[14..15]), (36, "7"), "{key}");

@@ -1,11 +1,11 @@
 //! The nodes' commands: drives [`tiebeam_executor::agent`], the agent that the daemon runs, for
 //! each node over its own applied State; what it wants of the machine is in [`super::shims`].
 
-use super::injected_bugs::Planted;
+use super::injected_bugs::InjectedFaults;
 use super::invariants;
 use super::net::Frame;
-use super::pipeline::Asker;
-use super::process::{Halt, Process, Told};
+use super::pipeline::TicketOwner;
+use super::process::{Halt, Process, TicketResult};
 use super::shims::{self, Shims};
 use super::simulation::{Event, Simulation};
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::proposal::{Body, CommandEnded};
 pub(super) use tiebeam_executor::agent::CommandId;
-use tiebeam_executor::agent::{ActionResult, Agent, AgentAction, CommandTracker};
+use tiebeam_executor::agent::{ActionResult, AgentAction, CommandAgent, CommandTracker};
 use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState};
 use tiebeam_executor::journal::{FailedStart, JournalLine, StartDecision};
 use tiebeam_replica::Input;
@@ -23,7 +23,7 @@ const ANSWER_US: u64 = 100_000;
 
 /// What a machine has of commands: beside its process, and in it.
 #[derive(Default)]
-pub(super) struct Programs {
+pub(super) struct MachineCommands {
     /// What outlives the daemon.
     pub(super) shims: Shims,
     /// What is gone with it.
@@ -33,7 +33,7 @@ pub(super) struct Programs {
 /// The agent of a process.
 #[derive(Default)]
 struct Trackers {
-    agent: Option<Agent<Planted>>,
+    agent: Option<CommandAgent<InjectedFaults>>,
     tracked: BTreeMap<CommandId, TrackedCommand>,
     /// The journals were looked at since the start.
     opened: bool,
@@ -52,21 +52,21 @@ enum CaughtUp {
 }
 
 struct TrackedCommand {
-    tracker: CommandTracker<Planted>,
+    tracker: CommandTracker<InjectedFaults>,
     /// The attempt whose shim has not said anything yet.
     attempt: Option<String>,
     /// When it does not wait any more for what it does now.
     until_us: Option<u64>,
 }
 
-impl Programs {
+impl MachineCommands {
     /// The power was cut: no program runs any more.
     pub(super) fn power_cut(&mut self) {
         self.shims.power_cut();
     }
 
     /// The daemon is gone, the programs are not.
-    pub(super) fn daemon_gone(&mut self) {
+    pub(super) fn on_daemon_exit(&mut self) {
         self.trackers = Trackers::default();
     }
 }
@@ -74,7 +74,7 @@ impl Programs {
 impl Simulation {
     /// The agent's look at State, and at what it tends.
     pub(super) fn poll_commands(&mut self, at: usize) -> Result<(), Halt> {
-        let planted = self.planted();
+        let planted = self.injected_faults();
         self.open_journals(at)?;
         self.catch_up(at);
         let machine = &mut self.machines[at];
@@ -82,10 +82,10 @@ impl Simulation {
         let (applied_state, own) = (process.applied_state.clone(), process.identity.node);
         let trackers = &mut machine.programs.trackers;
         let caught_up = trackers.caught_up == CaughtUp::Yes;
-        let agent = trackers.agent.get_or_insert_with(|| Agent::new(own, planted));
-        for tracker in agent.untracked_commands(&applied_state, caught_up, process.role.term) {
+        let agent = trackers.agent.get_or_insert_with(|| CommandAgent::new(own, planted));
+        for tracker in agent.track_new_commands(&applied_state, caught_up, process.role.term) {
             let tracked = TrackedCommand { tracker, attempt: None, until_us: None };
-            trackers.tracked.insert(tracked.tracker.name().clone(), tracked);
+            trackers.tracked.insert(tracked.tracker.command_id().clone(), tracked);
         }
         let names: Vec<CommandId> = trackers.tracked.keys().cloned().collect();
         for name in names {
@@ -102,7 +102,7 @@ impl Simulation {
             return Ok(());
         }
         let voided = shims::void_orphans(&mut machine.disk);
-        process.disk_went("the command journal", voided)
+        process.exit_on_disk_error("the command journal", voided)
     }
 
     /// Asks what had been committed when the process started.
@@ -113,10 +113,10 @@ impl Simulation {
         match *caught_up {
             CaughtUp::No => {
                 *caught_up = CaughtUp::Asked;
-                self.ask(at, Asker::CatchUp, |process, ticket, _| {
+                self.issue_ticket(at, TicketOwner::CatchUp, |process, ticket, _| {
                     process.receive(Input::Read { ticket });
                 });
-                self.after_in_life(at, 0, Event::Settle);
+                self.schedule_local(at, 0, Event::Settle);
             }
             CaughtUp::At(index) if process.applied_state.applied >= index => {
                 *caught_up = CaughtUp::Yes
@@ -126,14 +126,18 @@ impl Simulation {
     }
 
     /// What had been committed is known, or is asked for again.
-    pub(super) fn caught_up_told(&mut self, at: usize, told: &Told) -> Result<(), Halt> {
+    pub(super) fn on_catch_up_result(
+        &mut self,
+        at: usize,
+        response: &TicketResult,
+    ) -> Result<(), Halt> {
         let caught_up = &mut self.machines[at].programs.trackers.caught_up;
-        let (next, delay) = match told {
-            Told::Readable(index) => (CaughtUp::At(*index), 1),
+        let (next, delay) = match response {
+            TicketResult::Readable(index) => (CaughtUp::At(*index), 1),
             _ => (CaughtUp::No, ANSWER_US),
         };
         *caught_up = next;
-        self.after_in_life(at, delay, Event::PollCommands);
+        self.schedule_local(at, delay, Event::PollCommands);
         Ok(())
     }
 
@@ -145,31 +149,31 @@ impl Simulation {
         applied_state: &Arc<State>,
     ) -> Result<(), Halt> {
         loop {
-            let clock_us = self.moment(at, applied_state).clock_us;
+            let clock_us = self.read_clocks(at, applied_state).clock_us;
             let trackers = &mut self.machines[at].programs.trackers;
             let Some(tracked) = trackers.tracked.get_mut(name) else { return Ok(()) };
-            if tracked.tracker.is_to_stop(applied_state, clock_us) {
+            if tracked.tracker.should_stop(applied_state, clock_us) {
                 tracked.tracker.stop();
                 tracked.until_us = None;
             }
-            let saw = match tracked.tracker.next(applied_state) {
+            let result = match tracked.tracker.next_action(applied_state) {
                 AgentAction::Leave => {
                     if let (Some(agent), Some(tracked)) =
                         (&mut trackers.agent, trackers.tracked.remove(name))
                     {
-                        agent.left(&tracked.tracker);
+                        agent.untrack(&tracked.tracker);
                     }
                     if applied_state.doubts.contains_key(&name.0) {
                         // The doubt came while the command was tended: it is to be looked at, too.
-                        self.after_in_life(at, 1, Event::PollCommands);
+                        self.schedule_local(at, 1, Event::PollCommands);
                     }
                     return Ok(());
                 }
-                AgentAction::Ask => Some(match self.command_state(at, name)? {
-                    Ok(state) => ActionResult::Where(state),
+                AgentAction::Query => Some(match self.command_state(at, name)? {
+                    Ok(state) => ActionResult::State(state),
                     Err(why) => ActionResult::Failed(why),
                 }),
-                AgentAction::Start => self.start(at, name)?,
+                AgentAction::Start => self.start_command(at, name)?,
                 AgentAction::Wait => self.wait_for_end(at, name, applied_state)?,
                 AgentAction::Fence(why) => Some(self.fence(at, name, why)?),
                 AgentAction::Stop => {
@@ -177,18 +181,20 @@ impl Simulation {
                     Some(ActionResult::Done)
                 }
                 AgentAction::Report(ended) => self.report_end(at, name, *ended, applied_state)?,
-                AgentAction::Rest(us) => self.waited(at, name, us).then_some(ActionResult::Done),
+                AgentAction::Sleep(us) => {
+                    self.has_waited(at, name, us).then_some(ActionResult::Done)
+                }
             };
-            let Some(saw) = saw else { return Ok(()) };
+            let Some(result) = result else { return Ok(()) };
             if let Some(tracked) = self.machines[at].programs.trackers.tracked.get_mut(name) {
                 tracked.until_us = None;
-                tracked.tracker.on_result(saw);
+                tracked.tracker.on_result(result);
             }
         }
     }
 
     /// Whether a command has waited so long; if not, it is looked at again then.
-    fn waited(&mut self, at: usize, name: &CommandId, us: u64) -> bool {
+    fn has_waited(&mut self, at: usize, name: &CommandId, us: u64) -> bool {
         let now_us = self.now_us;
         let tracked = self.machines[at].programs.trackers.tracked.get_mut(name);
         let Some(tracked) = tracked else { return false };
@@ -196,7 +202,7 @@ impl Simulation {
             Some(until_us) => now_us >= until_us,
             None => {
                 tracked.until_us = Some(now_us + us);
-                self.after_in_life(at, us, Event::PollCommands);
+                self.schedule_local(at, us, Event::PollCommands);
                 false
             }
         }
@@ -204,8 +210,8 @@ impl Simulation {
 
     /// Starts a command: its journal says so first, then its shim gets the order. `None` until the
     /// shim has said something.
-    fn start(&mut self, at: usize, name: &CommandId) -> Result<Option<ActionResult>, Halt> {
-        let planted = self.planted();
+    fn start_command(&mut self, at: usize, name: &CommandId) -> Result<Option<ActionResult>, Halt> {
+        let planted = self.injected_faults();
         let machine = &mut self.machines[at];
         let Some(tracked) = machine.programs.trackers.tracked.get_mut(name) else {
             return Ok(None);
@@ -214,65 +220,66 @@ impl Simulation {
             return Ok(Some(ActionResult::Sealed));
         };
         if let Some(attempt) = tracked.attempt.clone() {
-            return self.shim_said(at, name, &attempt);
+            return self.poll_start_result(at, name, &attempt);
         }
-        self.reached(at, "command.start.before")?;
+        self.crash_point(at, "command.start.before")?;
         let summary = shims::read(&self.machines[at].disk, name);
-        match summary.admit(&command.digest, &planted) {
+        match summary.decide_start(&command.digest, &planted) {
             StartDecision::Begin => {}
             StartDecision::OtherArguments => {
                 let why = "it was started with other arguments".to_owned();
-                return Ok(Some(ActionResult::Unrun(why)));
+                return Ok(Some(ActionResult::StartFailed(why)));
             }
             StartDecision::Known => {
                 return Ok(Some(match self.command_state(at, name)? {
-                    Ok(CommandState::Refused { why }) => ActionResult::Unrun(why),
+                    Ok(CommandState::Refused { why }) => ActionResult::StartFailed(why),
                     Ok(_) => ActionResult::Started,
-                    Err(why) => ActionResult::Unrun(why),
+                    Err(why) => ActionResult::StartFailed(why),
                 }));
             }
         }
-        let nonce = format!("attempt-{}", self.number());
+        let nonce = format!("attempt-{}", self.next_number());
         let (epoch, digest) = (command.epoch, command.digest.clone());
         let line = JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
-            return Ok(Some(ActionResult::Unrun(why)));
+            return Ok(Some(ActionResult::StartFailed(why)));
         }
-        self.reached(at, "command.start.journaled")?;
+        self.crash_point(at, "command.start.journaled")?;
         if let Some(tracked) = self.machines[at].programs.trackers.tracked.get_mut(name) {
             tracked.attempt = Some(nonce.clone());
         }
-        self.order_shim(at, name, nonce, command);
+        self.launch_shim(at, name, nonce, command);
         Ok(None)
     }
 
     /// What the shim of an attempt has said, by what the journal says since.
-    fn shim_said(
+    fn poll_start_result(
         &mut self,
         at: usize,
         name: &CommandId,
         nonce: &str,
     ) -> Result<Option<ActionResult>, Halt> {
         let machine = &mut self.machines[at];
-        if machine.programs.shims.is_silent(name) {
+        if machine.programs.shims.is_starting(name) {
             return Ok(None);
         }
         if let Some(tracked) = machine.programs.trackers.tracked.get_mut(name) {
             tracked.attempt = None;
         }
         let failed = || "the shim ended without a word".to_owned();
-        let saw = match shims::read(&machine.disk, name).on_failed_start(nonce) {
+        let result = match shims::read(&machine.disk, name).on_failed_start(nonce) {
             FailedStart::Begun => ActionResult::Started,
-            FailedStart::Refused(why) => ActionResult::Unrun(why.to_owned()),
-            FailedStart::Gone => ActionResult::Unrun(failed()),
+            FailedStart::Refused(why) => ActionResult::StartFailed(why.to_owned()),
+            FailedStart::AlreadyVoid => ActionResult::StartFailed(failed()),
             FailedStart::Void => {
                 let line = JournalLine::Void { nonce: nonce.to_owned(), why: failed() };
-                self.append(at, name, &line)?
-                    .map_or_else(ActionResult::Unrun, |()| ActionResult::Unrun(failed()))
+                self.append(at, name, &line)?.map_or_else(ActionResult::StartFailed, |()| {
+                    ActionResult::StartFailed(failed())
+                })
             }
         };
-        self.reached(at, "command.start.after")?;
-        Ok(Some(saw))
+        self.crash_point(at, "command.start.after")?;
+        Ok(Some(result))
     }
 
     /// How a command ended; `None` while it goes on.
@@ -298,16 +305,16 @@ impl Simulation {
             Err(why) => return Ok(Some(ActionResult::Failed(why))),
             Ok(CommandState::Starting | CommandState::Running) => {
                 // Its deadline is looked at even if nothing happens.
-                let clock_us = self.moment(at, applied_state).clock_us;
+                let clock_us = self.read_clocks(at, applied_state).clock_us;
                 let tracked = self.machines[at].programs.trackers.tracked.get_mut(name);
                 if let Some(tracked) = tracked
                     && tracked.until_us.is_none()
-                    && tracked.tracker.is_under_way()
+                    && tracked.tracker.is_in_progress()
                     && let Some(job) = applied_state.jobs.get(&name.0)
                 {
                     let left_us = job.deadline_us.saturating_sub(clock_us);
                     tracked.until_us = Some(self.now_us + left_us);
-                    self.after_in_life(at, left_us + left_us / 1_000 + 1, Event::PollCommands);
+                    self.schedule_local(at, left_us + left_us / 1_000 + 1, Event::PollCommands);
                 }
                 return Ok(None);
             }
@@ -324,7 +331,7 @@ impl Simulation {
         if !summary.may_refuse() {
             return Ok(ActionResult::Fenced(summary.refused.is_some()));
         }
-        self.reached(at, "command.fence.before")?;
+        self.crash_point(at, "command.fence.before")?;
         let line = JournalLine::Refused { epoch, why, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
             return Ok(ActionResult::Failed(why));
@@ -332,7 +339,7 @@ impl Simulation {
         let node = self.machines[at].identity.node;
         invariants::commands_are_fenced(&mut self.ledger, name, node)?;
         self.counts.fences += 1;
-        self.reached(at, "command.fence.after")?;
+        self.crash_point(at, "command.fence.after")?;
         Ok(ActionResult::Fenced(true))
     }
 
@@ -346,15 +353,15 @@ impl Simulation {
         applied_state: &State,
     ) -> Result<Option<ActionResult>, Halt> {
         if is_in_log(applied_state, name) {
-            return Ok(Some(ActionResult::Told(true)));
+            return Ok(Some(ActionResult::Reported(true)));
         }
         let tracked = self.machines[at].programs.trackers.tracked.get(name);
         let new = tracked.is_some_and(|tracked| tracked.until_us.is_none());
-        if self.waited(at, name, ANSWER_US) {
-            return Ok(Some(ActionResult::Told(false)));
+        if self.has_waited(at, name, ANSWER_US) {
+            return Ok(Some(ActionResult::Reported(false)));
         }
         if new {
-            self.reached(at, "command.report")?;
+            self.crash_point(at, "command.report")?;
             self.send_end(at, ended);
         }
         Ok(None)
@@ -363,11 +370,11 @@ impl Simulation {
     fn send_end(&mut self, at: usize, ended: CommandEnded) {
         let Some(process) = &self.machines[at].process else { return };
         if process.is_master() {
-            self.propose(at, Asker::Agent, Body::CommandEnded(Box::new(ended)));
-            self.after_in_life(at, 1, Event::Settle);
+            self.propose(at, TicketOwner::Agent, Body::CommandEnded(Box::new(ended)));
+            self.schedule_local(at, 1, Event::Settle);
             return;
         }
-        let master = process.leader().and_then(|node| self.place(node));
+        let master = process.leader().and_then(|node| self.machine_index(node));
         if let Some(to) = master.filter(|to| *to != at) {
             self.send(at, to, Frame::CommandEnded(Box::new(ended)));
         }

@@ -12,7 +12,7 @@ use tiebeam_replica::membership::{Change, decode_change};
 use tiebeam_replica::{Entry, EntryKind};
 
 /// What an entry was, and did.
-pub(super) struct Carried {
+pub(super) struct AppliedOutcome {
     pub(super) proposal: Option<Rc<Proposal>>,
     pub(super) answer: ApplyResult,
     pub(super) effects: Vec<Effect>,
@@ -21,7 +21,7 @@ pub(super) struct Carried {
 }
 
 /// Entries whose proposals are remembered: more than are replayed after a start.
-const READ_MAX: usize = 4_096;
+const CACHE_MAX: usize = 4_096;
 
 /// Entries by index, with what they propose.
 type Proposals = BTreeMap<u64, (Entry, Rc<Proposal>)>;
@@ -31,7 +31,7 @@ thread_local! {
     static READ: RefCell<Proposals> = const { RefCell::new(BTreeMap::new()) };
 }
 
-fn read(entry: &Entry) -> Result<Rc<Proposal>, String> {
+fn decode_cached(entry: &Entry) -> Result<Rc<Proposal>, String> {
     READ.with_borrow_mut(|known| {
         if let Some((_, proposal)) = known.get(&entry.index).filter(|(of, _)| of == entry) {
             return Ok(proposal.clone());
@@ -39,7 +39,7 @@ fn read(entry: &Entry) -> Result<Rc<Proposal>, String> {
         let proposal = Proposal::decode(&entry.payload).map_err(|error| error.to_string())?;
         let proposal = Rc::new(proposal);
         known.insert(entry.index, (entry.clone(), proposal.clone()));
-        if known.len() > READ_MAX {
+        if known.len() > CACHE_MAX {
             known.pop_first();
         }
         Ok(proposal)
@@ -47,7 +47,7 @@ fn read(entry: &Entry) -> Result<Rc<Proposal>, String> {
 }
 
 /// Applies an entry.
-pub(super) fn carry_out(state: &mut State, entry: &Entry) -> Result<Carried, String> {
+pub(super) fn apply_entry(state: &mut State, entry: &Entry) -> Result<AppliedOutcome, String> {
     match entry.kind {
         EntryKind::Conf => {
             let read = decode_change(&entry.payload).map_err(|error| error.to_string())?;
@@ -56,20 +56,20 @@ pub(super) fn carry_out(state: &mut State, entry: &Entry) -> Result<Carried, Str
             let role = match change {
                 Change::AddVoter(id) => (id, MemberRole::Voter),
                 Change::AddLearner(id) => (id, MemberRole::Learner),
-                Change::Remove(id) => (id, MemberRole::Gone),
+                Change::Remove(id) => (id, MemberRole::Removed),
             };
             let (answer, effects, accepted) =
-                state.apply_conf(entry.index, entry.term, role, proposal.as_deref());
-            Ok(Carried { proposal, answer, effects, change: Some((change, accepted)) })
+                state.apply_conf_change(entry.index, entry.term, role, proposal.as_deref());
+            Ok(AppliedOutcome { proposal, answer, effects, change: Some((change, accepted)) })
         }
         EntryKind::Normal => {
-            let read = read(entry)?;
+            let read = decode_cached(entry)?;
             let (answer, effects) = state.apply(entry.index, entry.term, Some(&read));
-            Ok(Carried { proposal: Some(read), answer, effects, change: None })
+            Ok(AppliedOutcome { proposal: Some(read), answer, effects, change: None })
         }
         EntryKind::Empty => {
             let (answer, effects) = state.apply(entry.index, entry.term, None);
-            Ok(Carried { proposal: None, answer, effects, change: None })
+            Ok(AppliedOutcome { proposal: None, answer, effects, change: None })
         }
     }
 }

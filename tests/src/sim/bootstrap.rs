@@ -10,7 +10,7 @@ use tiebeam_replica::snapshot::SnapshotMeta;
 
 /// Small segments, so that every life sees several.
 pub(super) fn log_settings() -> LogSettings {
-    LogSettings { segment_bytes: 48 << 10, first_segment_bytes: 16 << 10, mark_every: 1 }
+    LogSettings { segment_bytes: 48 << 10, first_segment_bytes: 16 << 10, syncs_per_watermark: 1 }
 }
 
 /// Makes the first files of a member: a snapshot of `state`, and a log behind it.
@@ -22,7 +22,7 @@ pub(super) fn init(
 ) -> Result<(), String> {
     let body = state_bytes::encode(state);
     let mark = LogPosition { index: state.applied, term: state.term };
-    let meta = SnapshotMeta { mark, membership };
+    let meta = SnapshotMeta { position: mark, membership };
     let rng = Box::new(SeededRng::new(seed));
     bootstrap(disk.clone(), log_settings(), rng, meta, &body).map_err(|error| format!("{error:?}"))
 }

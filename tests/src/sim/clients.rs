@@ -1,11 +1,11 @@
 //! The clients: each makes one call after the other, retries what may be retried, and remembers
 //! what it was told. What they saw of registers goes into the observer's notes.
 
-use super::export::Exported;
-use super::injected_bugs::Plant;
+use super::export::ExportedCall;
+use super::injected_bugs::InjectedBug;
 use super::invariants;
 use super::ledger::Acknowledged;
-use super::linearizability::{Act, Observed, Seen};
+use super::linearizability::{ObservedCall, RegisterOp, RegisterResult};
 use super::simulation::{Event, Simulation};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub(super) enum Reply {
 #[derive(Clone, Debug)]
 struct Operation {
     request: Arc<Request>,
-    register: Option<(&'static str, Act)>,
+    register: Option<(&'static str, RegisterOp)>,
     called: u64,
     called_us: u64,
     attempt: u64,
@@ -123,23 +123,23 @@ fn object(value: Value) -> Map<String, Value> {
 
 impl Simulation {
     /// A client makes its next call, if it has one left.
-    pub(super) fn client_calls(&mut self, client: usize) {
+    pub(super) fn start_next_call(&mut self, client: usize) {
         let one = &mut self.clients[client];
         if one.operation.is_some() {
             return;
         }
         let (request, register) = if let Some(path) = one.last_reads.pop() {
-            read_of(path, true)
+            read_request(path, true)
         } else if one.left > 0 {
             one.left -= 1;
-            self.draw()
+            self.draw_call()
         } else {
             return;
         };
         let operation = Operation {
             request: Arc::new(request),
             register,
-            called: self.number(),
+            called: self.next_number(),
             called_us: self.now_us,
             attempt: 0,
             attempts: 0,
@@ -147,7 +147,7 @@ impl Simulation {
             unknown: false,
         };
         if let Some((path, _)) = &operation.register {
-            self.ledger.registers.entry(path).or_default().begins();
+            self.ledger.registers.entry(path).or_default().begin_call();
         }
         self.clients[client].operation = Some(operation);
         self.send_call(client);
@@ -155,12 +155,12 @@ impl Simulation {
 
     /// Sends the client's call, for the first time or again.
     fn send_call(&mut self, client: usize) {
-        let attempt = self.number();
+        let attempt = self.next_number();
         let Some(operation) = &mut self.clients[client].operation else { return };
         operation.attempt = attempt;
         operation.attempts += 1;
         let request = operation.request.clone();
-        let at = self.target(client, &request);
+        let at = self.pick_target(client, &request);
         if let Some(operation) = &mut self.clients[client].operation {
             operation.sent = (at, self.now_us);
         }
@@ -169,13 +169,13 @@ impl Simulation {
             format!("client {client} calls n{node} {} {:?}", request.job, request.params)
         });
         let delay = 50 + self.rng.below(400);
-        self.after(delay, Event::Arrive { at, client, attempt, request });
+        self.schedule(delay, Event::Arrive { at, client, attempt, request });
         let patience_us = self.settings.pace.patience_us;
-        self.after(patience_us, Event::Impatient { client, attempt });
+        self.schedule(patience_us, Event::Impatient { client, attempt });
     }
 
     /// Whom the client calls: the master as it knows it; a volatile read now and then anybody.
-    fn target(&mut self, client: usize, request: &Request) -> usize {
+    fn pick_target(&mut self, client: usize, request: &Request) -> usize {
         let nodes = self.machines.len() as u64;
         if nodes > 1 && request.volatile && self.rng.one_in(3) {
             return self.rng.below(nodes) as usize;
@@ -184,8 +184,8 @@ impl Simulation {
     }
 
     /// Whom the client calls next: whom it was sent to, else anybody.
-    fn follow(&mut self, client: usize, to: Option<u32>) {
-        let named = to.and_then(|node| self.place(node));
+    fn follow_redirect(&mut self, client: usize, to: Option<u32>) {
+        let named = to.and_then(|node| self.machine_index(node));
         let nodes = self.machines.len() as u64;
         let target = match named {
             Some(at) if !self.rng.one_in(8) => at,
@@ -203,17 +203,17 @@ impl Simulation {
             self.broken.get_or_insert(violation);
         }
         if self.settings.scripted {
-            return self.note_scripted(client, &reply);
+            return self.record_scripted_reply(client, &reply);
         }
         let Some(mut operation) = self.clients[client].operation.take() else { return };
         if operation.attempt != attempt {
             self.clients[client].operation = Some(operation);
             return;
         }
-        self.trace(|| format!("client {client} is told {}", shortly(&reply)));
+        self.trace(|| format!("client {client} is told {}", summarize_reply(&reply)));
         let (at, sent_us) = operation.sent;
         let removed_us = self.machines[at].removed_us.filter(|_| matches!(reply, Reply::Read(_)));
-        if let Err(violation) = invariants::who_was_removed_does_not_answer(sent_us, removed_us) {
+        if let Err(violation) = invariants::removed_node_is_silent(sent_us, removed_us) {
             self.broken.get_or_insert(violation);
         }
         if let Reply::Done(record) = &reply
@@ -222,35 +222,35 @@ impl Simulation {
         {
             self.broken.get_or_insert(violation);
         }
-        let again = self.tries_again(client, &mut operation, &reply);
+        let again = self.prepare_retry(client, &mut operation, &reply);
         if again && operation.attempts < self.settings.pace.attempts_max {
             self.clients[client].operation = Some(operation);
             let pause_us = self.settings.pace.again_us;
             let delay = pause_us / 10 + self.rng.below(pause_us);
-            return self.after(delay, Event::Again { client, attempt });
+            return self.schedule(delay, Event::Again { client, attempt });
         }
-        self.note(client, operation, &reply);
+        self.record_outcome(client, operation, &reply);
         // Half of the time a client goes on at once: so calls meet.
         let hurries = self.rng.one_in(2);
         let most_us = self.settings.pace.think_us;
         let pause = self.rng.below(if hurries { most_us.min(2_000) } else { most_us });
-        self.after(pause, Event::Client(client));
+        self.schedule(pause, Event::Client(client));
     }
 
     /// Whether the client may send its call again, and does.
-    fn tries_again(&mut self, client: usize, operation: &mut Operation, reply: &Reply) -> bool {
+    fn prepare_retry(&mut self, client: usize, operation: &mut Operation, reply: &Reply) -> bool {
         match reply {
             Reply::Lost | Reply::Unknown => {
                 operation.unknown = true;
-                self.follow(client, None);
+                self.follow_redirect(client, None);
                 operation.request.request_id.is_some() || operation.request.volatile
             }
             Reply::Redirect(to) => {
-                self.follow(client, *to);
+                self.follow_redirect(client, *to);
                 true
             }
             Reply::Down => {
-                self.follow(client, None);
+                self.follow_redirect(client, None);
                 true
             }
             Reply::Error(error) => {
@@ -261,7 +261,7 @@ impl Simulation {
     }
 
     /// Sends an attempt again, unless it was given up.
-    pub(super) fn client_again(&mut self, client: usize, attempt: u64) {
+    pub(super) fn retry_call(&mut self, client: usize, attempt: u64) {
         let operation = self.clients[client].operation.as_ref();
         if operation.is_some_and(|operation| operation.attempt == attempt) {
             self.send_call(client);
@@ -269,45 +269,47 @@ impl Simulation {
     }
 
     /// A script's call is answered: the first answer counts.
-    fn note_scripted(&mut self, client: usize, reply: &Reply) {
+    fn record_scripted_reply(&mut self, client: usize, reply: &Reply) {
         if let Reply::Done(record) = reply {
             self.acknowledge(record);
         }
-        self.clients[client].told.get_or_insert_with(|| shortly(reply));
+        self.clients[client].told.get_or_insert_with(|| summarize_reply(reply));
     }
 
     /// Sends a call for a script, whose answer will be in the last client's `told`.
-    pub(super) fn script_calls(&mut self, at: usize, request: Request) -> usize {
+    pub(super) fn send_scripted_call(&mut self, at: usize, request: Request) -> usize {
         let client = self.clients.len();
         self.clients.push(Client::default());
-        let attempt = self.number();
+        let attempt = self.next_number();
         let request = Arc::new(request);
-        self.after(100, Event::Arrive { at, client, attempt, request });
+        self.schedule(100, Event::Arrive { at, client, attempt, request });
         client
     }
 
     /// Notes what came of a call.
-    fn note(&mut self, client: usize, operation: Operation, reply: &Reply) {
+    fn record_outcome(&mut self, client: usize, operation: Operation, reply: &Reply) {
         if let Reply::Done(record) = reply {
             self.acknowledge(record);
         }
         let Some((path, act)) = operation.register else { return };
-        let seen = match reply {
-            Reply::Done(record) => seen(record, &act),
-            Reply::Read(found) => Some(Seen::Value(found.as_ref().and_then(|v| v["n"].as_u64()))),
-            Reply::Lost | Reply::Unknown => Some(Seen::Unknown),
+        let result = match reply {
+            Reply::Done(record) => register_result(record, &act),
+            Reply::Read(found) => {
+                Some(RegisterResult::Value(found.as_ref().and_then(|v| v["n"].as_u64())))
+            }
+            Reply::Lost | Reply::Unknown => Some(RegisterResult::Unknown),
             Reply::Error(_) | Reply::Redirect(_) | Reply::Down => {
-                operation.unknown.then_some(Seen::Unknown)
+                operation.unknown.then_some(RegisterResult::Unknown)
             }
         };
-        let (called, returned) = (operation.called, self.number());
-        let observed = seen.map(|seen| Observed { client, called, returned, act, seen });
-        if let Some(Observed { act, seen, .. }) = &observed {
-            if let Seen::Done(Some(revision)) = seen {
+        let (called, returned) = (operation.called, self.next_number());
+        let observed = result.map(|seen| ObservedCall { client, called, returned, act, seen });
+        if let Some(ObservedCall { act, seen, .. }) = &observed {
+            if let RegisterResult::Done(Some(revision)) = seen {
                 self.revisions.insert(path, *revision);
             }
             let times_ns = (1_000 * operation.called_us, 1_000 * self.now_us);
-            self.ledger.calls.push(Exported::of((client, path), times_ns, act, seen));
+            self.ledger.calls.push(ExportedCall::new((client, path), times_ns, act, seen));
         }
         let held = invariants::registers_are_linearizable(&mut self.ledger, path, observed);
         if let Err(violation) = held {
@@ -328,8 +330,8 @@ impl Simulation {
     }
 
     /// Draws a call.
-    fn draw(&mut self) -> (Request, Option<(&'static str, Act)>) {
-        let number = self.number();
+    fn draw_call(&mut self) -> (Request, Option<(&'static str, RegisterOp)>) {
+        let number = self.next_number();
         let registers = self.settings.registers();
         // One register is wanted by all.
         let hot = self.rng.one_in(3);
@@ -337,9 +339,9 @@ impl Simulation {
         let kinds = if self.machines.len() > 1 { 22 } else { 20 };
         let (mut request, register) = match self.rng.below(kinds) {
             0..=6 => self.draw_set(path, number),
-            7 => (call("config_delete", json!({"path": path})), Some((path, Act::Delete))),
-            8..=11 => read_of(path, true),
-            12 => read_of(path, false),
+            7 => (call("config_delete", json!({"path": path})), Some((path, RegisterOp::Delete))),
+            8..=11 => read_request(path, true),
+            12 => read_request(path, false),
             13 => (Request { volatile: true, ..call("node_list", json!({})) }, None),
             14 | 15 => (self.draw_user(number), None),
             16 => {
@@ -371,7 +373,7 @@ impl Simulation {
 
     /// Users count their calls, each for themselves: so they have the same ids all the time.
     fn next_request_id(&mut self, user: &str) -> String {
-        if self.settings.plant == Some(Plant::ReuseRequestId) {
+        if self.settings.plant == Some(InjectedBug::ReuseRequestId) {
             return format!("request-{}", self.rng.below(30));
         }
         let used = self.request_ids.entry(user.to_owned()).or_default();
@@ -383,7 +385,7 @@ impl Simulation {
         &mut self,
         path: &'static str,
         number: u64,
-    ) -> (Request, Option<(&'static str, Act)>) {
+    ) -> (Request, Option<(&'static str, RegisterOp)>) {
         let pad = "x".repeat(self.rng.below(120) as usize);
         let mut params = json!({"path": path, "value": {"n": number, "pad": pad}});
         let expect = if self.rng.one_in(2) {
@@ -394,7 +396,7 @@ impl Simulation {
         if let Some(revision) = expect {
             params["expect_revision"] = json!(revision);
         }
-        (call("config_set", params), Some((path, Act::Set { value: number, expect })))
+        (call("config_set", params), Some((path, RegisterOp::Set { value: number, expect })))
     }
 
     fn draw_user(&mut self, number: u64) -> Request {
@@ -454,33 +456,36 @@ pub(super) fn call(job: &'static str, params: Value) -> Request {
     }
 }
 
-fn read_of(path: &'static str, volatile: bool) -> (Request, Option<(&'static str, Act)>) {
+fn read_request(
+    path: &'static str,
+    volatile: bool,
+) -> (Request, Option<(&'static str, RegisterOp)>) {
     let request = Request { volatile, ..call("config_get", json!({"path": path})) };
-    (request, Some((path, Act::Read)))
+    (request, Some((path, RegisterOp::Read)))
 }
 
 /// What a record tells of a register; nothing if the job did not take effect.
-fn seen(record: &JobRecord, act: &Act) -> Option<Seen> {
+fn register_result(record: &JobRecord, act: &RegisterOp) -> Option<RegisterResult> {
     let output = &record.result.result_output;
     let text = record.result.result_desc.as_deref().unwrap_or_default();
     match (record.outcome?, act) {
-        (Outcome::Ok, Act::Read) => {
-            Some(Seen::Value(output.as_ref().and_then(|value| value["n"].as_u64())))
+        (Outcome::Ok, RegisterOp::Read) => {
+            Some(RegisterResult::Value(output.as_ref().and_then(|value| value["n"].as_u64())))
         }
-        (Outcome::Failed, Act::Read) if text.starts_with("there is nothing") => {
-            Some(Seen::Value(None))
+        (Outcome::Failed, RegisterOp::Read) if text.starts_with("there is nothing") => {
+            Some(RegisterResult::Value(None))
         }
-        (Outcome::Ok, _) => Some(Seen::Done(record.result.result_revision)),
-        (Outcome::Conflict, Act::Set { expect: Some(_), .. })
+        (Outcome::Ok, _) => Some(RegisterResult::Done(record.result.result_revision)),
+        (Outcome::Conflict, RegisterOp::Set { expect: Some(_), .. })
             if text.starts_with("the last change") =>
         {
-            Some(Seen::Conflict)
+            Some(RegisterResult::Conflict)
         }
         _ => None,
     }
 }
 
-fn shortly(reply: &Reply) -> String {
+fn summarize_reply(reply: &Reply) -> String {
     match reply {
         Reply::Done(record) => format!(
             "{} {} revision {:?} {}",

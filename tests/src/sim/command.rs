@@ -1,6 +1,6 @@
 //! The command `sim`: one seed with every message, or many on threads with counts and a rate.
 
-use super::{Counts, Pace, Plant, Settings, Summary, run};
+use super::{Counts, InjectedBug, Pace, Settings, Summary, run};
 use clap::Args;
 use std::fmt;
 use std::fs;
@@ -57,7 +57,7 @@ pub struct Command {
 
 /// What many runs came to together.
 #[derive(Default)]
-struct Sums {
+struct RunTotals {
     ran: u64,
     failed: u64,
     events: u64,
@@ -69,7 +69,7 @@ struct Sums {
     counts: Counts,
 }
 
-impl Sums {
+impl RunTotals {
     fn add(&mut self, summary: &Summary) {
         self.events += summary.events;
         self.seconds += summary.seconds;
@@ -83,7 +83,7 @@ impl Sums {
     }
 }
 
-impl fmt::Display for Sums {
+impl fmt::Display for RunTotals {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (arrived, lost, doubled) = self.frames;
         writeln!(out, "{}", self.counts)?;
@@ -100,13 +100,13 @@ impl Command {
     fn settings(&self, seed: u64, trace: bool) -> Result<Settings, String> {
         let plant = match &self.plant {
             None => None,
-            Some(name) => Some(Plant::find(name).ok_or_else(|| {
-                let names: Vec<&str> = Plant::ALL.iter().map(|plant| plant.name()).collect();
+            Some(name) => Some(InjectedBug::find(name).ok_or_else(|| {
+                let names: Vec<&str> = InjectedBug::ALL.iter().map(|plant| plant.name()).collect();
                 format!("there is no fault {name:?}; there are {}", names.join(", "))
             })?),
         };
         if self.alone {
-            return Ok(Settings { plant, trace, ..Settings::alone(seed) });
+            return Ok(Settings { plant, trace, ..Settings::single_node(seed) });
         }
         let standard = Settings::standard(seed);
         let mut pace = Pace { load_us: self.seconds * 1_000_000, ..standard.pace.clone() };
@@ -122,7 +122,7 @@ impl Command {
     pub fn execute(&self) -> ExitCode {
         let ran = match self.seed {
             Some(seed) => self.replay(seed),
-            None => self.many(),
+            None => self.run_seeds(),
         };
         match ran {
             Ok(true) => ExitCode::SUCCESS,
@@ -153,22 +153,22 @@ impl Command {
         Ok(run.result.is_ok())
     }
 
-    fn many(&self) -> Result<bool, String> {
+    fn run_seeds(&self) -> Result<bool, String> {
         // A bad name is told once, before the threads begin.
         self.settings(self.from, false)?;
         let begin = Instant::now();
         let latest = self.within.map(|seconds| begin + Duration::from_secs(seconds));
-        let sums = Mutex::new(Sums::default());
+        let sums = Mutex::new(RunTotals::default());
         let next = AtomicU64::new(self.from);
         let end = self.from.saturating_add(self.seeds);
-        let kept: Result<(), String> = std::thread::scope(|scope| {
-            let work = || self.work(&next, end, latest, &sums);
+        let result: Result<(), String> = std::thread::scope(|scope| {
+            let work = || self.run_worker(&next, end, latest, &sums);
             let threads: Vec<_> = (0..self.threads.max(1)).map(|_| scope.spawn(work)).collect();
             threads.into_iter().try_for_each(|thread| {
                 thread.join().unwrap_or_else(|_| Err("a thread of the simulation ended".to_owned()))
             })
         });
-        kept?;
+        result?;
         let sums = sums.into_inner().unwrap_or_else(PoisonError::into_inner);
         let seconds = begin.elapsed().as_secs_f64();
         let (ran, failed) = (sums.ran, sums.failed);
@@ -179,12 +179,12 @@ impl Command {
     }
 
     /// Runs seeds until there are no more, or it is late.
-    fn work(
+    fn run_worker(
         &self,
         next: &AtomicU64,
         end: u64,
         latest: Option<Instant>,
-        sums: &Mutex<Sums>,
+        sums: &Mutex<RunTotals>,
     ) -> Result<(), String> {
         while latest.is_none_or(|latest| Instant::now() < latest) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -200,7 +200,7 @@ impl Command {
                     sums.failed += 1;
                     println!("seed {seed}: {violation}");
                     if self.plant.is_none() {
-                        self.keep(seed, &violation.to_string())
+                        self.save_failure(seed, &violation.to_string())
                             .map_err(|error| format!("cannot keep seed {seed}: {error}"))?;
                     }
                 }
@@ -210,7 +210,7 @@ impl Command {
     }
 
     /// The arguments that replay one seed of these runs: whatever [`Command::settings`] looks at.
-    fn shown(&self, seed: u64) -> String {
+    fn replay_arguments(&self, seed: u64) -> String {
         let mut shown = format!("sim --seed {seed}");
         let mut add = |given: bool, argument: String| {
             if given {
@@ -230,10 +230,11 @@ impl Command {
     }
 
     /// Keeps a seed that failed, with the command that shows it.
-    fn keep(&self, seed: u64, violation: &str) -> io::Result<()> {
+    fn save_failure(&self, seed: u64, violation: &str) -> io::Result<()> {
         let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("sim/found");
         fs::create_dir_all(&folder)?;
-        let command = format!("cargo run -p tiebeam-tests --release -- {}", self.shown(seed));
+        let command =
+            format!("cargo run -p tiebeam-tests --release -- {}", self.replay_arguments(seed));
         let text = format!("{command}\n\n{violation}\n");
         fs::write(folder.join(format!("seed-{seed}.txt")), text)
     }
@@ -255,15 +256,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_replays_exactly_that_run() {
-        assert_eq!(read("sim --seeds 9 --threads 3").shown(7), "sim --seed 7");
+    fn saved_arguments_replay_the_same_run() {
+        assert_eq!(read("sim --seeds 9 --threads 3").replay_arguments(7), "sim --seed 7");
         for options in [
             "--alone",
             "--seconds 90 --sparse 30 --nodes 5 --busy-swaps",
             "--plant early-answer --busy-swaps",
         ] {
             let many = read(&format!("sim --seeds 9 {options}"));
-            let one = read(&many.shown(7));
+            let one = read(&many.replay_arguments(7));
             assert_eq!(one.seed, Some(7));
             assert_eq!(
                 format!("{:?}", Command { seed: None, seeds: 9, ..one }),

@@ -9,32 +9,32 @@ use tiebeam_core::commit_wait::MemberProgress;
 use tiebeam_executor::commit_wait::{self, CommitWait, MemberView};
 
 /// Entries that a member may be behind and count as caught up.
-const NEAR: u64 = 64;
+const MAX_LAG: u64 = 64;
 
 /// Reports of the members to this node in its term.
 #[derive(Default)]
-pub(super) struct Reports {
+pub(super) struct ProgressReports {
     term: u64,
     applied: BTreeMap<usize, u64>,
     heard_us: BTreeMap<usize, u64>,
 }
 
-impl Reports {
+impl ProgressReports {
     /// The node is in this term now.
     pub(super) fn new_term(&mut self, term: u64) {
         if self.term != term {
             let heard_us = std::mem::take(&mut self.heard_us);
-            *self = Reports { term, heard_us, ..Reports::default() };
+            *self = ProgressReports { term, heard_us, ..ProgressReports::default() };
         }
     }
 
     /// Something came from this machine.
-    pub(super) fn heard(&mut self, from: usize, now_us: u64) {
+    pub(super) fn record_contact(&mut self, from: usize, now_us: u64) {
         self.heard_us.insert(from, now_us);
     }
 
     /// A member said how far it is; true if that is news.
-    pub(super) fn reported(&mut self, from: usize, report: Report) -> bool {
+    pub(super) fn record_progress(&mut self, from: usize, report: Report) -> bool {
         if report.term != self.term {
             return false;
         }
@@ -46,7 +46,7 @@ impl Reports {
 
     /// Members that have reported nearly everything that `board` has, by node id.
     pub(super) fn caught_up(&self, applied_state: &State) -> BTreeSet<u32> {
-        let near = applied_state.applied.saturating_sub(NEAR);
+        let near = applied_state.applied.saturating_sub(MAX_LAG);
         let near = self.applied.iter().filter(|(_, applied)| **applied >= near);
         near.map(|(at, _)| FIRST_NODE + *at as u32).collect()
     }
@@ -71,12 +71,12 @@ impl Simulation {
     }
 
     /// Whether a call's wait for its change is over: then, whether this node may answer it.
-    pub(super) fn committed(&self, at: usize, wait: &CommitWait) -> Option<bool> {
+    pub(super) fn poll_commit_wait(&self, at: usize, wait: &CommitWait) -> Option<bool> {
         let process = self.machines[at].process.as_ref()?;
         let (applied_state, own, heard) =
             (&process.applied_state, process.identity.node, self.member_view(at));
         let reached = commit_wait::applied_by_all(applied_state, own, &heard);
         let over = wait.is_over(reached, self.clock_us(at));
-        over.then(|| wait.answer(applied_state, own, process.leadership(), &heard).is_some())
+        over.then(|| wait.status(applied_state, own, process.leadership(), &heard).is_some())
     }
 }

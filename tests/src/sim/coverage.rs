@@ -6,7 +6,7 @@ use tiebeam_replica::env::CRASH_POINTS;
 
 /// How often a node comes to a crash point.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Comes {
+enum HitFrequency {
     Often,
     /// It is drawn more often, to make up for it.
     Seldom,
@@ -14,48 +14,48 @@ enum Comes {
 
 /// Crash points of the shell around the replica: where messages, installs, commands, the history
 /// and the scheduler can be stopped. Those of log and snapshots are the replica's own.
-const SHELL_POINTS: [(&str, Comes); 32] = [
-    ("elected", Comes::Seldom),
-    ("send.before", Comes::Often),
-    ("send.after", Comes::Often),
-    ("receive.before", Comes::Often),
-    ("receive.after", Comes::Often),
-    ("propose.before", Comes::Often),
-    ("conduct.before", Comes::Often),
-    ("run.before", Comes::Often),
-    ("offer.received", Comes::Seldom),
-    ("chunk.given", Comes::Seldom),
-    ("chunk.received", Comes::Seldom),
-    ("fetch.complete", Comes::Seldom),
-    ("install.before", Comes::Seldom),
-    ("install.history.after", Comes::Seldom),
-    ("install.snapshot.after", Comes::Seldom),
-    ("install.apply.before", Comes::Seldom),
-    ("range.given", Comes::Seldom),
-    ("range.received", Comes::Seldom),
-    ("range.filled", Comes::Seldom),
-    ("history.write.before", Comes::Often),
-    ("history.write.after", Comes::Often),
-    ("history.sync.after", Comes::Often),
-    ("history.fill.written", Comes::Seldom),
-    ("snapshot.begin", Comes::Often),
-    ("snapshot.history.after", Comes::Often),
-    ("compact.before", Comes::Often),
-    ("command.start.before", Comes::Often),
-    ("command.start.journaled", Comes::Seldom),
-    ("command.start.after", Comes::Seldom),
-    ("command.fence.before", Comes::Seldom),
-    ("command.fence.after", Comes::Seldom),
-    ("command.report", Comes::Often),
+const SHELL_POINTS: [(&str, HitFrequency); 32] = [
+    ("elected", HitFrequency::Seldom),
+    ("send.before", HitFrequency::Often),
+    ("send.after", HitFrequency::Often),
+    ("receive.before", HitFrequency::Often),
+    ("receive.after", HitFrequency::Often),
+    ("propose.before", HitFrequency::Often),
+    ("conduct.before", HitFrequency::Often),
+    ("run.before", HitFrequency::Often),
+    ("offer.received", HitFrequency::Seldom),
+    ("chunk.given", HitFrequency::Seldom),
+    ("chunk.received", HitFrequency::Seldom),
+    ("fetch.complete", HitFrequency::Seldom),
+    ("install.before", HitFrequency::Seldom),
+    ("install.history.after", HitFrequency::Seldom),
+    ("install.snapshot.after", HitFrequency::Seldom),
+    ("install.apply.before", HitFrequency::Seldom),
+    ("range.given", HitFrequency::Seldom),
+    ("range.received", HitFrequency::Seldom),
+    ("range.filled", HitFrequency::Seldom),
+    ("history.write.before", HitFrequency::Often),
+    ("history.write.after", HitFrequency::Often),
+    ("history.sync.after", HitFrequency::Often),
+    ("history.fill.written", HitFrequency::Seldom),
+    ("snapshot.begin", HitFrequency::Often),
+    ("snapshot.history.after", HitFrequency::Often),
+    ("compact.before", HitFrequency::Often),
+    ("command.start.before", HitFrequency::Often),
+    ("command.start.journaled", HitFrequency::Seldom),
+    ("command.start.after", HitFrequency::Seldom),
+    ("command.fence.before", HitFrequency::Seldom),
+    ("command.fence.after", HitFrequency::Seldom),
+    ("command.report", HitFrequency::Often),
 ];
 
 /// Crash points that a node without others can pass, and does often.
-pub(super) fn points_alone() -> impl Iterator<Item = &'static str> {
-    points().filter(|point| CRASH_POINTS.contains(point) || point.starts_with("history.w"))
+pub(super) fn single_node_points() -> impl Iterator<Item = &'static str> {
+    crash_points().filter(|point| CRASH_POINTS.contains(point) || point.starts_with("history.w"))
 }
 
 /// All crash points.
-pub(super) fn points() -> impl Iterator<Item = &'static str> {
+pub(super) fn crash_points() -> impl Iterator<Item = &'static str> {
     let shell = SHELL_POINTS.into_iter().map(|(point, _)| point);
     // The drive's own; this shell answers otherwise.
     CRASH_POINTS.into_iter().filter(|point| *point != "reply.after").chain(shell)
@@ -63,7 +63,7 @@ pub(super) fn points() -> impl Iterator<Item = &'static str> {
 
 /// Crash points that are seldom passed.
 pub(super) fn rare_points() -> impl Iterator<Item = &'static str> {
-    let seldom = SHELL_POINTS.into_iter().filter(|(_, comes)| *comes == Comes::Seldom);
+    let seldom = SHELL_POINTS.into_iter().filter(|(_, comes)| *comes == HitFrequency::Seldom);
     seldom.map(|(point, _)| point)
 }
 
@@ -101,17 +101,17 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub(super) fn stopped_at(&mut self, point: &str) {
+    pub(super) fn count_crash(&mut self, point: &str) {
         *self.stops.entry(point.to_owned()).or_default() += 1;
     }
 
-    pub(super) fn fault(&mut self, name: &'static str) {
+    pub(super) fn count_fault(&mut self, name: &'static str) {
         *self.faults.entry(name).or_default() += 1;
     }
 
     /// Notes what was said of a wish to cancel.
-    pub(super) fn told(&mut self, told: &'static str) {
-        *self.cancels.entry(told).or_default() += 1;
+    pub(super) fn count_cancel(&mut self, result: &'static str) {
+        *self.cancels.entry(result).or_default() += 1;
     }
 
     /// Adds those of another run.
@@ -122,8 +122,8 @@ impl Counts {
         for (fault, count) in &other.faults {
             *self.faults.entry(fault).or_default() += count;
         }
-        for (told, count) in &other.cancels {
-            *self.cancels.entry(told).or_default() += count;
+        for (result, count) in &other.cancels {
+            *self.cancels.entry(result).or_default() += count;
         }
         self.swaps += other.swaps;
         self.removed += other.removed;
@@ -140,8 +140,8 @@ impl Counts {
     }
 
     /// Crash points at which no node was stopped.
-    pub fn missed(&self) -> Vec<&'static str> {
-        points().filter(|point| !self.stops.contains_key(*point)).collect()
+    pub fn missed_points(&self) -> Vec<&'static str> {
+        crash_points().filter(|point| !self.stops.contains_key(*point)).collect()
     }
 }
 
@@ -174,10 +174,15 @@ impl fmt::Display for Counts {
             writeln!(out, "  {fault:<32} {count}")?;
         }
         writeln!(out, "stops by crash point:")?;
-        for point in points() {
+        for point in crash_points() {
             writeln!(out, "  {point:<32} {}", self.stops.get(point).unwrap_or(&0))?;
         }
-        let missed = self.missed();
-        write!(out, "{} of {} crash points hit", points().count() - missed.len(), points().count())
+        let missed = self.missed_points();
+        write!(
+            out,
+            "{} of {} crash points hit",
+            crash_points().count() - missed.len(),
+            crash_points().count()
+        )
     }
 }

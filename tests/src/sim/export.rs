@@ -4,13 +4,13 @@
 //! the client never learned what became of the call: it may have taken effect at any time after
 //! `call_ns`, once, or never.
 
-use super::linearizability::{Act, Seen};
+use super::linearizability::{RegisterOp, RegisterResult};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 /// A call of a client on one register.
 #[derive(Clone, Debug, Serialize)]
-pub struct Exported {
+pub struct ExportedCall {
     /// The client.
     pub client: usize,
     /// When it called, in nanoseconds of the simulation.
@@ -29,28 +29,28 @@ pub struct Exported {
     pub told: Value,
 }
 
-impl Exported {
+impl ExportedCall {
     /// A call as the client saw it.
-    pub(super) fn of(
+    pub(super) fn new(
         (client, path): (usize, &'static str),
         (call_ns, return_ns): (u64, u64),
-        act: &Act,
-        seen: &Seen,
-    ) -> Exported {
+        act: &RegisterOp,
+        result: &RegisterResult,
+    ) -> ExportedCall {
         let (op, given) = match act {
-            Act::Read => ("read", Value::Null),
-            Act::Delete => ("delete", Value::Null),
-            Act::Set { value, expect } => {
+            RegisterOp::Read => ("read", Value::Null),
+            RegisterOp::Delete => ("delete", Value::Null),
+            RegisterOp::Set { value, expect } => {
                 ("set", json!({"value": value, "expect_revision": expect}))
             }
         };
-        let told = match seen {
-            Seen::Done(revision) => json!({"revision": revision}),
-            Seen::Value(value) => json!({"value": value}),
-            Seen::Conflict => json!({"conflict": true}),
-            Seen::Unknown => Value::Null,
+        let told = match result {
+            RegisterResult::Done(revision) => json!({"revision": revision}),
+            RegisterResult::Value(value) => json!({"value": value}),
+            RegisterResult::Conflict => json!({"conflict": true}),
+            RegisterResult::Unknown => Value::Null,
         };
-        let return_ns = (*seen != Seen::Unknown).then_some(return_ns);
-        Exported { client, call_ns, return_ns, op, path, given, told }
+        let return_ns = (*result != RegisterResult::Unknown).then_some(return_ns);
+        ExportedCall { client, call_ns, return_ns, op, path, given, told }
     }
 }

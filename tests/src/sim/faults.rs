@@ -3,7 +3,7 @@
 
 use super::coverage;
 use super::invariants;
-use super::pipeline::Asker;
+use super::pipeline::TicketOwner;
 use super::process::{Halt, Process};
 use super::simulation::{Event, Simulation};
 use tiebeam_core::State;
@@ -26,63 +26,63 @@ const CANCELLED_AT: [&str; 6] = [
     "cancel after the end",
 ];
 /// Time between two looks for a job to cancel, in microseconds, and looks at most.
-const CANCEL_LOOK_US: u64 = 2_000;
-const CANCEL_LOOKS: u32 = 200;
+const CANCEL_POLL_US: u64 = 2_000;
+const CANCEL_POLLS: u32 = 200;
 
 impl Simulation {
     /// Draws a fault and lets it happen; the next one comes later.
-    pub(super) fn fault(&mut self) -> Result<(), Halt> {
+    pub(super) fn inject_fault(&mut self) -> Result<(), Halt> {
         let (least, spread) = self.settings.pace.fault_us;
         let next = least + self.rng.below(spread);
-        self.after(next, Event::Fault);
+        self.schedule(next, Event::Fault);
         let at = self.rng.below(self.machines.len() as u64) as usize;
         let kinds = if self.machines.len() > 1 { 27 } else { 15 };
         match self.rng.below(kinds) {
             0 | 1 => {
-                let stop = self.draw_stop();
-                self.counts.fault("power cut");
-                self.dies(at, "the power is cut", Some(stop));
+                let stop = self.draw_crash_mode();
+                self.counts.count_fault("power cut");
+                self.crash_process(at, "the power is cut", Some(stop));
             }
             2 => {
-                self.counts.fault("kill");
-                self.dies(at, "the process is killed", Some(CrashMode::Kill));
+                self.counts.count_fault("kill");
+                self.crash_process(at, "the process is killed", Some(CrashMode::Kill));
             }
-            3..=5 => self.arm(at),
+            3..=5 => self.arm_crash_point(at),
             6 => {
                 let calls = self.rng.below(60);
-                self.counts.fault("stop at a call of the disk");
-                self.trace_of(at, || format!("will stop after {calls} calls of the disk"));
+                self.counts.count_fault("stop at a call of the disk");
+                self.trace_node(at, || format!("will stop after {calls} calls of the disk"));
                 self.machines[at].disk.crash_after(calls);
             }
             7 => {
                 let good = self.rng.below(6);
-                self.counts.fault("failing syncs");
-                self.trace_of(at, || format!("its disk fails after {good} syncs"));
+                self.counts.count_fault("failing syncs");
+                self.trace_node(at, || format!("its disk fails after {good} syncs"));
                 self.machines[at].disk.fail_sync_after(good);
             }
             8 => self.fill_disk(at),
             9 if self.rng.one_in(4) && self.lose_disk(at, "its disk is gone", MemDisk::new()) => {
-                self.counts.fault("disk lost");
+                self.counts.count_fault("disk lost");
             }
             9 if self.machines.len() > 1 && self.rng.one_in(3) => {
-                self.counts.fault("hanging disk");
+                self.counts.count_fault("hanging disk");
                 let until = self.now_us + self.draw_outage();
                 self.machines[at].hangs_until_us = until;
-                self.trace_of(at, || format!("its disk hangs until {until}"));
+                self.trace_node(at, || format!("its disk hangs until {until}"));
             }
             9 => {
-                self.counts.fault("slow disk");
+                self.counts.count_fault("slow disk");
                 let write_us = 200 + self.rng.below(30_000);
                 self.machines[at].write_us = write_us;
-                self.trace_of(at, || format!("a write takes {write_us} µs"));
+                self.trace_node(at, || format!("a write takes {write_us} µs"));
             }
             10 => self.pause(at),
-            11 => self.jump(at),
-            12 if self.rng.one_in(4) => self.rot_for_good(at),
-            12 | 13 => return self.rot(at),
+            11 => self.skew_clock(at),
+            12 if self.rng.one_in(4) => self.corrupt_disk(at),
+            12 | 13 => return self.corrupt_disk_copy(at),
             14 => {
                 let stage = self.rng.below(CANCELLED_AT.len() as u64) as usize;
-                self.cancel(stage, CANCEL_LOOKS);
+                self.cancel(stage, CANCEL_POLLS);
             }
             15 | 16 if self.grow_or_shrink() => {}
             _ => self.network_fault(at),
@@ -90,38 +90,38 @@ impl Simulation {
         Ok(())
     }
 
-    fn arm(&mut self, at: usize) {
+    fn arm_crash_point(&mut self, at: usize) {
         let points: Vec<&str> = match self.machines.len() {
-            1 => coverage::points_alone().collect(),
+            1 => coverage::single_node_points().collect(),
             // Half of the stops are where a node comes seldom.
             _ if self.rng.one_in(2) => coverage::rare_points().collect(),
-            _ => coverage::points().collect(),
+            _ => coverage::crash_points().collect(),
         };
         let point = points[self.rng.below(points.len() as u64) as usize];
         let nth = self.rng.below(3);
-        self.counts.fault("stop at a crash point");
-        self.trace_of(at, || format!("will stop at {point}, after {nth}"));
-        self.machines[at].disk.arm(point, nth);
+        self.counts.count_fault("stop at a crash point");
+        self.trace_node(at, || format!("will stop at {point}, after {nth}"));
+        self.machines[at].disk.crash_at(point, nth);
     }
 
     fn pause(&mut self, at: usize) {
         let (rare, usual) = self.settings.pace.pause_us;
         let most = if self.rng.one_in(6) { rare } else { usual };
         let until = self.now_us + self.rng.below(most);
-        self.counts.fault("pause");
+        self.counts.count_fault("pause");
         self.machines[at].paused_until_us = until;
-        self.trace_of(at, || format!("is paused until {until}"));
+        self.trace_node(at, || format!("is paused until {until}"));
     }
 
     /// The wall clock jumps; the monotonic one never does, but may run fast or slow.
-    fn jump(&mut self, at: usize) {
+    fn skew_clock(&mut self, at: usize) {
         let jump = self.rng.below(2 * TEN_YEARS_US as u64) as i64 - TEN_YEARS_US;
         let drift_ppm = self.rng.below(20_000) as i64 - 10_000;
-        self.counts.fault("clock jump and drift");
+        self.counts.count_fault("clock jump and drift");
         self.set_drift(at, drift_ppm);
         if self.settings.clock_jumps {
             self.machines[at].wall_offset_us = jump;
-            self.trace_of(at, || format!("its wall clock is {jump} µs off"));
+            self.trace_node(at, || format!("its wall clock is {jump} µs off"));
         }
     }
 
@@ -130,44 +130,44 @@ impl Simulation {
         let lasts = self.draw_outage();
         match self.rng.below(10) {
             0 | 1 => {
-                self.counts.fault("node cut off");
+                self.counts.count_fault("node cut off");
                 let others = (0..nodes).filter(|other| *other != at);
                 let links = others.flat_map(|other| [(at, other), (other, at)]).collect();
                 self.cut(links, lasts);
             }
             2 => {
-                self.counts.fault("one-way partition");
+                self.counts.count_fault("one-way partition");
                 let others = (0..nodes).filter(|other| *other != at);
                 let outward = self.rng.one_in(2);
                 let link = |other| if outward { (at, other) } else { (other, at) };
                 self.cut(others.map(link).collect(), lasts);
             }
             3 => {
-                self.counts.fault("link cut");
+                self.counts.count_fault("link cut");
                 let other = (at + 1) % nodes;
                 self.cut(vec![(at, other), (other, at)], lasts);
             }
             4 => {
-                self.counts.fault("one-way link cut");
+                self.counts.count_fault("one-way link cut");
                 self.cut(vec![(at, (at + 1) % nodes)], lasts);
             }
             5 => self.swizzle(),
             6 => {
-                self.counts.fault("clogged link");
+                self.counts.count_fault("clogged link");
                 let other = (at + 1) % nodes;
                 let until = self.now_us + lasts;
                 self.net.clog(at, other, until);
-                self.trace_of(at, || format!("the link to {other} is clogged until {until}"));
+                self.trace_node(at, || format!("the link to {other} is clogged until {until}"));
             }
             7 | 8 => {
-                self.counts.fault("loss, doubling, disorder");
+                self.counts.count_fault("loss, doubling, disorder");
                 self.net.loss = self.rng.below(300);
                 self.net.doubling = self.rng.below(200);
                 self.net.spread_us = 1_000 + self.rng.below(60_000);
-                self.after(lasts, Event::Clear);
+                self.schedule(lasts, Event::Clear);
             }
             _ => {
-                self.counts.fault("transfer");
+                self.counts.count_fault("transfer");
                 let to = self.machines[at].identity.raft;
                 let to = (!self.rng.one_in(3)).then_some(to);
                 for other in 0..nodes {
@@ -189,20 +189,20 @@ impl Simulation {
         for (from, to) in &links {
             self.net.cut(*from, *to);
         }
-        self.after(lasts, Event::Mend(links));
+        self.schedule(lasts, Event::Mend(links));
     }
 
     /// Links are mended.
-    pub(super) fn mend(&mut self, links: Vec<(usize, usize)>) {
+    pub(super) fn restore_links(&mut self, links: Vec<(usize, usize)>) {
         self.trace(|| format!("mended: {links:?}"));
         for (from, to) in links {
-            self.net.mend(from, to);
+            self.net.restore(from, to);
         }
     }
 
     /// Cuts off a part of the nodes, one after the other, and lets them back in another order.
     fn swizzle(&mut self) {
-        self.counts.fault("swizzle-clog");
+        self.counts.count_fault("swizzle-clog");
         let nodes = self.machines.len();
         let mut part: Vec<usize> = (0..nodes).filter(|_| self.rng.one_in(2)).collect();
         for place in (1..part.len()).rev() {
@@ -213,12 +213,12 @@ impl Simulation {
             let lasts = self.draw_outage();
             let others = (0..nodes).filter(|other| *other != at);
             let links = others.flat_map(|other| [(at, other), (other, at)]).collect();
-            self.after(begins, Event::Cut(links, lasts));
+            self.schedule(begins, Event::Cut(links, lasts));
             begins += self.rng.below(lasts);
         }
     }
 
-    fn draw_stop(&mut self) -> CrashMode {
+    fn draw_crash_mode(&mut self) -> CrashMode {
         match self.rng.below(4) {
             0 => CrashMode::LoseAll,
             1 => CrashMode::KeepAll,
@@ -232,47 +232,48 @@ impl Simulation {
         let used: usize =
             files.iter().filter_map(|path| disk.content(path)).map(|file| file.len()).sum();
         let room = self.rng.below(20_000);
-        self.counts.fault("full disk");
+        self.counts.count_fault("full disk");
         disk.limit_bytes(Some(used as u64 + room));
-        self.trace_of(at, || format!("{room} bytes of disk are left"));
+        self.trace_node(at, || format!("{room} bytes of disk are left"));
         let lasts = self.rng.below(40_000);
-        self.after(lasts, Event::Room(at));
+        self.schedule(lasts, Event::Room(at));
     }
 
     /// Cancels a job that is at this stage, or looks for one again soon.
-    pub(super) fn cancel(&mut self, stage: usize, looks: u32) {
+    pub(super) fn cancel(&mut self, stage: usize, polls: u32) {
         let found = self.master().and_then(|master| {
             let applied_state = self.machines[master].applied_state()?;
-            Some((master, at_stage(applied_state, stage)?))
+            Some((master, find_job_at_stage(applied_state, stage)?))
         });
         let Some((master, job)) = found else {
-            if let Some(left) = looks.checked_sub(1) {
-                self.after(CANCEL_LOOK_US, Event::Cancel(stage, left));
+            if let Some(left) = polls.checked_sub(1) {
+                self.schedule(CANCEL_POLL_US, Event::Cancel(stage, left));
             }
             return;
         };
-        self.counts.fault(CANCELLED_AT[stage]);
-        let cancel = Cancel { job, user: "admin".to_owned(), time: self.wall(master), late: false };
-        self.propose(master, Asker::Agent, Body::Cancel(cancel));
-        self.settle(master);
+        self.counts.count_fault(CANCELLED_AT[stage]);
+        let cancel =
+            Cancel { job, user: "admin".to_owned(), time: self.wall_clock(master), late: false };
+        self.propose(master, TicketOwner::Agent, Body::Cancel(cancel));
+        self.drive_replica(master);
     }
 
     /// The process is gone. Unsynced writes go the way of `stop`; a restart comes later.
-    pub(super) fn dies(&mut self, at: usize, why: &str, stop: Option<CrashMode>) {
+    pub(super) fn crash_process(&mut self, at: usize, why: &str, stop: Option<CrashMode>) {
         if self.machines[at].process.take().is_none() {
             return;
         }
         let stop = match stop {
             Some(stop) => stop,
             None if self.rng.one_in(3) => CrashMode::Kill,
-            None => self.draw_stop(),
+            None => self.draw_crash_mode(),
         };
-        self.trace_of(at, || format!("{why}; {stop:?}"));
+        self.trace_node(at, || format!("{why}; {stop:?}"));
         let machine = &mut self.machines[at];
         machine.life += 1;
         machine.last_stop = stop;
         machine.disk.restart(stop);
-        machine.programs.daemon_gone();
+        machine.programs.on_daemon_exit();
         if stop != CrashMode::Kill {
             machine.programs.power_cut();
             machine.written = false;
@@ -282,7 +283,7 @@ impl Simulation {
         for (_, call) in calls {
             let delay = self.rng.below(1_000);
             let (client, attempt) = (call.client, call.attempt);
-            self.after(delay, Event::Lost { client, attempt });
+            self.schedule(delay, Event::Lost { client, attempt });
         }
         if self.settings.scripted {
             return;
@@ -290,14 +291,14 @@ impl Simulation {
         let (rare, usual) = self.settings.pace.down_us;
         let most = if self.rng.one_in(8) { rare } else { usual };
         let down = 1_000 + self.rng.below(most);
-        self.after(down, Event::Restart(at));
+        self.schedule(down, Event::Restart(at));
     }
 
     /// One bit of a copy of the disk turns over: a node on that copy either refuses to start or
     /// knows everything. The copy is of a killed process; rot in the last group together with a
     /// power cut looks like a torn tail, which is cut.
-    fn rot(&mut self, at: usize) -> Result<(), Halt> {
-        self.counts.fault("bit flip on a copy");
+    fn corrupt_disk_copy(&mut self, at: usize) -> Result<(), Halt> {
+        self.counts.count_fault("bit flip on a copy");
         let copy = self.machines[at].disk.image();
         copy.restart(CrashMode::Kill);
         let mut paths = copy.paths();
@@ -313,7 +314,7 @@ impl Simulation {
             return Ok(());
         }
         let what = format!("bit {bit} at {offset} of {path}");
-        self.trace_of(at, || format!("on a copy of its disk: {what}"));
+        self.trace_node(at, || format!("on a copy of its disk: {what}"));
         self.counts.rotten.0 += 1;
         self.start_copy(at, &copy, &what)
     }
@@ -321,13 +322,13 @@ impl Simulation {
     /// The same befalls a node's own disk: it refuses to start, and joins anew. It is the log's
     /// first record: where others lie hangs on the length of what was written, and so on the wall
     /// clock.
-    fn rot_for_good(&mut self, at: usize) {
+    fn corrupt_disk(&mut self, at: usize) {
         let rotten = self.machines[at].disk.image();
         rotten.restart(CrashMode::Kill);
         let log = rotten.paths().into_iter().find(|path| path.starts_with("log/"));
         let turned = log.is_some_and(|path| rotten.flip_bit(&path, FIRST_RECORD_AT, 0));
         if turned && self.lose_disk(at, "its disk has rotted", rotten) {
-            self.counts.fault("bit flip on a disk");
+            self.counts.count_fault("bit flip on a disk");
         }
     }
 
@@ -342,24 +343,24 @@ impl Simulation {
         let last = process.last_index();
         invariants::damage_is_detected(&self.ledger, &process.applied_state, what)?;
         let promised = if self.machines[at].written { self.machines[at].promised } else { 0 };
-        invariants::what_was_promised_is_there(promised, last)?;
+        invariants::durable_entries_survive(promised, last)?;
         if self.machines.len() == 1 && self.machines[at].written {
-            let state = self.replayed(process)?;
+            let state = self.replay_log(process)?;
             invariants::damage_hides_nothing(&self.ledger, &state, what)?;
         }
         Ok(())
     }
 
     /// Runs a process by itself until its State has everything that its log has.
-    fn replayed(&mut self, mut process: Process) -> Result<tiebeam_core::State, Halt> {
+    fn replay_log(&mut self, mut process: Process) -> Result<tiebeam_core::State, Halt> {
         let last = process.last_index();
         let mut ledger = self.ledger.copy_of_entries();
         for _ in 0..100 {
-            process.round();
+            process.drain_outputs();
             if let Some(group) = process.write()? {
                 process.receive(Input::Persisted { group });
             }
-            process.round();
+            process.drain_outputs();
             while process.has_entries() && process.applied_state.applied < last {
                 process.apply(&mut ledger)?;
             }
@@ -372,7 +373,7 @@ impl Simulation {
 }
 
 /// A job at this stage, of those in [`CANCELLED_AT`].
-fn at_stage(applied_state: &State, stage: usize) -> Option<u64> {
+fn find_job_at_stage(applied_state: &State, stage: usize) -> Option<u64> {
     let running = |fits: fn(&tiebeam_core::Job) -> bool| {
         let fits = |sequence: &&u64| applied_state.jobs.get(*sequence).is_some_and(|job| fits(job));
         applied_state.running.iter().find(fits).copied()

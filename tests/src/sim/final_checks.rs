@@ -4,7 +4,7 @@
 //! While faults come all the time, neither can be told from bad luck.
 
 use super::invariants::{self, Violation};
-use super::pipeline::Asker;
+use super::pipeline::TicketOwner;
 use super::simulation::{Event, Simulation};
 use tiebeam_core::proposal::{Body, Cancel};
 
@@ -16,7 +16,7 @@ const HANGING_TICKS: u64 = 100;
 
 /// How far the last things are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Last {
+pub(super) enum FinalCheck {
     /// The members are to hear of this entry, which the master applied then; so many follow.
     Heard {
         /// Its index.
@@ -41,35 +41,38 @@ pub(super) enum Last {
 impl Simulation {
     /// All is well: the first entry is proposed. Reads come later, because the heartbeats that they
     /// need tell of commits, too.
-    pub(super) fn begin_the_last(&mut self) {
+    pub(super) fn start_final_checks(&mut self) {
         let applied_state = self.master().and_then(|master| self.machines[master].applied_state());
         match applied_state.map_or(0, |applied_state| applied_state.voters().count()) {
-            3.. => self.ask_for_nothing(ENTRIES),
-            _ => self.after(0, Event::Client(0)),
+            3.. => self.propose_noop(ENTRIES),
+            _ => self.schedule(0, Event::Client(0)),
         }
     }
 
     /// Proposes an entry that changes nothing.
-    fn ask_for_nothing(&mut self, left: u32) {
+    fn propose_noop(&mut self, left: u32) {
         let Some(master) = self.master() else { return };
         let applied =
             self.machines[master].applied_state().map_or(0, |applied_state| applied_state.applied);
-        self.last = Last::Heard { index: applied + 1, since_us: None, left };
-        let nothing = Cancel { job: 0, user: String::new(), time: self.wall(master), late: false };
-        self.propose(master, Asker::Agent, Body::Cancel(nothing));
-        self.settle(master);
+        self.last = FinalCheck::Heard { index: applied + 1, since_us: None, left };
+        let nothing =
+            Cancel { job: 0, user: String::new(), time: self.wall_clock(master), late: false };
+        self.propose(master, TicketOwner::Agent, Body::Cancel(nothing));
+        self.drive_replica(master);
     }
 
     /// Whether it has come to what it should, or takes too long.
-    pub(super) fn look_at_the_last(&mut self) -> Result<(), Violation> {
+    pub(super) fn poll_final_checks(&mut self) -> Result<(), Violation> {
         match self.last {
-            Last::Heard { index, since_us, left } => self.look_who_heard(index, since_us, left),
-            Last::Hangs { at, since_us } => self.look_who_leads(at, since_us),
-            Last::Over => Ok(()),
+            FinalCheck::Heard { index, since_us, left } => {
+                self.check_commit_spread(index, since_us, left)
+            }
+            FinalCheck::Hangs { at, since_us } => self.check_master_replaced(at, since_us),
+            FinalCheck::Over => Ok(()),
         }
     }
 
-    fn look_who_heard(
+    fn check_commit_spread(
         &mut self,
         index: u64,
         since_us: Option<u64>,
@@ -84,12 +87,12 @@ impl Simulation {
             return Ok(());
         }
         let since_us = since_us.unwrap_or(self.now_us);
-        self.last = Last::Heard { index, since_us: Some(since_us), left };
+        self.last = FinalCheck::Heard { index, since_us: Some(since_us), left };
         let members =
-            self.whole_machines().into_iter().filter_map(|machine| machine.applied_state());
+            self.intact_members().into_iter().filter_map(|machine| machine.applied_state());
         let all = members.into_iter().all(|applied_state| applied_state.applied >= index);
         if all && left > 0 {
-            self.ask_for_nothing(left - 1);
+            self.propose_noop(left - 1);
         } else if all {
             self.hang_the_master();
         }
@@ -101,17 +104,17 @@ impl Simulation {
     fn hang_the_master(&mut self) {
         let Some(at) = self.master() else { return };
         self.machines[at].hangs_until_us = u64::MAX;
-        self.trace_of(at, || "its disk hangs, and nothing else is wrong".to_owned());
-        self.ask_for_nothing(0);
-        self.last = Last::Hangs { at, since_us: self.now_us };
-        self.after(0, Event::Client(0));
+        self.trace_node(at, || "its disk hangs, and nothing else is wrong".to_owned());
+        self.propose_noop(0);
+        self.last = FinalCheck::Hangs { at, since_us: self.now_us };
+        self.schedule(0, Event::Client(0));
     }
 
     /// Another one is to lead soon; then the disk answers again.
-    fn look_who_leads(&mut self, at: usize, since_us: u64) -> Result<(), Violation> {
+    fn check_master_replaced(&mut self, at: usize, since_us: u64) -> Result<(), Violation> {
         if self.master().is_some_and(|master| master != at) {
             self.machines[at].hangs_until_us = 0;
-            self.last = Last::Over;
+            self.last = FinalCheck::Over;
         }
         let most_us = HANGING_TICKS * self.settings.pace.tick_us;
         invariants::a_master_whose_disk_hangs_goes(self.now_us - since_us, most_us)

@@ -43,22 +43,22 @@ pub(super) enum OpenError {
 }
 
 /// A record and its hash.
-pub(super) type Kept = (Hash, Arc<[u8]>);
+pub(super) type HashedRecord = (Hash, Arc<[u8]>);
 
 /// Snapshots that are remembered.
 const STATES_MAX: usize = 8;
 
 /// What was read once: all nodes keep the same records and snapshots, and read them at each start.
 #[derive(Clone, Default)]
-pub(super) struct Library {
+pub(super) struct DecodeCache {
     records: Arc<Mutex<BTreeMap<Hash, Arc<JobRecord>>>>,
     /// The bytes of records by their hashes, each with the hash that it follows.
-    bytes: Arc<Mutex<BTreeMap<Hash, Behind>>>,
+    bytes: Arc<Mutex<BTreeMap<Hash, ChainedBytes>>>,
     states: Arc<Mutex<VecDeque<Snapshot>>>,
 }
 
 /// A record's bytes, and the hash that it follows.
-type Behind = (Hash, Arc<[u8]>);
+type ChainedBytes = (Hash, Arc<[u8]>);
 /// A snapshot's bytes, and its State.
 type Snapshot = (Vec<u8>, State);
 
@@ -66,7 +66,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Library {
+impl DecodeCache {
     /// The State in a snapshot.
     pub(super) fn state(&self, body: &[u8]) -> Result<State, String> {
         let mut states = lock(&self.states);
@@ -82,7 +82,11 @@ impl Library {
     }
 
     /// The record of this hash behind `previous`, if these are its bytes.
-    fn verified(&self, (previous, hash): (&Hash, &Hash), canonical: &[u8]) -> Option<Arc<[u8]>> {
+    fn verify_record(
+        &self,
+        (previous, hash): (&Hash, &Hash),
+        canonical: &[u8],
+    ) -> Option<Arc<[u8]>> {
         let mut bytes = lock(&self.bytes);
         let known =
             bytes.get(hash).filter(|(behind, known)| behind == previous && **known == *canonical);
@@ -97,7 +101,7 @@ impl Library {
         Some(canonical)
     }
 
-    fn read(&self, (hash, canonical): &Kept) -> Option<Arc<JobRecord>> {
+    fn read(&self, (hash, canonical): &HashedRecord) -> Option<Arc<JobRecord>> {
         let mut records = lock(&self.records);
         if let Some(known) = records.get(hash) {
             return Some(known.clone());
@@ -114,7 +118,7 @@ struct Extent {
     /// The place before its first record.
     before: Head,
     /// Its records, each with its hash.
-    records: Vec<Kept>,
+    records: Vec<HashedRecord>,
     /// The place of its last record.
     end: Head,
     /// Bytes of its file that are written.
@@ -127,7 +131,7 @@ impl Extent {
     }
 
     /// Reads a file as far as it is whole, but not beyond `most`.
-    fn read(bytes: &[u8], index_before: u64, most: u64, library: &Library) -> Option<Extent> {
+    fn read(bytes: &[u8], index_before: u64, most: u64, library: &DecodeCache) -> Option<Extent> {
         let (previous, mut rest) = bytes.split_first_chunk::<FILE_HEAD_BYTES>()?;
         let mut extent = Extent::empty(Head { index: index_before, hash: *previous });
         while extent.end.index < most
@@ -157,14 +161,14 @@ pub(super) struct Archive {
     unwritten: Vec<Archived>,
     /// A write or sync failed: like the log, it takes nothing more.
     failed: bool,
-    library: Library,
+    library: DecodeCache,
     /// Records by job, for who waits for an end.
     pub(super) jobs: BTreeMap<String, Arc<JobRecord>>,
     /// Records of jobs that made a revision, by revision.
     pub(super) revisions: Arc<BTreeMap<u64, Arc<JobRecord>>>,
 }
 
-fn path_of(before: Head) -> String {
+fn extent_path(before: Head) -> String {
     format!("{FOLDER}/{:020}", before.index + 1)
 }
 
@@ -181,14 +185,14 @@ impl Archive {
     pub(super) fn open(
         mut disk: MemDisk,
         head: Head,
-        library: Library,
+        library: DecodeCache,
     ) -> Result<Archive, OpenError> {
         let mut extents = Vec::new();
         // Names that a former life gave without coming to their sync.
         disk.create_folder(FOLDER).map_err(OpenError::Disk)?;
         disk.sync_folder(FOLDER).map_err(OpenError::Disk)?;
         for index_before in files(&disk) {
-            let path = path_of(Head { index: index_before, ..Head::EMPTY });
+            let path = extent_path(Head { index: index_before, ..Head::EMPTY });
             let bytes = disk.content(&path).unwrap_or_default();
             // What begins behind the head was made by an install that did not come to its end.
             let extent = (index_before <= head.index)
@@ -204,7 +208,7 @@ impl Archive {
             }
         }
         if extents.is_empty() && head == Head::EMPTY {
-            extents.push(begin(&mut disk, Head::EMPTY).map_err(OpenError::Disk)?);
+            extents.push(create_extent(&mut disk, Head::EMPTY).map_err(OpenError::Disk)?);
         }
         let end = extents.last().map_or(Head::EMPTY, |newest: &Extent| newest.end);
         let Some(newest) = extents.last().filter(|newest| newest.end == head) else {
@@ -222,17 +226,17 @@ impl Archive {
             revisions: Arc::default(),
         };
         archive.merge();
-        archive.records().iter().for_each(|record| archive.note_kept(record));
+        archive.records().iter().for_each(|record| archive.index_stored(record));
         Ok(archive)
     }
 
-    fn note_kept(&mut self, kept: &Kept) {
-        if let Some(record) = self.library.read(kept) {
-            self.note(&record);
+    fn index_stored(&mut self, stored: &HashedRecord) {
+        if let Some(record) = self.library.read(stored) {
+            self.index_record(&record);
         }
     }
 
-    fn note(&mut self, record: &Arc<JobRecord>) {
+    fn index_record(&mut self, record: &Arc<JobRecord>) {
         self.jobs.insert(record.job.to_string(), record.clone());
         if let Some(revision) = record.result.result_revision {
             Arc::make_mut(&mut self.revisions).insert(revision, record.clone());
@@ -261,7 +265,7 @@ impl Archive {
     }
 
     /// The newest piece without a gap. What is in an extent is durable.
-    pub(super) fn held(&self) -> DurableRange {
+    pub(super) fn durable_range(&self) -> DurableRange {
         let newest = self.extents.last();
         newest.map_or(DurableRange::default(), |newest| DurableRange {
             from: newest.before.index + 1,
@@ -295,7 +299,7 @@ impl Archive {
 
     /// Takes records that a peer gave, if they are what belongs below the newest extent, and makes
     /// them durable. True if they were taken. `unchecked` is a planted fault.
-    pub(super) fn fill(&mut self, range: &Range, unchecked: bool) -> Result<bool, DiskError> {
+    pub(super) fn fill_gap(&mut self, range: &Range, unchecked: bool) -> Result<bool, DiskError> {
         let Some(newest) = self.extents.last() else { return Ok(false) };
         let verified = unchecked || newest.before.hash == range.head();
         let fits = newest.before.index == range.last && verified;
@@ -315,10 +319,10 @@ impl Archive {
         self.disk.crash_point("history.fill.written")?;
         self.disk.sync(file)?;
         self.disk.close(file);
-        self.disk.rename(DRAFT, &path_of(before))?;
+        self.disk.rename(DRAFT, &extent_path(before))?;
         self.disk.sync_folder(FOLDER)?;
         extent.file_end = bytes.len() as u64;
-        extent.records.iter().for_each(|record| self.note_kept(record));
+        extent.records.iter().for_each(|record| self.index_stored(record));
         let at = self.extents.len() - 1;
         self.extents.insert(at, extent);
         self.merge();
@@ -327,12 +331,12 @@ impl Archive {
 
     /// Begins a new extent behind `head`: a leader's snapshot takes the place of the log. What
     /// waited is written first.
-    pub(super) fn leap(&mut self, head: Head) -> Result<(), DiskError> {
+    pub(super) fn skip_to(&mut self, head: Head) -> Result<(), DiskError> {
         self.sync()?;
         if self.extents.last().is_some_and(|newest| newest.end == head) {
             return Ok(());
         }
-        let extent = begin(&mut self.disk, head)?;
+        let extent = create_extent(&mut self.disk, head)?;
         self.extents.push(extent);
         self.reopen_newest()
     }
@@ -347,7 +351,7 @@ impl Archive {
     /// Takes a record. It is durable after the next [`Archive::sync`].
     pub(super) fn push(&mut self, archived: Archived, record: Option<Arc<JobRecord>>) {
         if let Some(record) = record {
-            self.note(&record);
+            self.index_record(&record);
         }
         self.unwritten.push(archived);
     }
@@ -384,7 +388,7 @@ impl Archive {
     }
 
     /// Everything in order, if there is no gap.
-    pub(super) fn records(&self) -> Vec<Kept> {
+    pub(super) fn records(&self) -> Vec<HashedRecord> {
         self.extents.iter().flat_map(|extent| extent.records.iter().cloned()).collect()
     }
 }
@@ -396,19 +400,19 @@ fn push_record(bytes: &mut Vec<u8>, this: &str, canonical: &[u8]) {
 }
 
 /// The next record's bytes, if it is whole and follows `at`, which moves on.
-fn next_record(bytes: &[u8], at: &mut Head, library: &Library) -> Option<Arc<[u8]>> {
+fn next_record(bytes: &[u8], at: &mut Head, library: &DecodeCache) -> Option<Arc<[u8]>> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (hash, rest) = rest.split_first_chunk::<32>()?;
     let canonical = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    let canonical = library.verified((&at.hash, hash), canonical)?;
+    let canonical = library.verify_record((&at.hash, hash), canonical)?;
     *at = Head { index: at.index + 1, hash: *hash };
     Some(canonical)
 }
 
 /// Makes the file of an extent behind `before`, durably.
-fn begin(disk: &mut MemDisk, before: Head) -> Result<Extent, DiskError> {
+fn create_extent(disk: &mut MemDisk, before: Head) -> Result<Extent, DiskError> {
     disk.create_folder(FOLDER)?;
-    let file = disk.open(&path_of(before), OpenMode::Create)?;
+    let file = disk.open(&extent_path(before), OpenMode::Create)?;
     disk.write_at(file, 0, &before.hash)?;
     disk.sync(file)?;
     disk.close(file);
@@ -418,13 +422,13 @@ fn begin(disk: &mut MemDisk, before: Head) -> Result<Extent, DiskError> {
 
 /// Makes the history of a node that joins behind `head`.
 pub(super) fn begin_at(disk: &MemDisk, head: Head) -> Result<(), DiskError> {
-    begin(&mut disk.clone(), head).map(drop)
+    create_extent(&mut disk.clone(), head).map(drop)
 }
 
 /// Opens the file of the newest extent, whose last file may be a later one after a merge.
 fn reopen(disk: &mut MemDisk, newest: &Extent) -> Result<FileId, DiskError> {
     let last = files(disk).into_iter().rfind(|before| *before <= newest.end.index);
-    let path = path_of(Head { index: last.unwrap_or(newest.before.index), ..Head::EMPTY });
+    let path = extent_path(Head { index: last.unwrap_or(newest.before.index), ..Head::EMPTY });
     let file = disk.open(&path, OpenMode::Write)?;
     disk.set_len(file, newest.file_end)?;
     disk.sync(file)?;
@@ -432,12 +436,12 @@ fn reopen(disk: &mut MemDisk, newest: &Extent) -> Result<FileId, DiskError> {
 }
 
 /// All records on a disk that follow each other from the first one, and the hash of the last.
-pub(super) fn read_all(disk: &MemDisk) -> (Vec<Kept>, Head) {
+pub(super) fn read_all(disk: &MemDisk) -> (Vec<HashedRecord>, Head) {
     // Nothing is taken from what was read before: this is the last look.
-    let library = Library::default();
+    let library = DecodeCache::default();
     let (mut records, mut at) = (Vec::new(), Head::EMPTY);
     for index_before in files(disk) {
-        let path = path_of(Head { index: index_before, ..Head::EMPTY });
+        let path = extent_path(Head { index: index_before, ..Head::EMPTY });
         let bytes = disk.content(&path).unwrap_or_default();
         match Extent::read(&bytes, index_before, u64::MAX, &library) {
             Some(extent) if extent.before == at => {

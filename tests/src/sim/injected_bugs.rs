@@ -2,18 +2,18 @@
 //!
 //! Some are steps of the executor that are left out, so in the code that the daemon runs; the
 //! others are in the simulated shell. A daemon has none of them: it is compiled with
-//! [`Sound`](tiebeam_executor::fault_injection::NoFaults).
+//! [`Intact`](tiebeam_executor::fault_injection::NoFaults).
 
 use super::clients::USERS;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_executor::fault_injection::{Faults, SkippableStep};
-use tiebeam_executor::submit::Admitted;
+use tiebeam_executor::fault_injection::{FaultInjector, SkippableStep};
+use tiebeam_executor::submit::AdmittedCall;
 use tiebeam_replica::membership::Change;
 
 /// A planted fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plant {
+pub enum InjectedBug {
     /// The log's answer is believed before the log has it.
     AcknowledgeBeforeSync,
     /// A snapshot says that it is of an older entry than it is.
@@ -72,123 +72,126 @@ pub enum Plant {
 
 /// What a run leaves out of the executor.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Planted(pub Option<Plant>);
+pub struct InjectedFaults(pub Option<InjectedBug>);
 
-impl Faults for Planted {
+impl FaultInjector for InjectedFaults {
     fn skips(&self, step: SkippableStep) -> bool {
-        self.0.and_then(Plant::step) == Some(step)
+        self.0.and_then(InjectedBug::step) == Some(step)
     }
 }
 
-impl Plant {
+impl InjectedBug {
     /// Whether a node answers reads that is not the master.
-    pub(super) fn reads_anywhere(plant: Option<Plant>) -> bool {
-        plant == Some(Plant::ReadWithoutWait)
+    pub(super) fn reads_anywhere(plant: Option<InjectedBug>) -> bool {
+        plant == Some(InjectedBug::ReadWithoutWait)
     }
 
     /// All of them.
-    pub const ALL: [Plant; 27] = [
-        Plant::AcknowledgeBeforeSync,
-        Plant::ForgetAppliedIndex,
-        Plant::SkipReadsCheck,
-        Plant::AnswerBeforeApply,
-        Plant::ReuseRequestId,
-        Plant::ShareRequestIds,
-        Plant::DropRequestId,
-        Plant::DropRecord,
-        Plant::RestartWithoutReplay,
-        Plant::LeaveInputsOpen,
-        Plant::IgnoreFailedSync,
-        Plant::DecideByWallClock,
-        Plant::ForgetWaitingJobs,
-        Plant::BringLoginsBack,
-        Plant::SkipTermCheck,
-        Plant::ReadWithoutWait,
-        Plant::LeadWithGap,
-        Plant::SpoilHistory,
-        Plant::ForgetJournal,
-        Plant::GuessTheEnd,
-        Plant::TellBeforeFence,
-        Plant::DropLogUnasked,
-        Plant::CountRemoved,
-        Plant::SeatUnready,
-        Plant::ForgetCancel,
-        Plant::KeepHangingMaster,
-        Plant::ForgetLastMember,
+    pub const ALL: [InjectedBug; 27] = [
+        InjectedBug::AcknowledgeBeforeSync,
+        InjectedBug::ForgetAppliedIndex,
+        InjectedBug::SkipReadsCheck,
+        InjectedBug::AnswerBeforeApply,
+        InjectedBug::ReuseRequestId,
+        InjectedBug::ShareRequestIds,
+        InjectedBug::DropRequestId,
+        InjectedBug::DropRecord,
+        InjectedBug::RestartWithoutReplay,
+        InjectedBug::LeaveInputsOpen,
+        InjectedBug::IgnoreFailedSync,
+        InjectedBug::DecideByWallClock,
+        InjectedBug::ForgetWaitingJobs,
+        InjectedBug::BringLoginsBack,
+        InjectedBug::SkipTermCheck,
+        InjectedBug::ReadWithoutWait,
+        InjectedBug::LeadWithGap,
+        InjectedBug::SpoilHistory,
+        InjectedBug::ForgetJournal,
+        InjectedBug::GuessTheEnd,
+        InjectedBug::TellBeforeFence,
+        InjectedBug::DropLogUnasked,
+        InjectedBug::CountRemoved,
+        InjectedBug::SeatUnready,
+        InjectedBug::ForgetCancel,
+        InjectedBug::KeepHangingMaster,
+        InjectedBug::ForgetLastMember,
     ];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Plant::AcknowledgeBeforeSync => "acknowledge-before-sync",
-            Plant::ForgetAppliedIndex => "forget-applied-index",
-            Plant::SkipReadsCheck => "skip-reads-check",
-            Plant::AnswerBeforeApply => "answer-before-apply",
-            Plant::ReuseRequestId => "reuse-request-id",
-            Plant::ShareRequestIds => "share-request-ids",
-            Plant::DropRequestId => "drop-request-id",
-            Plant::DropRecord => "drop-record",
-            Plant::RestartWithoutReplay => "restart-without-replay",
-            Plant::LeaveInputsOpen => "leave-inputs-open",
-            Plant::IgnoreFailedSync => "ignore-failed-sync",
-            Plant::DecideByWallClock => "decide-by-wall-clock",
-            Plant::ForgetWaitingJobs => "forget-waiting-jobs",
-            Plant::BringLoginsBack => "bring-logins-back",
-            Plant::SkipTermCheck => "skip-term-check",
-            Plant::ReadWithoutWait => "read-without-wait",
-            Plant::LeadWithGap => "lead-with-gap",
-            Plant::SpoilHistory => "spoil-history",
-            Plant::ForgetJournal => "forget-journal",
-            Plant::GuessTheEnd => "guess-the-end",
-            Plant::TellBeforeFence => "tell-before-fence",
-            Plant::DropLogUnasked => "drop-log-unasked",
-            Plant::CountRemoved => "count-removed",
-            Plant::SeatUnready => "seat-unready",
-            Plant::ForgetCancel => "forget-cancel",
-            Plant::KeepHangingMaster => "keep-hanging-master",
-            Plant::ForgetLastMember => "forget-last-member",
+            InjectedBug::AcknowledgeBeforeSync => "acknowledge-before-sync",
+            InjectedBug::ForgetAppliedIndex => "forget-applied-index",
+            InjectedBug::SkipReadsCheck => "skip-reads-check",
+            InjectedBug::AnswerBeforeApply => "answer-before-apply",
+            InjectedBug::ReuseRequestId => "reuse-request-id",
+            InjectedBug::ShareRequestIds => "share-request-ids",
+            InjectedBug::DropRequestId => "drop-request-id",
+            InjectedBug::DropRecord => "drop-record",
+            InjectedBug::RestartWithoutReplay => "restart-without-replay",
+            InjectedBug::LeaveInputsOpen => "leave-inputs-open",
+            InjectedBug::IgnoreFailedSync => "ignore-failed-sync",
+            InjectedBug::DecideByWallClock => "decide-by-wall-clock",
+            InjectedBug::ForgetWaitingJobs => "forget-waiting-jobs",
+            InjectedBug::BringLoginsBack => "bring-logins-back",
+            InjectedBug::SkipTermCheck => "skip-term-check",
+            InjectedBug::ReadWithoutWait => "read-without-wait",
+            InjectedBug::LeadWithGap => "lead-with-gap",
+            InjectedBug::SpoilHistory => "spoil-history",
+            InjectedBug::ForgetJournal => "forget-journal",
+            InjectedBug::GuessTheEnd => "guess-the-end",
+            InjectedBug::TellBeforeFence => "tell-before-fence",
+            InjectedBug::DropLogUnasked => "drop-log-unasked",
+            InjectedBug::CountRemoved => "count-removed",
+            InjectedBug::SeatUnready => "seat-unready",
+            InjectedBug::ForgetCancel => "forget-cancel",
+            InjectedBug::KeepHangingMaster => "keep-hanging-master",
+            InjectedBug::ForgetLastMember => "forget-last-member",
         }
     }
 
     /// The step of the executor that it leaves out.
     fn step(self) -> Option<SkippableStep> {
         Some(match self {
-            Plant::SkipReadsCheck => SkippableStep::SendReads,
-            Plant::ReuseRequestId | Plant::ShareRequestIds => SkippableStep::DigestCall,
-            Plant::DropRequestId => SkippableStep::SendRequestId,
-            Plant::ForgetWaitingJobs => SkippableStep::ScheduleWaiting,
-            Plant::ForgetJournal => SkippableStep::ReadJournal,
-            Plant::GuessTheEnd => SkippableStep::AdmitDoubt,
-            Plant::TellBeforeFence => SkippableStep::FenceFirst,
+            InjectedBug::SkipReadsCheck => SkippableStep::SendReads,
+            InjectedBug::ReuseRequestId | InjectedBug::ShareRequestIds => SkippableStep::DigestCall,
+            InjectedBug::DropRequestId => SkippableStep::SendRequestId,
+            InjectedBug::ForgetWaitingJobs => SkippableStep::ScheduleWaiting,
+            InjectedBug::ForgetJournal => SkippableStep::ReadJournal,
+            InjectedBug::GuessTheEnd => SkippableStep::AdmitDoubt,
+            InjectedBug::TellBeforeFence => SkippableStep::FenceFirst,
             _ => return None,
         })
     }
 
     /// The plant of this name.
-    pub fn find(name: &str) -> Option<Plant> {
-        Plant::ALL.into_iter().find(|plant| plant.name() == name)
+    pub fn find(name: &str) -> Option<InjectedBug> {
+        InjectedBug::ALL.into_iter().find(|plant| plant.name() == name)
     }
 }
 
 /// Whether raft goes on counting who is removed by this change.
-pub(super) fn counts_removed(plant: Option<Plant>, change: Change) -> bool {
-    plant == Some(Plant::CountRemoved) && matches!(change, Change::Remove(_))
+pub(super) fn counts_removed(plant: Option<InjectedBug>, change: Change) -> bool {
+    plant == Some(InjectedBug::CountRemoved) && matches!(change, Change::Remove(_))
 }
 
 /// The job that another user made under the request id of this call.
-pub(super) fn made_by_others(call: &Admitted<Planted>, state: &State) -> Option<String> {
+pub(super) fn find_other_users_job(
+    call: &AdmittedCall<InjectedFaults>,
+    state: &State,
+) -> Option<String> {
     let made_by = |user: &&str| {
         let mut theirs = call.clone();
         theirs.user = (*user).to_owned();
-        theirs.made_before(state)
+        theirs.existing_job_id(state)
     };
     USERS.iter().chain(&["admin"]).find_map(made_by)
 }
 
 /// Lets a State forget that its running jobs were cancelled.
-pub(super) fn forget_cancels(plant: Option<Plant>, applied_state: &mut State) {
+pub(super) fn forget_cancels(plant: Option<InjectedBug>, applied_state: &mut State) {
     for sequence in
-        applied_state.running.clone().iter().filter(|_| plant == Some(Plant::ForgetCancel))
+        applied_state.running.clone().iter().filter(|_| plant == Some(InjectedBug::ForgetCancel))
     {
         if let Some(job) = applied_state.jobs.get_mut(sequence) {
             Arc::make_mut(job).cancel = None;

@@ -4,8 +4,8 @@
 //! It lives outside the nodes and survives their stops. The simulation writes it, the invariants
 //! read it; it judges nothing.
 
-use super::export::Exported;
-use super::linearizability::History;
+use super::export::ExportedCall;
+use super::linearizability::RegisterHistory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
@@ -18,7 +18,7 @@ use tiebeam_replica::compaction::DurableRange;
 
 /// The State after an entry, in short: equal on every replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Print {
+pub(super) struct StateFingerprint {
     config: Hash,
     chain: Hash,
     revision: u64,
@@ -26,9 +26,9 @@ pub(super) struct Print {
     clock_us: u64,
 }
 
-impl Print {
-    pub(super) fn of(state: &State) -> Print {
-        Print {
+impl StateFingerprint {
+    pub(super) fn new(state: &State) -> StateFingerprint {
+        StateFingerprint {
             config: state.config.hash(),
             chain: state.chain.head,
             revision: state.revision,
@@ -55,7 +55,7 @@ pub(super) struct Ledger {
     /// All entries in order, from index 2 on, as they were first applied.
     pub(super) entries: Vec<Entry>,
     /// The State after each of them.
-    pub(super) prints: Vec<Print>,
+    pub(super) prints: Vec<StateFingerprint>,
     pub(super) revisions: BTreeMap<u64, Hash>,
     pub(super) stages: BTreeMap<String, Stage>,
     pub(super) jobs: BTreeSet<String>,
@@ -69,7 +69,7 @@ pub(super) struct Ledger {
     /// The newest revision that somebody was told of.
     pub(super) acknowledged_revision: u64,
     /// What was done to each register and is not judged yet.
-    pub(super) registers: BTreeMap<&'static str, History>,
+    pub(super) registers: BTreeMap<&'static str, RegisterHistory>,
     /// Whether clients write to the registers, and not a script.
     pub(super) watched: bool,
     /// Texts that must not be on a disk.
@@ -97,7 +97,7 @@ pub(super) struct Ledger {
     /// What the first node came to.
     pub(super) digest: Option<Hash>,
     /// Every call of every client, for the export.
-    pub(super) calls: Vec<Exported>,
+    pub(super) calls: Vec<ExportedCall>,
 }
 
 /// A command: job, key, node.
@@ -138,13 +138,13 @@ impl Ledger {
 
     /// Notes what a member has durably in its history. One that was started again goes only as far
     /// as its snapshot until it has replayed its log: what it had is in there.
-    pub(super) fn sees_held(&mut self, raft_id: u64, held: DurableRange) {
-        let seen = self.held.entry(raft_id).or_default();
-        if held.to >= seen.to || held.from > seen.from {
-            *seen = held;
-        } else if held.to + 1 >= seen.from {
+    pub(super) fn record_durable_range(&mut self, raft_id: u64, held: DurableRange) {
+        let known = self.held.entry(raft_id).or_default();
+        if held.to >= known.to || held.from > known.from {
+            *known = held;
+        } else if held.to + 1 >= known.from {
             // Meanwhile it got what lies below.
-            seen.from = held.from;
+            known.from = held.from;
         }
     }
 
@@ -159,15 +159,15 @@ impl Ledger {
     }
 
     /// Where the entry at a log index stands in the lists.
-    pub(super) fn place(index: u64) -> usize {
+    pub(super) fn position(index: u64) -> usize {
         index as usize - 2
     }
 
     /// The State after the entry at `index`, if one was ever applied there.
-    pub(super) fn print(&self, index: u64) -> Option<Print> {
+    pub(super) fn fingerprint(&self, index: u64) -> Option<StateFingerprint> {
         if index == self.genesis.applied {
-            return Some(Print::of(&self.genesis));
+            return Some(StateFingerprint::new(&self.genesis));
         }
-        self.prints.get(Ledger::place(index)).copied()
+        self.prints.get(Ledger::position(index)).copied()
     }
 }

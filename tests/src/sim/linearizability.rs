@@ -24,7 +24,7 @@ use std::rc::Rc;
 
 /// What a call does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum RegisterOp {
     /// Writes a value, if the last change was in the revision that is expected.
     Set {
         /// The value; no two calls write the same.
@@ -40,7 +40,7 @@ pub enum Act {
 
 /// What the caller was told.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum RegisterResult {
     /// It was done, with this revision if it changed something.
     Done(Option<u64>),
     /// This was there.
@@ -53,7 +53,7 @@ pub enum Seen {
 
 /// A call as the outside saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Observed {
+pub struct ObservedCall {
     /// Who called: one call at a time.
     pub client: usize,
     /// When it was made.
@@ -61,14 +61,14 @@ pub struct Observed {
     /// When it was answered, or given up.
     pub returned: u64,
     /// What it does.
-    pub act: Act,
+    pub act: RegisterOp,
     /// What came of it.
-    pub seen: Seen,
+    pub seen: RegisterResult,
 }
 
 /// A write as the observer of all nodes saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct AppliedWrite {
     /// The value; `None` if it was taken away.
     pub value: Option<u64>,
     /// The revision that did it.
@@ -76,75 +76,75 @@ pub struct Written {
 }
 
 /// A write, and what its caller asked for if nobody was told of it.
-type Claimed = (Written, Option<Act>);
+type MatchedWrite = (AppliedWrite, Option<RegisterOp>);
 
 /// What was done to a register since the last window ended.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct RegisterHistory {
     /// What was in it then.
     value: Option<u64>,
     revision: u64,
     /// Calls under way.
     open: usize,
     /// Calls that were answered.
-    calls: Vec<Observed>,
-    written: Vec<Written>,
+    calls: Vec<ObservedCall>,
+    written: Vec<AppliedWrite>,
     /// Writes of former windows that nobody was told of or has seen.
-    unseen: Vec<Claimed>,
+    unseen: Vec<MatchedWrite>,
     /// Calls that nobody was told the end of, and that have not taken effect: values and the
     /// revisions that they expect, and how many that take away.
     unknown: BTreeMap<u64, Option<u64>>,
     unknown_deletes: u64,
 }
 
-impl History {
+impl RegisterHistory {
     /// A client calls.
-    pub fn begins(&mut self) {
+    pub fn begin_call(&mut self) {
         self.open += 1;
     }
 
     /// A call came to its end; `None` if it has certainly not taken effect. An error is a window
     /// that has no order.
-    pub fn ends(&mut self, call: Option<Observed>) -> Result<(), String> {
+    pub fn end_call(&mut self, call: Option<ObservedCall>) -> Result<(), String> {
         self.open = self.open.saturating_sub(1);
         match call {
-            Some(Observed { seen: Seen::Unknown, act, .. }) => match act {
-                Act::Set { value, expect } => drop(self.unknown.insert(value, expect)),
-                Act::Delete => self.unknown_deletes += 1,
-                Act::Read => {}
+            Some(ObservedCall { seen: RegisterResult::Unknown, act, .. }) => match act {
+                RegisterOp::Set { value, expect } => drop(self.unknown.insert(value, expect)),
+                RegisterOp::Delete => self.unknown_deletes += 1,
+                RegisterOp::Read => {}
             },
             Some(call) => self.calls.push(call),
             None => {}
         }
-        self.judge()
+        self.check_window()
     }
 
     /// The observer saw a write: an entry was applied for the first time.
-    pub fn writes(&mut self, written: Written) {
+    pub fn record_write(&mut self, written: AppliedWrite) {
         self.written.push(written);
     }
 
     /// Ends the window, if no call is under way. An error is why it has no order.
-    pub fn judge(&mut self) -> Result<(), String> {
+    pub fn check_window(&mut self) -> Result<(), String> {
         if self.open > 0 || (self.calls.is_empty() && self.written.is_empty()) {
             return Ok(());
         }
         let calls = std::mem::take(&mut self.calls);
         let from = (self.value, self.revision);
-        let told = |why: &str, written: &[Claimed]| {
+        let describe = |why: &str, written: &[MatchedWrite]| {
             let lines: Vec<String> = calls.iter().map(|call| format!("{call:?}")).collect();
             format!("{why}; from {from:?}, {written:?}:\n  {}", lines.join("\n  "))
         };
         let mut writes = std::mem::take(&mut self.unseen);
-        if let Err(why) = self.claim(&calls, &mut writes) {
-            return Err(told(&why, &writes));
+        if let Err(why) = self.match_writes(&calls, &mut writes) {
+            return Err(describe(&why, &writes));
         }
-        let last_told = writes.iter().rposition(|(_, unanswered)| unanswered.is_none());
-        let least = last_told.map_or(0, |at| at + 1);
-        let seen =
+        let last_acked = writes.iter().rposition(|(_, unanswered)| unanswered.is_none());
+        let least = last_acked.map_or(0, |at| at + 1);
+        let visible =
             (least..=writes.len()).find(|seen| is_linearizable(from, &writes[..*seen], &calls));
-        let Some(seen) = seen else { return Err(told("there is no order", &writes)) };
-        self.unseen = writes.split_off(seen);
+        let Some(visible) = visible else { return Err(describe("there is no order", &writes)) };
+        self.unseen = writes.split_off(visible);
         if let Some((last, _)) = writes.last() {
             self.value = last.value;
             self.revision = last.value.map_or(0, |_| last.revision);
@@ -154,14 +154,19 @@ impl History {
 
     /// Adds this window's writes. What callers were told of them must be what was written, and what
     /// nobody was told of must have been asked for. An error is what does not fit.
-    fn claim(&mut self, calls: &[Observed], writes: &mut Vec<Claimed>) -> Result<(), String> {
+    fn match_writes(
+        &mut self,
+        calls: &[ObservedCall],
+        writes: &mut Vec<MatchedWrite>,
+    ) -> Result<(), String> {
         let written = std::mem::take(&mut self.written);
         let mut claimed = BTreeSet::new();
         for call in calls {
-            let (Seen::Done(Some(revision)), value) = (&call.seen, value_of(&call.act)) else {
+            let (RegisterResult::Done(Some(revision)), value) = (&call.seen, value_of(&call.act))
+            else {
                 continue;
             };
-            let is_written = written.contains(&Written { value, revision: *revision });
+            let is_written = written.contains(&AppliedWrite { value, revision: *revision });
             if !claimed.insert(*revision) || !is_written {
                 writes.extend(written.into_iter().map(|write| (write, None)));
                 return Err(format!("revision {revision} was not written by who was told so"));
@@ -175,11 +180,11 @@ impl History {
             let act = match write.value {
                 Some(value) => {
                     let asked = self.unknown.remove(&value);
-                    asked.map(|expect| Act::Set { value, expect })
+                    asked.map(|expect| RegisterOp::Set { value, expect })
                 }
                 None => {
                     let left = self.unknown_deletes.checked_sub(1);
-                    left.map(|left| self.unknown_deletes = left).map(|()| Act::Delete)
+                    left.map(|left| self.unknown_deletes = left).map(|()| RegisterOp::Delete)
                 }
             };
             if act.is_none() {
@@ -192,10 +197,10 @@ impl History {
 }
 
 /// What a write leaves behind.
-fn value_of(act: &Act) -> Option<u64> {
+fn value_of(act: &RegisterOp) -> Option<u64> {
     match act {
-        Act::Set { value, .. } => Some(*value),
-        Act::Delete | Act::Read => None,
+        RegisterOp::Set { value, .. } => Some(*value),
+        RegisterOp::Delete | RegisterOp::Read => None,
     }
 }
 
@@ -213,7 +218,7 @@ struct Register {
 
 impl Register {
     /// Makes the write of this revision, if it is the next one.
-    fn takes(&mut self, value: Option<u64>, revision: u64) -> bool {
+    fn try_write(&mut self, value: Option<u64>, revision: u64) -> bool {
         let next = self.revisions.get(self.made) == Some(&revision);
         if next {
             (self.value, self.revision) = (value, value.map_or(0, |_| revision));
@@ -224,28 +229,30 @@ impl Register {
 }
 
 impl SequentialSpec for Register {
-    type Op = Act;
-    type Ret = Seen;
+    type Op = RegisterOp;
+    type Ret = RegisterResult;
 
     /// Nothing is in flight when a window is judged, so nobody asks.
-    fn invoke(&mut self, _: &Act) -> Seen {
-        Seen::Unknown
+    fn invoke(&mut self, _: &RegisterOp) -> RegisterResult {
+        RegisterResult::Unknown
     }
 
-    fn is_valid_step(&mut self, act: &Act, seen: &Seen) -> bool {
+    fn is_valid_step(&mut self, act: &RegisterOp, result: &RegisterResult) -> bool {
         let Some(left) = self.steps.get().checked_sub(1) else { return false };
         self.steps.set(left);
-        match (act, seen) {
-            (Act::Set { value, expect }, Seen::Done(Some(revision))) => {
+        match (act, result) {
+            (RegisterOp::Set { value, expect }, RegisterResult::Done(Some(revision))) => {
                 let expected = expect.is_none_or(|expect| expect == self.revision);
-                expected && self.takes(Some(*value), *revision)
+                expected && self.try_write(Some(*value), *revision)
             }
-            (Act::Set { expect: Some(expect), .. }, Seen::Conflict) => self.revision != *expect,
-            (Act::Delete, Seen::Done(Some(revision))) => {
-                self.value.is_some() && self.takes(None, *revision)
+            (RegisterOp::Set { expect: Some(expect), .. }, RegisterResult::Conflict) => {
+                self.revision != *expect
             }
-            (Act::Delete, Seen::Done(None)) => self.value.is_none(),
-            (Act::Read, Seen::Value(value)) => self.value == *value,
+            (RegisterOp::Delete, RegisterResult::Done(Some(revision))) => {
+                self.value.is_some() && self.try_write(None, *revision)
+            }
+            (RegisterOp::Delete, RegisterResult::Done(None)) => self.value.is_none(),
+            (RegisterOp::Read, RegisterResult::Value(value)) => self.value == *value,
             _ => false,
         }
     }
@@ -255,10 +262,12 @@ impl SequentialSpec for Register {
 /// threads of the tester, in the order in which it tries them.
 type Thread = (bool, usize, u64);
 
-fn thread_of(call: &Observed) -> Thread {
+fn thread_of(call: &ObservedCall) -> Thread {
     match call.seen {
-        Seen::Done(Some(revision)) if call.client == usize::MAX => (true, call.client, revision),
-        Seen::Done(Some(_)) => (true, call.client, 0),
+        RegisterResult::Done(Some(revision)) if call.client == usize::MAX => {
+            (true, call.client, revision)
+        }
+        RegisterResult::Done(Some(_)) => (true, call.client, 0),
         _ => (false, call.client, 0),
     }
 }
@@ -267,14 +276,14 @@ fn thread_of(call: &Observed) -> Thread {
 /// every caller saw.
 fn is_linearizable(
     (value, revision): (Option<u64>, u64),
-    writes: &[Claimed],
-    calls: &[Observed],
+    writes: &[MatchedWrite],
+    calls: &[ObservedCall],
 ) -> bool {
     let unanswered = writes.iter().filter_map(|(write, unanswered)| {
-        let (act, seen) = (unanswered.clone()?, Seen::Done(Some(write.revision)));
-        Some(Observed { client: usize::MAX, called: 0, returned: u64::MAX, act, seen })
+        let (act, seen) = (unanswered.clone()?, RegisterResult::Done(Some(write.revision)));
+        Some(ObservedCall { client: usize::MAX, called: 0, returned: u64::MAX, act, seen })
     });
-    let unanswered: Vec<Observed> = unanswered.collect();
+    let unanswered: Vec<ObservedCall> = unanswered.collect();
     let calls = || calls.iter().chain(&unanswered);
     let threads = calls().map(thread_of).collect::<BTreeSet<Thread>>().len();
     // Each call is found by one look at every thread.
@@ -304,31 +313,38 @@ mod tests {
     use super::*;
 
     /// Client 0 sets, 1 and 2 do what they do; writes are seen when they are answered.
-    fn call(client: usize, times: (u64, u64), act: Act, seen: Seen) -> Observed {
-        Observed { client, called: times.0, returned: times.1, act, seen }
+    fn call(
+        client: usize,
+        times: (u64, u64),
+        act: RegisterOp,
+        seen: RegisterResult,
+    ) -> ObservedCall {
+        ObservedCall { client, called: times.0, returned: times.1, act, seen }
     }
 
-    fn set(value: u64, expect: Option<u64>) -> Act {
-        Act::Set { value, expect }
+    fn set(value: u64, expect: Option<u64>) -> RegisterOp {
+        RegisterOp::Set { value, expect }
     }
 
     /// Judges the calls as one window; `late` are writes that nobody was told of.
-    fn holds(calls: &[Observed], late: &[Written]) -> bool {
-        let mut history = History::default();
-        let told = calls.iter().filter_map(|call| match call.seen {
-            Seen::Done(Some(revision)) => Some(Written { value: value_of(&call.act), revision }),
+    fn check_calls(calls: &[ObservedCall], late: &[AppliedWrite]) -> bool {
+        let mut history = RegisterHistory::default();
+        let acked = calls.iter().filter_map(|call| match call.seen {
+            RegisterResult::Done(Some(revision)) => {
+                Some(AppliedWrite { value: value_of(&call.act), revision })
+            }
             _ => None,
         });
-        let mut written: Vec<Written> = told.chain(late.iter().copied()).collect();
+        let mut written: Vec<AppliedWrite> = acked.chain(late.iter().copied()).collect();
         written.sort_by_key(|write| write.revision);
-        calls.iter().for_each(|_| history.begins());
-        written.into_iter().for_each(|write| history.writes(write));
-        calls.iter().map(|call| history.ends(Some(call.clone()))).all(|ended| ended.is_ok())
+        calls.iter().for_each(|_| history.begin_call());
+        written.into_iter().for_each(|write| history.record_write(write));
+        calls.iter().map(|call| history.end_call(Some(call.clone()))).all(|ended| ended.is_ok())
     }
 
     #[test]
-    fn a_read_sees_the_last_write_or_one_beside_it() {
-        let write = call(0, (1, 4), set(7, None), Seen::Done(Some(2)));
+    fn a_read_sees_the_last_write_or_a_concurrent_one() {
+        let write = call(0, (1, 4), set(7, None), RegisterResult::Done(Some(2)));
         for (times, value, expected) in [
             ((2, 3), None, true),
             ((2, 3), Some(7), true),
@@ -336,91 +352,109 @@ mod tests {
             ((5, 6), None, false),
             ((5, 6), Some(8), false),
         ] {
-            let read = call(1, times, Act::Read, Seen::Value(value));
-            assert_eq!(holds(&[write.clone(), read], &[]), expected, "{times:?} {value:?}");
+            let read = call(1, times, RegisterOp::Read, RegisterResult::Value(value));
+            assert_eq!(check_calls(&[write.clone(), read], &[]), expected, "{times:?} {value:?}");
         }
     }
 
     #[test]
     fn of_two_compare_and_sets_on_one_revision_one_wins() {
-        let first_of_all = call(0, (1, 2), set(1, None), Seen::Done(Some(2)));
-        let first = call(0, (3, 9), set(2, Some(2)), Seen::Done(Some(3)));
-        let second = call(1, (4, 8), set(3, Some(2)), Seen::Done(Some(4)));
-        let refused = call(1, (4, 8), set(3, Some(2)), Seen::Conflict);
-        assert!(!holds(&[first_of_all.clone(), first.clone(), second], &[]));
-        assert!(holds(&[first_of_all, first, refused], &[]));
+        let first_of_all = call(0, (1, 2), set(1, None), RegisterResult::Done(Some(2)));
+        let first = call(0, (3, 9), set(2, Some(2)), RegisterResult::Done(Some(3)));
+        let second = call(1, (4, 8), set(3, Some(2)), RegisterResult::Done(Some(4)));
+        let refused = call(1, (4, 8), set(3, Some(2)), RegisterResult::Conflict);
+        assert!(!check_calls(&[first_of_all.clone(), first.clone(), second], &[]));
+        assert!(check_calls(&[first_of_all, first, refused], &[]));
     }
 
     #[test]
     fn an_unanswered_write_happens_once_or_never() {
-        let lost = call(0, (5, 30), set(1, None), Seen::Unknown);
-        let read = |at: u64, value| call(1, (at, at + 1), Act::Read, Seen::Value(value));
-        let done = [Written { value: Some(1), revision: 2 }];
-        assert!(holds(&[lost.clone(), read(10, None), read(20, Some(1))], &done));
-        assert!(holds(&[lost.clone(), read(10, None), read(20, None)], &[]));
-        assert!(holds(&[lost.clone(), read(10, None), read(20, None)], &done), "not seen yet");
-        assert!(!holds(&[lost.clone(), read(10, Some(1)), read(20, None)], &done), "gone");
-        assert!(!holds(&[read(10, Some(1))], &done), "nobody asked for it");
+        let lost = call(0, (5, 30), set(1, None), RegisterResult::Unknown);
+        let read =
+            |at: u64, value| call(1, (at, at + 1), RegisterOp::Read, RegisterResult::Value(value));
+        let done = [AppliedWrite { value: Some(1), revision: 2 }];
+        assert!(check_calls(&[lost.clone(), read(10, None), read(20, Some(1))], &done));
+        assert!(check_calls(&[lost.clone(), read(10, None), read(20, None)], &[]));
+        assert!(
+            check_calls(&[lost.clone(), read(10, None), read(20, None)], &done),
+            "not seen yet"
+        );
+        assert!(!check_calls(&[lost.clone(), read(10, Some(1)), read(20, None)], &done), "gone");
+        assert!(!check_calls(&[read(10, Some(1))], &done), "nobody asked for it");
     }
 
     #[test]
-    fn an_unanswered_write_lasts_until_somebody_sees_it() {
-        let mut history = History::default();
-        let told = |history: &mut History, call: Observed| {
-            history.begins();
-            history.ends(Some(call))
+    fn an_unanswered_write_stays_pending_until_observed() {
+        let mut history = RegisterHistory::default();
+        let record = |history: &mut RegisterHistory, call: ObservedCall| {
+            history.begin_call();
+            history.end_call(Some(call))
         };
-        let read = |at: u64, value| call(1, (at, at + 1), Act::Read, Seen::Value(value));
-        history.writes(Written { value: Some(7), revision: 2 });
-        assert_eq!(told(&mut history, call(0, (1, 5), set(7, None), Seen::Unknown)), Ok(()));
-        assert_eq!(told(&mut history, read(6, None)), Ok(()), "applied elsewhere, and unseen");
-        let refused = call(1, (8, 9), set(8, Some(0)), Seen::Conflict);
-        let mut seen = history.clone();
-        assert_eq!(told(&mut seen, refused), Ok(()));
-        assert!(told(&mut seen, read(10, None)).is_err(), "a refusal saw it");
-        history.writes(Written { value: Some(9), revision: 3 });
-        let next = call(1, (8, 9), set(9, Some(2)), Seen::Done(Some(3)));
-        assert_eq!(told(&mut history, next), Ok(()));
-        assert!(told(&mut history, read(10, Some(7))).is_err(), "the next write ended it");
+        let read =
+            |at: u64, value| call(1, (at, at + 1), RegisterOp::Read, RegisterResult::Value(value));
+        history.record_write(AppliedWrite { value: Some(7), revision: 2 });
+        assert_eq!(
+            record(&mut history, call(0, (1, 5), set(7, None), RegisterResult::Unknown)),
+            Ok(())
+        );
+        assert_eq!(record(&mut history, read(6, None)), Ok(()), "applied elsewhere, and unseen");
+        let refused = call(1, (8, 9), set(8, Some(0)), RegisterResult::Conflict);
+        let mut observed = history.clone();
+        assert_eq!(record(&mut observed, refused), Ok(()));
+        assert!(record(&mut observed, read(10, None)).is_err(), "a refusal saw it");
+        history.record_write(AppliedWrite { value: Some(9), revision: 3 });
+        let next = call(1, (8, 9), set(9, Some(2)), RegisterResult::Done(Some(3)));
+        assert_eq!(record(&mut history, next), Ok(()));
+        assert!(record(&mut history, read(10, Some(7))).is_err(), "the next write ended it");
     }
 
     #[test]
-    fn a_write_is_of_who_was_told_so_and_revisions_go_up() {
-        let first = call(0, (1, 2), set(1, None), Seen::Done(Some(9)));
-        let second = call(0, (3, 4), set(2, None), Seen::Done(Some(5)));
-        assert!(!holds(&[first.clone(), second], &[]));
-        let other = call(1, (3, 4), set(2, None), Seen::Done(Some(9)));
-        assert!(!holds(&[first, other], &[]), "told of another's revision");
+    fn acknowledged_revisions_are_unique_and_increasing() {
+        let first = call(0, (1, 2), set(1, None), RegisterResult::Done(Some(9)));
+        let second = call(0, (3, 4), set(2, None), RegisterResult::Done(Some(5)));
+        assert!(!check_calls(&[first.clone(), second], &[]));
+        let other = call(1, (3, 4), set(2, None), RegisterResult::Done(Some(9)));
+        assert!(!check_calls(&[first, other], &[]), "told of another's revision");
     }
 
     #[test]
     fn a_delete_of_nothing_makes_no_revision() {
-        let nothing = call(0, (1, 2), Act::Delete, Seen::Done(None));
-        let written = call(0, (3, 4), set(1, None), Seen::Done(Some(2)));
-        let gone = call(0, (5, 6), Act::Delete, Seen::Done(Some(3)));
-        assert!(holds(&[nothing.clone(), written.clone(), gone.clone()], &[]));
-        let late = Observed { called: 7, returned: 8, ..nothing };
-        assert!(holds(&[written.clone(), gone, late.clone()], &[]));
-        assert!(!holds(&[written, late], &[]));
+        let nothing = call(0, (1, 2), RegisterOp::Delete, RegisterResult::Done(None));
+        let written = call(0, (3, 4), set(1, None), RegisterResult::Done(Some(2)));
+        let gone = call(0, (5, 6), RegisterOp::Delete, RegisterResult::Done(Some(3)));
+        assert!(check_calls(&[nothing.clone(), written.clone(), gone.clone()], &[]));
+        let late = ObservedCall { called: 7, returned: 8, ..nothing };
+        assert!(check_calls(&[written.clone(), gone, late.clone()], &[]));
+        assert!(!check_calls(&[written, late], &[]));
     }
 
     #[test]
-    fn a_long_window_is_judged_straight_on_and_its_violation_soon() {
+    fn a_long_window_is_checked_without_backtracking() {
         let rounds = 60;
-        let mut calls = vec![call(9, (0, 10_000), set(1, Some(5)), Seen::Conflict)];
+        let mut calls = vec![call(9, (0, 10_000), set(1, Some(5)), RegisterResult::Conflict)];
         for round in 0..rounds {
             let (at, value) = (20 * round + 1, 100 + round);
-            calls.push(call(0, (at, at + 12), set(value, None), Seen::Done(Some(10 + round))));
+            calls.push(call(
+                0,
+                (at, at + 12),
+                set(value, None),
+                RegisterResult::Done(Some(10 + round)),
+            ));
             for client in 1..5 {
                 let old = Some(99 + round).filter(|_| round > 0);
-                calls.push(call(client, (at + 1, at + 5), Act::Read, Seen::Value(old)));
-                let new = Seen::Value(Some(value));
-                calls.push(call(client, (at + 6, at + 14), Act::Read, new));
+                calls.push(call(
+                    client,
+                    (at + 1, at + 5),
+                    RegisterOp::Read,
+                    RegisterResult::Value(old),
+                ));
+                let new = RegisterResult::Value(Some(value));
+                calls.push(call(client, (at + 6, at + 14), RegisterOp::Read, new));
             }
         }
-        assert!(holds(&calls, &[]));
+        assert!(check_calls(&calls, &[]));
         let stale = 20 * rounds + 1;
-        calls.push(call(1, (stale, stale + 1), Act::Read, Seen::Value(Some(100))));
-        assert!(!holds(&calls, &[]));
+        calls.push(call(1, (stale, stale + 1), RegisterOp::Read, RegisterResult::Value(Some(100))));
+        assert!(!check_calls(&calls, &[]));
     }
 }

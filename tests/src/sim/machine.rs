@@ -3,8 +3,8 @@
 //! Owns disk, clocks, the programs that run beside the daemon, and the process while there is one.
 //! The turns mirror the daemon's threads; faults are drawn in [`super::faults`].
 
-use super::agent::Programs;
-use super::injected_bugs::Plant;
+use super::agent::MachineCommands;
+use super::injected_bugs::InjectedBug;
 use super::invariants::{self, Violation};
 use super::net::{Frame, Report};
 use super::pipeline::Pipeline;
@@ -27,9 +27,9 @@ const SYNC_EVERY_US: u64 = 10_000;
 const REPORT_EVERY_US: u64 = 150_000;
 
 /// How long a commit waits for entries that tell of it, in microseconds, as in the daemon.
-const TELL_AFTER_US: u64 = 3_000;
+const COMMIT_NOTIFY_US: u64 = 3_000;
 /// Pause before a disk that hangs is tried again, in microseconds.
-const LOOK_AGAIN_US: u64 = 5_000;
+const DISK_RETRY_US: u64 = 5_000;
 
 /// A machine of the cluster.
 pub(super) struct Machine {
@@ -40,7 +40,7 @@ pub(super) struct Machine {
     pub(super) life: u64,
     pub(super) pipeline: Pipeline,
     pub(super) transfers: Transfers,
-    pub(super) programs: Programs,
+    pub(super) programs: MachineCommands,
     pub(super) paused_until_us: u64,
     /// Time that a write takes.
     pub(super) write_us: u64,
@@ -91,7 +91,7 @@ impl Machine {
             life: 0,
             pipeline: Pipeline::default(),
             transfers: Transfers::default(),
-            programs: Programs::default(),
+            programs: MachineCommands::default(),
             paused_until_us: 0,
             write_us: 200,
             hangs_until_us: 0,
@@ -118,7 +118,7 @@ impl Machine {
     }
 
     /// What a machine said of its history counts no more: it lost its disk.
-    pub(super) fn forget_held(&mut self, at: usize) {
+    pub(super) fn clear_durable_range(&mut self, at: usize) {
         self.held.remove(&at);
     }
 
@@ -144,13 +144,13 @@ impl Simulation {
     }
 
     /// A machine's wall clock.
-    pub(super) fn wall(&self, at: usize) -> Time {
+    pub(super) fn wall_clock(&self, at: usize) -> Time {
         let offset = self.machines[at].wall_offset_us;
         Time(super::simulation::WALL_BEGIN_US + self.now_us as i64 + offset)
     }
 
     /// The place of the machine with this node id.
-    pub(super) fn place(&self, node: u32) -> Option<usize> {
+    pub(super) fn machine_index(&self, node: u32) -> Option<usize> {
         self.machines.iter().position(|machine| machine.identity.node == node)
     }
 
@@ -164,58 +164,58 @@ impl Simulation {
         if let Some(process) = &mut self.machines[at].process {
             process.receive(input);
         }
-        self.settle(at);
+        self.drive_replica(at);
     }
 
     pub(super) fn tick(&mut self, at: usize) {
         self.receive(at, Input::Tick);
         self.transfers_tick(at);
         let next = self.tick_us(at);
-        self.after_in_life(at, next, Event::Tick);
+        self.schedule_local(at, next, Event::Tick);
     }
 
     /// Lets the node say what is to be done, and plans its threads' turns.
-    pub(super) fn settle(&mut self, at: usize) {
+    pub(super) fn drive_replica(&mut self, at: usize) {
         let Some(process) = &mut self.machines[at].process else { return };
-        let round = process.round();
+        let round = process.drain_outputs();
         let (writes, entries) = (process.has_writes(), process.has_entries());
         if let Some(role) = round.role {
             self.role_changed(at, role);
         }
         self.send_all(at, round.sent);
         for group in round.believed {
-            self.after_in_life(at, 5, Event::Persisted(group));
+            self.schedule_local(at, 5, Event::Persisted(group));
         }
-        for (ticket, told) in round.told {
+        for (ticket, response) in round.told {
             // Refusals and read indices: no acknowledgement of an entry is among them.
-            if let Err(Halt::Broken(violation)) = self.told(at, ticket, told) {
+            if let Err(Halt::Broken(violation)) = self.on_ticket_result(at, ticket, response) {
                 self.broken.get_or_insert(violation);
             }
         }
         if let Some(why) = round.halted {
-            self.halted(at, why);
+            self.on_halt(at, why);
         }
         if round.untold && !std::mem::replace(&mut self.machines[at].telling, true) {
-            self.after_in_life(at, TELL_AFTER_US, Event::TellCommits);
+            self.schedule_local(at, COMMIT_NOTIFY_US, Event::TellCommits);
         }
         if round.wants_snapshot {
-            self.save(at);
+            self.start_snapshot(at);
         }
         let machine = &mut self.machines[at];
         if writes && !std::mem::replace(&mut machine.writing, true) {
             let write_us = machine.write_us;
             let delay = write_us / 2 + self.rng.below(write_us);
-            self.after_in_life(at, delay, Event::Write);
+            self.schedule_local(at, delay, Event::Write);
         }
         let machine = &mut self.machines[at];
         if entries && !std::mem::replace(&mut machine.applying, true) {
             let delay = 20 + self.rng.below(300);
-            self.after_in_life(at, delay, Event::Apply);
+            self.schedule_local(at, delay, Event::Apply);
         }
     }
 
     fn role_changed(&mut self, at: usize, role: RoleReport) {
-        self.trace_of(at, || format!("is {:?} in term {}", role.role, role.term));
+        self.trace_node(at, || format!("is {:?} in term {}", role.role, role.term));
         if role.role == Role::Leader {
             self.counts.elections += 1;
             let node = self.machines[at].identity.node;
@@ -225,16 +225,16 @@ impl Simulation {
             if let Err(violation) = held {
                 self.broken.get_or_insert(violation);
             }
-            if self.reached(at, "elected").is_err() {
+            if self.crash_point(at, "elected").is_err() {
                 return;
             }
         }
         self.machines[at].pipeline.new_role(role.term);
-        self.after_in_life(at, 50, Event::Schedule);
+        self.schedule_local(at, 50, Event::Schedule);
     }
 
-    fn halted(&mut self, at: usize, why: Stopped) {
-        self.trace_of(at, || format!("the replica halted: {why:?}"));
+    fn on_halt(&mut self, at: usize, why: Stopped) {
+        self.trace_node(at, || format!("the replica halted: {why:?}"));
         if let Stopped::LogLost { .. } = why {
             let held = invariants::no_log_is_lost(&why, self.machines[at].lost);
             if let Err(violation) = held {
@@ -244,14 +244,14 @@ impl Simulation {
     }
 
     /// Passes a crash point of a machine.
-    pub(super) fn reached(&mut self, at: usize, point: &'static str) -> Result<(), Halt> {
+    pub(super) fn crash_point(&mut self, at: usize, point: &'static str) -> Result<(), Halt> {
         let process = self.machines[at].process.as_mut();
-        process.map_or(Ok(()), |process| process.reached(point))
+        process.map_or(Ok(()), |process| process.crash_point(point))
     }
 
     /// Sends raft's messages; one with a snapshot goes as an offer.
     fn send_all(&mut self, at: usize, envelopes: Vec<Envelope>) {
-        if envelopes.is_empty() || self.reached(at, "send.before").is_err() {
+        if envelopes.is_empty() || self.crash_point(at, "send.before").is_err() {
             return;
         }
         for envelope in envelopes {
@@ -259,14 +259,14 @@ impl Simulation {
             let raft = envelope.to();
             let to = self.machines.iter().position(|machine| machine.identity.raft == raft);
             let Some(to) = to else { continue };
-            if envelope.snapshot().is_some() {
+            if envelope.snapshot_index().is_some() {
                 self.offer(at, to, bytes);
             } else {
                 self.send(at, to, Frame::Raft(bytes));
             }
         }
         // What is sent is sent; only what follows is lost.
-        let _ = self.reached(at, "send.after");
+        let _ = self.crash_point(at, "send.after");
     }
 
     /// Sends a frame, to a member as far as the sender knows.
@@ -274,7 +274,7 @@ impl Simulation {
         let to_raft = self.machines[to].identity.raft;
         if self.machines[from]
             .applied_state()
-            .is_none_or(|applied_state| applied_state.member_of(to_raft).is_none())
+            .is_none_or(|applied_state| applied_state.member_by_raft_id(to_raft).is_none())
         {
             return;
         }
@@ -283,12 +283,12 @@ impl Simulation {
         if arrivals.is_empty() && raft && self.rng.one_in(3) {
             // A connection that fails is noticed now and then.
             let peer = self.machines[to].identity.raft;
-            self.after_in_life(from, 1_000, Event::Unreachable(peer));
+            self.schedule_local(from, 1_000, Event::Unreachable(peer));
         }
         let peer = self.machines[from].identity.raft;
         for moment in arrivals {
             let delay = moment - self.now_us;
-            self.after_on(to, delay, Event::Deliver { from, peer, frame: frame.clone() });
+            self.schedule_on(to, delay, Event::Deliver { from, peer, frame: frame.clone() });
         }
     }
 
@@ -304,65 +304,69 @@ impl Simulation {
         else {
             return Ok(());
         };
-        if applied_state.member_of(peer).is_none() {
+        if applied_state.member_by_raft_id(peer).is_none() {
             self.counts.denied += 1;
             self.machines[from].denied_us.insert(at, self.now_us);
             return Ok(());
         }
         if !matches!(frame, Frame::Raft(_) | Frame::Report(_)) {
-            self.trace_of(at, || format!("gets {} from {from}", frame.name()));
+            self.trace_node(at, || format!("gets {} from {from}", frame.name()));
         }
-        self.machines[at].pipeline.heard(from, self.now_us);
+        self.machines[at].pipeline.record_contact(from, self.now_us);
         self.machines[at].heard_us.insert(from, self.now_us);
         match frame {
             Frame::Raft(bytes) => {
-                self.reached(at, "receive.before")?;
+                self.crash_point(at, "receive.before")?;
                 self.receive(at, Input::Message { from: peer, bytes: bytes.into() });
-                self.reached(at, "receive.after")?;
+                self.crash_point(at, "receive.after")?;
             }
-            Frame::Offer(bytes, manifest) => self.offered(at, from, bytes, manifest)?,
+            Frame::Offer(bytes, manifest) => self.on_offer(at, from, bytes, manifest)?,
             Frame::Delivered(delivered) => {
                 self.receive(at, Input::SnapshotSent { peer, delivered });
             }
-            Frame::ChunkRequest(request) => self.give_chunk(at, from, &request)?,
-            Frame::Chunk(chunk) => self.chunk_arrives(at, from, chunk)?,
-            Frame::RangeRequest(request) => self.give_range(at, from, &request)?,
-            Frame::Range(range) => self.range_arrives(at, &range)?,
-            Frame::Report(report) => self.reported(at, from, report)?,
+            Frame::ChunkRequest(request) => self.send_chunk(at, from, &request)?,
+            Frame::Chunk(chunk) => self.on_chunk(at, from, chunk)?,
+            Frame::RangeRequest(request) => self.send_range(at, from, &request)?,
+            Frame::Range(range) => self.on_range(at, &range)?,
+            Frame::Report(report) => self.on_report(at, from, report)?,
             Frame::CommandEnded(ended) => self.command_reported(at, *ended),
         }
         Ok(())
     }
 
     /// A member said how far it is.
-    fn reported(&mut self, at: usize, from: usize, report: Report) -> Result<(), Halt> {
+    fn on_report(&mut self, at: usize, from: usize, report: Report) -> Result<(), Halt> {
         self.machines[at].held.insert(from, report.held);
-        self.tell_held(at)?;
-        let new = self.machines[at].pipeline.reported(from, report);
+        self.update_durable_ranges(at)?;
+        let new = self.machines[at].pipeline.record_progress(from, report);
         if new && self.machines[at].process.as_ref().is_some_and(Process::is_master) {
-            self.calls_go_on(at)?;
+            self.poll_waiting_calls(at)?;
         }
         Ok(())
     }
 
     /// Tells a node what the members have in their histories, which may let its log get shorter.
-    fn tell_held(&mut self, at: usize) -> Result<(), Halt> {
+    fn update_durable_ranges(&mut self, at: usize) -> Result<(), Halt> {
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(()) };
-        machine.held.insert(at, process.archive.held());
+        machine.held.insert(at, process.archive.durable_range());
         let raft = |at: &usize| self.machines[*at].identity.raft;
         let held = self.machines[at].held.iter().map(|(at, held)| (raft(at), *held)).collect();
-        let told = self.machines[at].process.as_mut().map_or(Ok(()), |process| process.told(held));
-        self.look_at_dropped(at)?;
-        self.settle(at);
-        told
+        let result = self.machines[at]
+            .process
+            .as_mut()
+            .map_or(Ok(()), |process| process.update_durable_ranges(held));
+        self.check_compaction(at)?;
+        self.drive_replica(at);
+        result
     }
 
     /// What a node dropped of its log is in the histories of a majority.
-    fn look_at_dropped(&mut self, at: usize) -> Result<(), Halt> {
+    fn check_compaction(&mut self, at: usize) -> Result<(), Halt> {
         for machine in &self.machines {
             if let Some(process) = &machine.process {
-                self.ledger.sees_held(machine.identity.raft, process.archive.held());
+                self.ledger
+                    .record_durable_range(machine.identity.raft, process.archive.durable_range());
             }
         }
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
@@ -374,29 +378,29 @@ impl Simulation {
     /// Plans a report to all other members, soon.
     pub(super) fn report_soon(&mut self, at: usize) {
         if !std::mem::replace(&mut self.machines[at].reporting, true) {
-            self.after_in_life(at, 2_000, Event::Report);
+            self.schedule_local(at, 2_000, Event::Report);
         }
     }
 
     /// Tells all others how far this member is.
-    pub(super) fn report(&mut self, at: usize) {
+    pub(super) fn send_report(&mut self, at: usize) {
         self.machines[at].reporting = false;
         let Some(process) = &self.machines[at].process else { return };
         let report = Report {
             term: process.role.term,
             applied: process.applied_state.applied,
-            held: process.archive.held(),
+            held: process.archive.durable_range(),
         };
         // It may be gone when somebody acts on that.
-        self.ledger.sees_held(process.identity.raft, report.held);
+        self.ledger.record_durable_range(process.identity.raft, report.held);
         for to in (0..self.machines.len()).filter(|to| *to != at) {
             self.send(at, to, Frame::Report(report));
         }
     }
 
     /// Reports now and then, so that a lost report is made good.
-    pub(super) fn report_again(&mut self, at: usize) {
-        self.after_in_life(at, REPORT_EVERY_US, Event::ReportAgain);
+    pub(super) fn report_periodically(&mut self, at: usize) {
+        self.schedule_local(at, REPORT_EVERY_US, Event::ReportAgain);
         if self.machines.len() > 1 {
             self.report_soon(at);
             self.transfer_to_older_member(at);
@@ -404,12 +408,12 @@ impl Simulation {
     }
 
     /// Whether anything came from a machine within one election timeout.
-    pub(super) fn hears(&self, at: usize, from: usize) -> bool {
+    pub(super) fn has_contact(&self, at: usize, from: usize) -> bool {
         let heard_us = self.machines[at].heard_us.get(&from).copied();
-        at == from || heard_us.is_some_and(|us| us + self.silence_us() >= self.now_us)
+        at == from || heard_us.is_some_and(|us| us + self.contact_timeout_us() >= self.now_us)
     }
 
-    fn silence_us(&self) -> u64 {
+    fn contact_timeout_us(&self) -> u64 {
         20 * self.settings.pace.tick_us
     }
 
@@ -422,19 +426,19 @@ impl Simulation {
         let place = |raft: u64| self.machines.iter().position(|one| one.identity.raft == raft);
         let refuses = |raft: u64| {
             let refused_us = place(raft).and_then(|other| machine.denied_us.get(&other));
-            refused_us.is_some_and(|us| us + self.silence_us() >= self.now_us)
+            refused_us.is_some_and(|us| us + self.contact_timeout_us() >= self.now_us)
         };
         let own = machine.identity.raft;
-        let answers = |raft: u64| place(raft).is_some_and(|other| self.hears(at, other));
+        let answers = |raft: u64| place(raft).is_some_and(|other| self.has_contact(at, other));
         if !applied_state.voters().any(|(_, voter)| refuses(voter.raft_id)) {
             return;
         }
         let elders = applied_state
-            .elders(own)
+            .earlier_voters(own)
             .filter(|older_member| answers(*older_member) && !refuses(*older_member));
         let older_member = elders.min();
         if let Some(to) = older_member {
-            self.counts.fault("office left to an elder");
+            self.counts.count_fault("office left to an elder");
             self.receive(at, Input::Transfer { to: Some(to) });
         }
     }
@@ -450,10 +454,10 @@ impl Simulation {
         let (nonce, clock_us) = (self.rng.next_u64(), self.clock_us(at));
         let machine = &mut self.machines[at];
         match Process::start(&machine.disk, machine.identity.clone(), nonce, clock_us) {
-            started if machine.lost => Ok(self.stays_down(at, started.map(drop))?),
+            started if machine.lost => Ok(self.check_start_refused(at, started.map(drop))?),
             Ok(process) => {
                 let last = process.last_index();
-                invariants::what_was_promised_is_there(machine.promised, last)?;
+                invariants::durable_entries_survive(machine.promised, last)?;
                 machine.promised = last;
                 (machine.writing, machine.applying, machine.saving) = (false, false, false);
                 machine.telling = false;
@@ -461,24 +465,24 @@ impl Simulation {
                 machine.process = Some(process);
                 machine.held.clear();
                 (machine.denied_us, machine.heard_us) = (BTreeMap::new(), BTreeMap::new());
-                self.trace_of(at, || format!("starts, its log ends at {last}"));
+                self.trace_node(at, || format!("starts, its log ends at {last}"));
                 if self.machines.len() == 1 {
                     invariants::acknowledged_entries_are_there(&self.ledger, last)?;
                 }
                 let tick = self.rng.below(self.settings.pace.tick_us);
-                self.after_in_life(at, tick, Event::Tick);
-                self.after_in_life(at, 2 * SYNC_EVERY_US, Event::SyncHistory);
-                self.after_in_life(at, 1_000, Event::Look);
-                self.after_in_life(at, REPORT_EVERY_US, Event::ReportAgain);
-                self.settle(at);
+                self.schedule_local(at, tick, Event::Tick);
+                self.schedule_local(at, 2 * SYNC_EVERY_US, Event::SyncHistory);
+                self.schedule_local(at, 1_000, Event::Look);
+                self.schedule_local(at, REPORT_EVERY_US, Event::ReportAgain);
+                self.drive_replica(at);
                 Ok(())
             }
-            Err(why) if machine.disk.crashed().is_some() || is_of_the_disk(&why) => {
-                self.trace_of(at, || format!("could not start: {why}"));
+            Err(why) if machine.disk.crashed_at().is_some() || is_disk_error(&why) => {
+                self.trace_node(at, || format!("could not start: {why}"));
                 let stop = CrashMode::Random(self.rng.next_u64());
                 self.machines[at].disk.restart(stop);
                 self.machines[at].life += 1;
-                self.after(1_000, Event::Restart(at));
+                self.schedule(1_000, Event::Restart(at));
                 Ok(())
             }
             Err(why) => Ok(invariants::a_stopped_node_starts(Err(why))?),
@@ -486,16 +490,20 @@ impl Simulation {
     }
 
     /// A node whose log is damaged says so and does not start.
-    fn stays_down(&mut self, at: usize, started: Result<(), String>) -> Result<(), Violation> {
+    fn check_start_refused(
+        &mut self,
+        at: usize,
+        started: Result<(), String>,
+    ) -> Result<(), Violation> {
         let why = started.err();
-        self.trace_of(at, || format!("could not start: {}", why.as_deref().unwrap_or("nothing")));
+        self.trace_node(at, || format!("could not start: {}", why.as_deref().unwrap_or("nothing")));
         invariants::a_damaged_log_is_refused(why.is_some())
     }
 
     pub(super) fn write(&mut self, at: usize) -> Result<(), Halt> {
         let machine = &mut self.machines[at];
         if self.now_us < machine.hangs_until_us {
-            self.after_in_life(at, LOOK_AGAIN_US, Event::Write);
+            self.schedule_local(at, DISK_RETRY_US, Event::Write);
             return Ok(());
         }
         machine.writing = false;
@@ -505,61 +513,61 @@ impl Simulation {
         if let Some(group) = written? {
             self.machines[at].written = true;
             let delay = 5 + self.rng.below(100);
-            self.after_in_life(at, delay, Event::Persisted(group));
+            self.schedule_local(at, delay, Event::Persisted(group));
         }
-        self.settle(at);
+        self.drive_replica(at);
         Ok(())
     }
 
     /// Tells the members what is committed, if no entries did so meanwhile.
-    pub(super) fn tell_commits(&mut self, at: usize) {
+    pub(super) fn notify_commits(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         machine.telling = false;
         if let Some(process) = &mut machine.process {
-            process.tell_commits();
+            process.notify_commits();
         }
-        self.settle(at);
+        self.drive_replica(at);
     }
 
     pub(super) fn apply(&mut self, at: usize) -> Result<(), Halt> {
         self.machines[at].applying = false;
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         let shown = process.apply(&mut self.ledger)?;
-        self.check_roles()?;
+        self.check_promotions()?;
         self.machines[at].shown_us = self.clock_us(at);
-        for (ticket, told) in shown.told {
-            self.told(at, ticket, told)?;
+        for (ticket, response) in shown.told {
+            self.on_ticket_result(at, ticket, response)?;
         }
         self.applied_changed(at)?;
-        if self.settings.plant == Some(Plant::AnswerBeforeApply) {
-            self.after_in_life(at, 3_000, Event::Show);
+        if self.settings.plant == Some(InjectedBug::AnswerBeforeApply) {
+            self.schedule_local(at, 3_000, Event::Show);
         }
         if shown.due {
-            self.after_in_life(at, 50, Event::Schedule);
+            self.schedule_local(at, 50, Event::Schedule);
         }
         if self.machines.len() > 1 {
             self.report_soon(at);
         }
         let wants = self.machines[at].process.as_ref().is_some_and(Process::wants_snapshot);
         if wants {
-            self.save(at);
+            self.start_snapshot(at);
         }
-        self.settle(at);
+        self.drive_replica(at);
         Ok(())
     }
 
     /// Takes a snapshot, unless one is being taken.
-    fn save(&mut self, at: usize) {
+    fn start_snapshot(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return };
         if !std::mem::replace(&mut machine.saving, true) {
             let (state, membership) = process.state_to_save();
             let delay = 100 + self.rng.below(20_000);
-            self.after_in_life(at, delay, Event::Snapshot(state, membership));
+            self.schedule_local(at, delay, Event::Snapshot(state, membership));
         }
     }
 
-    pub(super) fn saved(
+    pub(super) fn finish_snapshot(
         &mut self,
         at: usize,
         state: Box<State>,
@@ -569,26 +577,26 @@ impl Simulation {
         let process = self.machines[at].process.as_mut();
         let saved = process.map_or(Ok(()), |process| process.snapshot((state, membership)));
         saved?;
-        self.tell_held(at)
+        self.update_durable_ranges(at)
     }
 
-    pub(super) fn show(&mut self, at: usize) -> Result<(), Halt> {
+    pub(super) fn publish_state(&mut self, at: usize) -> Result<(), Halt> {
         if let Some(process) = &mut self.machines[at].process {
-            process.show();
+            process.publish_state();
         }
         self.applied_changed(at)
     }
 
     pub(super) fn sync_history(&mut self, at: usize) -> Result<(), Halt> {
         let delay = SYNC_EVERY_US + self.rng.below(4 * SYNC_EVERY_US);
-        self.after_in_life(at, delay, Event::SyncHistory);
+        self.schedule_local(at, delay, Event::SyncHistory);
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
         process.sync_history()?;
-        self.tell_held(at)
+        self.update_durable_ranges(at)
     }
 }
 
 /// Whether a start failed because the disk failed or was full, and not by what is on it.
-fn is_of_the_disk(why: &str) -> bool {
+fn is_disk_error(why: &str) -> bool {
     why.contains("simulated I/O error") || why.contains("NoSpace")
 }

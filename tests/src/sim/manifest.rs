@@ -23,12 +23,12 @@ pub(super) struct Manifest {
 
 impl Manifest {
     /// The manifest of a body.
-    pub(super) fn of(index: u64, body: &[u8]) -> Manifest {
+    pub(super) fn new(index: u64, body: &[u8]) -> Manifest {
         Manifest { index, chunks: body.chunks(chunk_bytes(body)).map(digest).collect() }
     }
 
     /// Whether these bytes are its piece `nth`.
-    pub(super) fn holds(&self, nth: usize, bytes: &[u8]) -> bool {
+    pub(super) fn is_valid_chunk(&self, nth: usize, bytes: &[u8]) -> bool {
         self.chunks.get(nth).is_some_and(|wanted| *wanted == digest(bytes))
     }
 

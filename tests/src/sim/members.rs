@@ -8,10 +8,10 @@
 //! A voter is removed only if those that stay are a majority that answers.
 
 use super::history;
-use super::injected_bugs::Plant;
+use super::injected_bugs::InjectedBug;
 use super::invariants;
 use super::machine::Machine;
-use super::pipeline::Asker;
+use super::pipeline::TicketOwner;
 use super::process::{self, Halt, Process};
 use super::simulation::{Event, Phase, Simulation};
 use tiebeam_core::State;
@@ -25,11 +25,11 @@ use tiebeam_replica::membership::Change;
 /// Time between two looks at where a change is, in microseconds.
 const POLL_INTERVAL_US: u64 = 150_000;
 /// Entries that a learner may lack when it becomes a voter.
-const NEAR: u64 = 50;
+const MAX_LAG: u64 = 50;
 
 /// What is under way with one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Course {
+pub(super) enum MembershipOp {
     /// It joins with an empty disk.
     Joins(usize),
     /// It goes, as a learner at first or at once.
@@ -41,9 +41,9 @@ pub(super) enum Course {
     },
 }
 
-impl Course {
+impl MembershipOp {
     fn at(self) -> usize {
-        let (Course::Joins(at) | Course::Leaves { at, .. }) = self;
+        let (MembershipOp::Joins(at) | MembershipOp::Leaves { at, .. }) = self;
         at
     }
 }
@@ -60,7 +60,7 @@ enum Step {
 
 impl Simulation {
     /// Whether members change with this machine.
-    pub(super) fn is_moving(&self, at: usize) -> bool {
+    pub(super) fn is_joining_or_leaving(&self, at: usize) -> bool {
         self.course.is_some_and(|course| course.at() == at)
     }
 
@@ -70,9 +70,9 @@ impl Simulation {
         masters.max_by_key(|at| self.machines[*at].process.as_ref().map(|one| one.role.term))
     }
 
-    fn begins(&mut self, course: Course) {
+    fn begin_member_change(&mut self, course: MembershipOp) {
         self.course = Some(course);
-        self.after(POLL_INTERVAL_US, Event::Swap);
+        self.schedule(POLL_INTERVAL_US, Event::Swap);
     }
 
     /// A disk is gone for good, and what is left of it is in its place, if no other one is gone
@@ -81,13 +81,13 @@ impl Simulation {
     pub(super) fn lose_disk(&mut self, at: usize, why: &str, left: MemDisk) -> bool {
         let others = self.machines.iter().any(|machine| machine.lost && !machine.out);
         let busy = !self.settings.busy_swaps && self.has_commands(at);
-        let whole = self.settings.scripted || self.is_majority_without(at);
-        if self.course.is_some() || others || busy || !whole || self.machines[at].out {
+        let has_quorum = self.settings.scripted || self.is_majority_without(at);
+        if self.course.is_some() || others || busy || !has_quorum || self.machines[at].out {
             return false;
         }
         self.wipe(at, why);
         self.machines[at].disk = left;
-        self.begins(Course::Joins(at));
+        self.begin_member_change(MembershipOp::Joins(at));
         true
     }
 
@@ -96,25 +96,25 @@ impl Simulation {
         let Some(master) = self.master() else { return false };
         let Some(applied_state) = self.machines[master].applied_state() else { return false };
         let voters: Vec<usize> =
-            applied_state.voters().filter_map(|(id, _)| self.place(id)).collect();
-        let answers = |one: &&usize| **one != at && self.hears(master, **one);
+            applied_state.voters().filter_map(|(id, _)| self.machine_index(id)).collect();
+        let answers = |one: &&usize| **one != at && self.has_contact(master, **one);
         2 * voters.iter().filter(answers).count() > voters.len()
     }
 
     /// The machine is there without anything on its disk.
     fn wipe(&mut self, at: usize, why: &str) {
-        self.dies(at, why, Some(CrashMode::LoseAll));
+        self.crash_process(at, why, Some(CrashMode::LoseAll));
         let machine = &mut self.machines[at];
         machine.disk = MemDisk::new();
         machine.programs.power_cut();
         (machine.lost, machine.promised, machine.written) = (true, 0, false);
         machine.life += 1;
-        self.machines.iter_mut().for_each(|machine| machine.forget_held(at));
+        self.machines.iter_mut().for_each(|machine| machine.clear_durable_range(at));
     }
 
     fn newest_applied(&self) -> Option<&State> {
-        let boards = self.machines.iter().filter_map(Machine::applied_state);
-        boards.max_by_key(|applied_state| applied_state.applied)
+        let states = self.machines.iter().filter_map(Machine::applied_state);
+        states.max_by_key(|applied_state| applied_state.applied)
     }
 
     /// Whether a job that is not settled has started a command on this node. With its disk goes its
@@ -144,16 +144,16 @@ impl Simulation {
         }
         let at = fitting[self.rng.below(fitting.len() as u64) as usize];
         if grows {
-            self.counts.fault("member joins");
+            self.counts.count_fault("member joins");
             self.wipe(at, "it is made new");
             let machine = &mut self.machines[at];
             (machine.out, machine.removed_us) = (false, None);
-            self.begins(Course::Joins(at));
+            self.begin_member_change(MembershipOp::Joins(at));
         } else {
-            self.counts.fault("member leaves");
+            self.counts.count_fault("member leaves");
             let steps_down = self.rng.one_in(2);
-            self.trace_of(at, || format!("is to leave, as a learner first: {steps_down}"));
-            self.begins(Course::Leaves { at, steps_down });
+            self.trace_node(at, || format!("is to leave, as a learner first: {steps_down}"));
+            self.begin_member_change(MembershipOp::Leaves { at, steps_down });
         }
         true
     }
@@ -161,8 +161,8 @@ impl Simulation {
     /// A member that knows none of the voters, because all that it knew were removed while it was
     /// away, joins anew: there is no other way back. Who is to leave meanwhile may need its vote,
     /// and stays.
-    pub(super) fn rejoin_strangers(&mut self) {
-        let joins = matches!(self.course, Some(Course::Joins(_)));
+    pub(super) fn rejoin_stale_member(&mut self) {
+        let joins = matches!(self.course, Some(MembershipOp::Joins(_)));
         let Some(master) = self.master().filter(|_| !joins) else { return };
         let Some(newest) = self.newest_applied() else { return };
         let voters: Vec<u64> = newest.voters().map(|(_, voter)| voter.raft_id).collect();
@@ -172,37 +172,37 @@ impl Simulation {
             let knows = |applied_state: &State| {
                 voters
                     .iter()
-                    .any(|voter| *voter != own && applied_state.member_of(*voter).is_some())
+                    .any(|voter| *voter != own && applied_state.member_by_raft_id(*voter).is_some())
             };
-            let seated = newest.member_of(own).is_some() && !machine.out && *at != master;
+            let seated = newest.member_by_raft_id(own).is_some() && !machine.out && *at != master;
             seated
                 && voters.len() > 2
                 && machine.applied_state().is_some_and(|applied_state| !knows(applied_state))
         });
         if let Some(at) = stranger {
-            self.counts.fault("stranger joins anew");
+            self.counts.count_fault("stranger joins anew");
             self.wipe(at, "it knows nobody any more");
-            self.begins(Course::Joins(at));
+            self.begin_member_change(MembershipOp::Joins(at));
         }
     }
 
     /// The next step of a change of members.
-    pub(super) fn swap_goes_on(&mut self) -> Result<(), Halt> {
+    pub(super) fn advance_member_change(&mut self) -> Result<(), Halt> {
         let Some(course) = self.course else { return Ok(()) };
-        self.after(POLL_INTERVAL_US, Event::Swap);
+        self.schedule(POLL_INTERVAL_US, Event::Swap);
         let Some(master) = self.master() else { return Ok(()) };
         let at = course.at();
         let step = match course {
-            Course::Joins(at) => self.next_of_join(at, master),
-            Course::Leaves { at, steps_down } => self.next_of_leave(at, master, steps_down),
+            MembershipOp::Joins(at) => self.next_join_step(at, master),
+            MembershipOp::Leaves { at, steps_down } => self.next_leave_step(at, master, steps_down),
         };
         match step {
             Step::Nothing => {}
             Step::HandOver => self.receive(master, Input::Transfer { to: None }),
             Step::Propose(change, wanted) => {
-                self.trace_of(master, || format!("proposes {wanted:?}"));
+                self.trace_node(master, || format!("proposes {wanted:?}"));
                 let body = Body::Member(MemberStep::Seated { change: wanted });
-                self.ask(master, Asker::Agent, |process, ticket, clock| {
+                self.issue_ticket(master, TicketOwner::Agent, |process, ticket, clock| {
                     process.propose_member(ticket, (change, body), clock);
                 });
             }
@@ -210,33 +210,33 @@ impl Simulation {
             Step::Joined(raft_id) => {
                 let node = self.machines[at].identity.node;
                 let body = Body::Member(MemberStep::Joined { node, raft_id });
-                self.propose(master, Asker::Agent, body);
+                self.propose(master, TicketOwner::Agent, body);
             }
-            Step::Done => self.course_ends(course),
+            Step::Done => self.finish_member_change(course),
         }
-        self.settle(master);
+        self.drive_replica(master);
         Ok(())
     }
 
-    fn course_ends(&mut self, course: Course) {
+    fn finish_member_change(&mut self, course: MembershipOp) {
         self.course = None;
         let at = course.at();
         match course {
-            Course::Joins(_) => {
+            MembershipOp::Joins(_) => {
                 self.counts.swaps += 1;
-                self.trace_of(at, || "is a voter again".to_owned());
+                self.trace_node(at, || "is a voter again".to_owned());
             }
-            Course::Leaves { .. } => {
+            MembershipOp::Leaves { .. } => {
                 self.counts.removed += 1;
                 let machine = &mut self.machines[at];
                 (machine.out, machine.removed_us) = (true, Some(self.now_us));
-                self.machines.iter_mut().for_each(|machine| machine.forget_held(at));
-                self.trace_of(at, || "is no member any more".to_owned());
+                self.machines.iter_mut().for_each(|machine| machine.clear_durable_range(at));
+                self.trace_node(at, || "is no member any more".to_owned());
             }
         }
     }
 
-    fn next_of_join(&mut self, at: usize, master: usize) -> Step {
+    fn next_join_step(&mut self, at: usize, master: usize) -> Step {
         let Some(process) = &self.machines[master].process else { return Step::Nothing };
         let applied_state = process.applied_state.clone();
         let knows = |raft_id: u64| process.membership().contains(raft_id);
@@ -256,7 +256,7 @@ impl Simulation {
             return Step::Propose(Change::Remove(raft_id), MemberChange::Remove { node, raft_id });
         }
         let promote = MemberChange::Promote { node, raft_id };
-        if self.settings.plant == Some(Plant::SeatUnready) && !member.voter {
+        if self.settings.plant == Some(InjectedBug::SeatUnready) && !member.voter {
             return Step::Propose(Change::AddVoter(raft_id), promote);
         }
         if machine.lost {
@@ -268,15 +268,15 @@ impl Simulation {
         if member.voter {
             return Step::Done;
         }
-        let near = applied_state.applied.saturating_sub(NEAR);
-        let whole = |one: &Process| !one.archive.has_gap() && one.applied_state.applied >= near;
-        match machine.process.as_ref().is_some_and(whole) {
+        let near = applied_state.applied.saturating_sub(MAX_LAG);
+        let caught_up = |one: &Process| !one.archive.has_gap() && one.applied_state.applied >= near;
+        match machine.process.as_ref().is_some_and(caught_up) {
             true => Step::Propose(Change::AddVoter(raft_id), promote),
             false => Step::Nothing,
         }
     }
 
-    fn next_of_leave(&self, at: usize, master: usize, steps_down: bool) -> Step {
+    fn next_leave_step(&self, at: usize, master: usize, steps_down: bool) -> Step {
         let Some(process) = &self.machines[master].process else { return Step::Nothing };
         let (node, raft_id) = (self.machines[at].identity.node, self.machines[at].identity.raft);
         let seated =
@@ -299,7 +299,8 @@ impl Simulation {
     fn have_majority_without(&self, master: usize, applied_state: &State, node: u32) -> bool {
         let left: Vec<u32> =
             applied_state.voters().map(|(id, _)| id).filter(|id| *id != node).collect();
-        let answers = |id: &&u32| self.place(**id).is_some_and(|at| self.hears(master, at));
+        let answers =
+            |id: &&u32| self.machine_index(**id).is_some_and(|at| self.has_contact(master, at));
         left.iter().filter(answers).count() > left.len() / 2
     }
 
@@ -314,12 +315,12 @@ impl Simulation {
         if self.phase == Phase::Load && !self.settings.scripted && self.rng.one_in(8) {
             machine.disk.crash_after(self.rng.below(40));
         }
-        let made = history::begin_at(&machine.disk, process::head_of(&state))
+        let made = history::begin_at(&machine.disk, process::chain_head(&state))
             .map_err(|error| error.to_string())
             .and_then(|()| process::init(&machine.disk, seed, &state, membership));
         if let Err(why) = made {
             machine.disk = MemDisk::new();
-            self.trace_of(at, || format!("its join failed: {why}"));
+            self.trace_node(at, || format!("its join failed: {why}"));
             return Ok(());
         }
         (machine.lost, machine.promised) = (false, state.applied);
@@ -329,12 +330,12 @@ impl Simulation {
 
     /// Looks at the voters' seats that were given since the last look: who sits there has a disk
     /// with nearly everything on it.
-    pub(super) fn check_roles(&mut self) -> Result<(), Halt> {
+    pub(super) fn check_promotions(&mut self) -> Result<(), Halt> {
         for (raft_id, index) in std::mem::take(&mut self.ledger.seated) {
             let sits = |machine: &&Machine| machine.identity.raft == raft_id;
             let machine = self.machines.iter().find(sits);
             let held = machine.filter(|machine| !machine.lost).map(|machine| machine.promised);
-            invariants::who_is_seated_has_caught_up(raft_id, index, held)?;
+            invariants::new_voter_is_caught_up(raft_id, index, held)?;
         }
         Ok(())
     }

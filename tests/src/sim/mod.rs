@@ -53,9 +53,9 @@ mod transfer;
 mod world;
 
 use coverage::Counts;
-use export::Exported;
-pub use injected_bugs::Plant;
-use invariants::{Essence, Violation};
+use export::ExportedCall;
+pub use injected_bugs::InjectedBug;
+use invariants::{RunFingerprint, Violation};
 use simulation::Simulation;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -78,7 +78,7 @@ pub struct Settings {
     /// Whether wall clocks jump.
     pub clock_jumps: bool,
     /// A fault that is built in on purpose.
-    pub plant: Option<Plant>,
+    pub plant: Option<InjectedBug>,
     /// Whether every message is written down.
     pub trace: bool,
     /// Whether disks are lost also under nodes that run commands.
@@ -169,12 +169,12 @@ impl Settings {
             6 | 21 => (3, 5),
             _ => (nodes, nodes),
         };
-        let standard = Settings { nodes, voters, calls: u32::MAX, ..Settings::alone(seed) };
+        let standard = Settings { nodes, voters, calls: u32::MAX, ..Settings::single_node(seed) };
         Settings { pace: Pace::CLUSTER, ..standard }
     }
 
     /// A short run of one node.
-    pub fn alone(seed: u64) -> Settings {
+    pub fn single_node(seed: u64) -> Settings {
         Settings {
             seed,
             nodes: 1,
@@ -214,7 +214,7 @@ pub struct Summary {
     /// Frames of the network: arrived, lost, doubled.
     pub frames: (u64, u64, u64),
     /// What it came to.
-    pub essence: Essence,
+    pub essence: RunFingerprint,
 }
 
 /// A run, and what was written down of it.
@@ -225,7 +225,7 @@ pub struct Run {
     /// Every message, if that was asked for.
     pub lines: Vec<String>,
     /// What clients saw of registers.
-    pub calls: Vec<Exported>,
+    pub calls: Vec<ExportedCall>,
 }
 
 /// Runs a seed. One of eight is run again without jumps of the wall clock, and must come to the
@@ -256,11 +256,11 @@ fn run_once(settings: &Settings) -> Run {
         }
     };
     let ran = catch_unwind(AssertUnwindSafe(|| simulation.run()));
-    let result = ran.unwrap_or_else(|panic| broken(text_of(&*panic)));
+    let result = ran.unwrap_or_else(|panic| broken(panic_message(&*panic)));
     Run { result, lines: simulation.lines, calls: simulation.ledger.calls }
 }
 
-fn text_of(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic").to_owned()
 }

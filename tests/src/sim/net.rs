@@ -96,7 +96,7 @@ pub(super) struct Net {
 }
 
 /// Shortest time on the way, in microseconds.
-const LEAST_US: u64 = 100;
+const MIN_LATENCY_US: u64 = 100;
 
 impl Net {
     /// A network that works.
@@ -118,7 +118,7 @@ impl Net {
     }
 
     /// Mends one direction.
-    pub(super) fn mend(&mut self, from: usize, to: usize) {
+    pub(super) fn restore(&mut self, from: usize, to: usize) {
         self.links.entry((from, to)).or_default().cut = false;
     }
 
@@ -142,7 +142,7 @@ impl Net {
         let link = self.links.get(&(from, to)).copied().unwrap_or_default();
         let (lost, doubled) = (rng.below(1_000) < self.loss, rng.below(1_000) < self.doubling);
         let mut moment =
-            || now_us.max(link.clogged_until_us) + LEAST_US + rng.below(self.spread_us);
+            || now_us.max(link.clogged_until_us) + MIN_LATENCY_US + rng.below(self.spread_us);
         let moments = [moment(), moment()];
         if link.cut || lost {
             self.traffic.lost += 1;

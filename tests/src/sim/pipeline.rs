@@ -5,26 +5,27 @@
 //! a call is in [`super::scheduler`].
 
 use super::clients::{Reply, Request};
-use super::commit::Reports;
-use super::injected_bugs::{self, Plant, Planted};
+use super::commit::ProgressReports;
+use super::injected_bugs::{self, InjectedBug, InjectedFaults};
 use super::invariants;
 use super::net::Report;
-use super::process::{Halt, Process, Told};
-use super::scheduler::{Conducting, Running};
+use super::process::{Halt, Process, TicketResult};
+use super::scheduler::{RunningJob, SchedulerDriver};
 use super::simulation::{Event, Simulation};
-use super::trace_format::{named, shortly};
-use super::world::{self, Live, Planned, SimWorld};
+use super::trace_format::{describe_proposal, describe_result};
+use super::world::{self, LiveJobContext, PlanOutcome, SimWorld};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::admit::Kwargs;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::proposal::{Body, Plan, Submission, Write};
+use tiebeam_core::validate_call::Kwargs;
 use tiebeam_executor::commit_wait::{CommitWait, change_index};
 use tiebeam_executor::submit::{
-    self, AdmissionError, Admitted, Attempts, CallContext, RetryDecision, Started, SubmitOutcome,
+    self, AdmissionError, AdmittedCall, CallContext, PlanAttempts, RetryDecision, StartedJob,
+    SubmitOutcome,
 };
 use tiebeam_jobs::Job;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
@@ -40,12 +41,12 @@ pub(super) struct Call {
     pub(super) attempt: u64,
     request: Arc<Request>,
     job: &'static Job,
-    admitted: Admitted<Planted>,
+    admitted: AdmittedCall<InjectedFaults>,
     /// The State that the next plan is made against.
     view: Arc<State>,
     /// Its locks are in flight.
     reserved: bool,
-    attempts: Attempts,
+    attempts: PlanAttempts,
     step: Step,
     /// The newest revision that had been acknowledged when the call came.
     floor: u64,
@@ -67,7 +68,7 @@ enum Step {
 
 /// Who asked under a ticket.
 #[derive(Clone, Debug)]
-pub(super) enum Asker {
+pub(super) enum TicketOwner {
     Call(u64),
     Scheduler,
     Runner(u64),
@@ -83,17 +84,17 @@ pub(super) enum Asker {
 #[derive(Default)]
 pub(super) struct Pipeline {
     pub(super) calls: BTreeMap<u64, Call>,
-    asked: BTreeMap<u64, Asker>,
-    pub(super) conducting: Conducting,
+    asked: BTreeMap<u64, TicketOwner>,
+    pub(super) conducting: SchedulerDriver,
     /// Jobs whose function runs.
-    pub(super) running: BTreeMap<u64, Running>,
+    pub(super) running: BTreeMap<u64, RunningJob>,
     /// What the members said.
-    pub(super) reports: Reports,
+    pub(super) reports: ProgressReports,
 }
 
 /// A short look at the job that a request is for.
-fn find(request: &Request) -> Result<&'static Job, RpcError> {
-    tiebeam_jobs::find(request.job)
+fn find_job(request: &Request) -> Result<&'static Job, RpcError> {
+    tiebeam_jobs::find_job(request.job)
         .ok_or_else(|| RpcError::new(ErrorCode::UnknownJob, "there is no such job"))
 }
 
@@ -104,19 +105,19 @@ impl Pipeline {
     }
 
     /// A member sent something.
-    pub(super) fn heard(&mut self, from: usize, now_us: u64) {
-        self.reports.heard(from, now_us);
+    pub(super) fn record_contact(&mut self, from: usize, now_us: u64) {
+        self.reports.record_contact(from, now_us);
     }
 
     /// A member said how far it is; true if that is news.
-    pub(super) fn reported(&mut self, from: usize, report: Report) -> bool {
-        self.reports.reported(from, report)
+    pub(super) fn record_progress(&mut self, from: usize, report: Report) -> bool {
+        self.reports.record_progress(from, report)
     }
 }
 
 impl Simulation {
     /// A call arrives at the node.
-    pub(super) fn call_arrives(
+    pub(super) fn on_call(
         &mut self,
         at: usize,
         client: usize,
@@ -126,7 +127,7 @@ impl Simulation {
         let Some(process) = &self.machines[at].process else {
             return self.reply(client, attempt, Reply::Down);
         };
-        let reads_here = request.volatile && Plant::reads_anywhere(self.settings.plant);
+        let reads_here = request.volatile && InjectedBug::reads_anywhere(self.settings.plant);
         if !process.is_master() && !reads_here {
             let master = process.leader();
             return self.reply(client, attempt, Reply::Redirect(master));
@@ -134,31 +135,31 @@ impl Simulation {
         match self.admit(at, client, attempt, request) {
             Err(error) => self.reply(client, attempt, Reply::Error(error)),
             Ok(mut call) => {
-                let number = self.number();
+                let number = self.next_number();
                 if request.volatile {
                     call.step = Step::Asked;
-                    self.ask(at, Asker::Call(number), |process, ticket, _| {
+                    self.issue_ticket(at, TicketOwner::Call(number), |process, ticket, _| {
                         process.receive(Input::Read { ticket });
                     });
-                } else if let Some(id) = self.made_before(&call) {
+                } else if let Some(id) = self.find_existing_job(&call) {
                     call.step = Step::Wait(id);
                     self.step_soon(at, number);
                 } else {
                     self.step_soon(at, number);
                 }
                 self.machines[at].pipeline.calls.insert(number, call);
-                self.settle(at);
+                self.drive_replica(at);
             }
         }
     }
 
     /// The job that the same call made before.
-    fn made_before(&self, call: &Call) -> Option<String> {
+    fn find_existing_job(&self, call: &Call) -> Option<String> {
         match self.settings.plant {
-            Some(Plant::ShareRequestIds) => {
-                injected_bugs::made_by_others(&call.admitted, &call.view)
+            Some(InjectedBug::ShareRequestIds) => {
+                injected_bugs::find_other_users_job(&call.admitted, &call.view)
             }
-            _ => call.admitted.made_before(&call.view),
+            _ => call.admitted.existing_job_id(&call.view),
         }
     }
 
@@ -169,12 +170,12 @@ impl Simulation {
         attempt: u64,
         request: &Arc<Request>,
     ) -> Result<Call, RpcError> {
-        let job = find(request)?;
-        let nonce = format!("nonce-{}", self.number());
+        let job = find_job(request)?;
+        let nonce = format!("nonce-{}", self.next_number());
         let Some(process) = &self.machines[at].process else { return Err(no_master()) };
         let view = process.applied_state.clone();
         let facts = RequestFacts { protocol: "json-rpc".to_owned(), ..RequestFacts::default() };
-        let submitted = self.wall(at);
+        let submitted = self.wall_clock(at);
         let caller =
             CallContext { user: request.user.clone(), request: facts.into(), nonce, submitted };
         let kwargs = Kwargs {
@@ -185,7 +186,7 @@ impl Simulation {
             ..Kwargs::default()
         };
         let digest = |call: &Value| canonical::hex(&canonical::digest(call)[..16]);
-        let others = (tiebeam_jobs::needs, digest, self.planted());
+        let others = (tiebeam_jobs::declared_rights, digest, self.injected_faults());
         let admitted = submit::admit(&view, &job.declaration, caller, kwargs, others);
         let admitted = admitted.map_err(|declined| match declined {
             AdmissionError::Malformed(error) => error,
@@ -199,7 +200,7 @@ impl Simulation {
             admitted,
             view,
             reserved: false,
-            attempts: Attempts::default(),
+            attempts: PlanAttempts::default(),
             step: Step::Reserve,
             floor: self.ledger.acknowledged_revision,
         })
@@ -209,32 +210,32 @@ impl Simulation {
         // Now and then a step waits long: its worker is busy.
         let most_us = if self.rng.one_in(8) { 30_000 } else { 200 };
         let delay = 20 + self.rng.below(most_us);
-        self.after_in_life(at, delay, Event::Call(call));
+        self.schedule_local(at, delay, Event::Call(call));
     }
 
     /// Proposes or reads under a new ticket.
-    pub(super) fn ask(
+    pub(super) fn issue_ticket(
         &mut self,
         at: usize,
-        asker: Asker,
+        asker: TicketOwner,
         ask: impl FnOnce(&mut Process, u64, (u64, Time)),
     ) {
-        let ticket = self.number();
-        let clock = (self.clock_us(at), self.wall(at));
+        let ticket = self.next_number();
+        let clock = (self.clock_us(at), self.wall_clock(at));
         if let Some(process) = &mut self.machines[at].process {
             ask(process, ticket, clock);
             self.machines[at].pipeline.asked.insert(ticket, asker);
             let patience = self.settings.pace.unknown_us;
-            self.after_in_life(at, patience, Event::Expire(ticket));
+            self.schedule_local(at, patience, Event::Expire(ticket));
         }
     }
 
-    pub(super) fn propose(&mut self, at: usize, asker: Asker, body: Body) {
-        if self.reached(at, "propose.before").is_err() {
+    pub(super) fn propose(&mut self, at: usize, asker: TicketOwner, body: Body) {
+        if self.crash_point(at, "propose.before").is_err() {
             return;
         }
-        self.trace_of(at, || format!("proposes {}", named(&body)));
-        self.ask(at, asker, |process, ticket, clock| process.propose(ticket, body, clock));
+        self.trace_node(at, || format!("proposes {}", describe_proposal(&body)));
+        self.issue_ticket(at, asker, |process, ticket, clock| process.propose(ticket, body, clock));
     }
 
     /// Neither answer came in time: nobody can say what became of it.
@@ -243,13 +244,13 @@ impl Simulation {
             return Ok(());
         }
         if let Some(process) = &mut self.machines[at].process {
-            process.forget(ticket);
+            process.remove_waiter(ticket);
         }
-        self.told(at, ticket, Told::Unknown)
+        self.on_ticket_result(at, ticket, TicketResult::Unknown)
     }
 
     /// A call goes one step on.
-    pub(super) fn call_steps(&mut self, at: usize, number: u64) -> Result<(), Halt> {
+    pub(super) fn advance_call(&mut self, at: usize, number: u64) -> Result<(), Halt> {
         let Some(mut call) = self.machines[at].pipeline.calls.remove(&number) else {
             return Ok(());
         };
@@ -259,27 +260,27 @@ impl Simulation {
             Step::Asked => {}
             Step::Read(index) => return self.read(at, number, call, index),
             Step::Wait(id) => {
-                if let Some(reply) = self.end_of(at, number, &mut call, &id) {
+                if let Some(reply) = self.poll_job_reply(at, number, &mut call, &id) {
                     self.reply(call.client, call.attempt, reply);
                     return Ok(());
                 }
             }
             Step::Commit(record, wait) => {
-                if let Some(may) = self.committed(at, &wait) {
-                    self.reply(call.client, call.attempt, committed(record, may));
+                if let Some(may) = self.poll_commit_wait(at, &wait) {
+                    self.reply(call.client, call.attempt, commit_reply(record, may));
                     return Ok(());
                 }
             }
         }
         self.machines[at].pipeline.calls.insert(number, call);
-        self.settle(at);
+        self.drive_replica(at);
         Ok(())
     }
 
     /// The one-entry path if it can be taken; else the long one.
     fn reserve(&mut self, at: usize, number: u64, call: &mut Call) {
         let Some(process) = &mut self.machines[at].process else { return };
-        if !call.admitted.goes_once(&call.view, &mut process.inflight_locks) {
+        if !call.admitted.try_reserve_once(&call.view, &mut process.inflight_locks) {
             return self.queue(at, number, call);
         }
         call.reserved = true;
@@ -290,24 +291,25 @@ impl Simulation {
     /// The long path: the job waits in State for its locks.
     fn queue(&mut self, at: usize, number: u64, call: &mut Call) {
         let inputs = serde_json::to_vec(&call.admitted.params).unwrap_or_default();
-        let sealed = if self.settings.plant == Some(Plant::LeaveInputsOpen) {
+        let sealed = if self.settings.plant == Some(InjectedBug::LeaveInputsOpen) {
             String::from_utf8_lossy(&inputs).into_owned()
         } else {
             world::seal(&inputs)
         };
         let submission = self.submission(at, call, Some(sealed));
         call.step = Step::Asked;
-        self.propose(at, Asker::Call(number), Body::Submit(Box::new(submission)));
+        self.propose(at, TicketOwner::Call(number), Body::Submit(Box::new(submission)));
     }
 
     fn plan_once(&mut self, at: usize, number: u64, call: &mut Call) {
-        let scheduled = self.wall(at);
-        let conflict = call.attempts.conflict(call.view.revision);
-        let plan = conflict.unwrap_or_else(|| self.plan_alone(at, call, call.view.clone()));
+        let scheduled = self.wall_clock(at);
+        let conflict = call.attempts.conflict_plan(call.view.revision);
+        let plan = conflict.unwrap_or_else(|| self.plan_single_entry(at, call, call.view.clone()));
         let submission = self.submission(at, call, None);
         call.step = Step::Asked;
-        let entry = call.admitted.run_once(submission, plan, (scheduled, self.wall(at)));
-        self.propose(at, Asker::Call(number), Body::RunOnce(Box::new(entry)));
+        let entry =
+            call.admitted.run_once_entry(submission, plan, (scheduled, self.wall_clock(at)));
+        self.propose(at, TicketOwner::Call(number), Body::RunOnce(Box::new(entry)));
     }
 
     fn submission(&self, at: usize, call: &Call, inputs: Option<String>) -> Submission {
@@ -315,19 +317,19 @@ impl Simulation {
         let commit = |name: &str, bytes: &[u8]| {
             Ok::<_, Infallible>(world::commitment(&call.admitted.nonce, name, bytes))
         };
-        let Ok(shown) = call.admitted.shown(&call.view, commit);
+        let Ok(shown) = call.admitted.redacted_params(&call.view, commit);
         let term = machine.process.as_ref().map_or(0, |process| process.role.term);
         let master = (machine.identity.node, term);
         call.admitted.submission(&call.view, master, shown, inputs)
     }
 
     /// Plans a job that is done in one entry.
-    fn plan_alone(&self, at: usize, call: &Call, view: Arc<State>) -> Plan {
+    fn plan_single_entry(&self, at: usize, call: &Call, view: Arc<State>) -> Plan {
         let revision = view.revision;
-        let Admitted { user, params, nonce, .. } = &call.admitted;
+        let AdmittedCall { user, params, nonce, .. } = &call.admitted;
         match self.plan(at, call.job, user, params, (view, nonce), None) {
-            Planned::Ended(plan) => *plan,
-            Planned::Waits(_) => Plan::ended(revision, Outcome::Failed, "it waits"),
+            PlanOutcome::Ended(plan) => *plan,
+            PlanOutcome::Waits(_) => Plan::unsuccessful(revision, Outcome::Failed, "it waits"),
         }
     }
 
@@ -339,15 +341,15 @@ impl Simulation {
         user: &str,
         params: &Params,
         (view, nonce): (Arc<State>, &str),
-        live: Option<Live>,
-    ) -> Planned {
+        live: Option<LiveJobContext>,
+    ) -> PlanOutcome {
         let Some(process) = &self.machines[at].process else {
-            let plan = Plan::ended(view.revision, Outcome::Failed, "the node is down");
-            return Planned::Ended(Box::new(plan));
+            let plan = Plan::unsuccessful(view.revision, Outcome::Failed, "the node is down");
+            return PlanOutcome::Ended(Box::new(plan));
         };
         let world = SimWorld {
             master: (process.identity.node, process.role.term),
-            now: self.wall(at),
+            now: self.wall_clock(at),
             state: view,
             newest: process.applied_state.clone(),
             caught_up: self.machines[at].pipeline.reports.caught_up(&process.applied_state),
@@ -358,68 +360,80 @@ impl Simulation {
             wanted: Arc::default(),
         };
         let mut plan = match world::plan(job, user, params, world) {
-            Planned::Ended(plan) => plan,
-            waits @ Planned::Waits(_) => return waits,
+            PlanOutcome::Ended(plan) => plan,
+            waits @ PlanOutcome::Waits(_) => return waits,
         };
         match self.settings.plant {
-            Some(Plant::DecideByWallClock) if self.wall(at) > FAR_AHEAD => {
+            Some(InjectedBug::DecideByWallClock) if self.wall_clock(at) > FAR_AHEAD => {
                 plan.warnings.push("the year is late".to_owned());
             }
-            Some(Plant::BringLoginsBack) if job.declaration.name == "config_rollback" => {
+            Some(InjectedBug::BringLoginsBack) if job.declaration.name == "config_rollback" => {
                 bring_logins_back(&mut plan);
             }
             _ => {}
         }
-        Planned::Ended(plan)
+        PlanOutcome::Ended(plan)
     }
 
     /// What the log or apply says to who asked.
-    pub(super) fn told(&mut self, at: usize, ticket: u64, told: Told) -> Result<(), Halt> {
+    pub(super) fn on_ticket_result(
+        &mut self,
+        at: usize,
+        ticket: u64,
+        response: TicketResult,
+    ) -> Result<(), Halt> {
         let Some(asker) = self.machines[at].pipeline.asked.remove(&ticket) else {
             return Ok(());
         };
-        self.trace_of(at, || format!("{asker:?} is told {}", shortly(&told)));
-        if let (Told::Applied(index, _), Some(process)) = (&told, &self.machines[at].process) {
+        self.trace_node(at, || format!("{asker:?} is told {}", describe_result(&response)));
+        if let (TicketResult::Applied(index, _), Some(process)) =
+            (&response, &self.machines[at].process)
+        {
             invariants::a_failed_disk_is_silent(process.may_acknowledge(*index), *index)?;
         }
         match asker {
-            Asker::Call(number) => self.call_told(at, number, told)?,
-            Asker::Runner(job) => self.runner_told(at, job, &told),
-            Asker::Scheduler => self.scheduler_notified(at),
-            Asker::Intent(job, key) => self.intent_told(at, job, &key, &told),
-            Asker::CatchUp => self.caught_up_told(at, &told)?,
-            Asker::Agent => {}
+            TicketOwner::Call(number) => self.on_call_result(at, number, response)?,
+            TicketOwner::Runner(job) => self.on_finish_result(at, job, &response),
+            TicketOwner::Scheduler => self.scheduler_notified(at),
+            TicketOwner::Intent(job, key) => self.on_intent_result(at, job, &key, &response),
+            TicketOwner::CatchUp => self.on_catch_up_result(at, &response)?,
+            TicketOwner::Agent => {}
         }
         Ok(())
     }
 
-    fn call_told(&mut self, at: usize, number: u64, told: Told) -> Result<(), Halt> {
+    fn on_call_result(
+        &mut self,
+        at: usize,
+        number: u64,
+        response: TicketResult,
+    ) -> Result<(), Halt> {
         let Some(mut call) = self.machines[at].pipeline.calls.remove(&number) else {
             return Ok(());
         };
-        let (index, answer) = match told {
-            Told::Readable(index) => {
+        let (index, answer) = match response {
+            TicketResult::Readable(index) => {
                 call.step = Step::Read(index);
                 self.machines[at].pipeline.calls.insert(number, call);
-                return self.call_steps(at, number);
+                return self.advance_call(at, number);
             }
-            Told::Refused | Told::Unknown => {
-                self.give_back(at, &mut call);
+            TicketResult::Refused | TicketResult::Unknown => {
+                self.release_locks(at, &mut call);
                 let master = self.machines[at].process.as_ref().and_then(Process::leader);
-                let refused = matches!(told, Told::Refused) || call.request.volatile;
+                let refused = matches!(response, TicketResult::Refused) || call.request.volatile;
                 let reply = if refused { Reply::Redirect(master) } else { Reply::Unknown };
                 self.reply(call.client, call.attempt, reply);
                 return Ok(());
             }
-            Told::Applied(index, answer) => (index, answer),
+            TicketResult::Applied(index, answer) => (index, answer),
         };
-        match submit::answered(answer) {
+        match submit::submit_outcome(answer) {
             SubmitOutcome::Stale => {
                 let Some(process) = &self.machines[at].process else { return Ok(()) };
                 call.view = process.applied_state.clone();
-                match call.attempts.stale(&call.view, &call.admitted.locks) {
+                match call.attempts.on_stale(&call.view, &call.admitted.locks) {
                     RetryDecision::Queue => self.queue(at, number, &mut call),
-                    RetryDecision::Plan => {
+                    RetryDecision::Replan => {
                         call.step = Step::Plan;
                         self.step_soon(at, number);
                     }
@@ -427,13 +441,13 @@ impl Simulation {
                 self.machines[at].pipeline.calls.insert(number, call);
             }
             SubmitOutcome::Refused(error) => {
-                self.give_back(at, &mut call);
-                self.note_told(index);
+                self.release_locks(at, &mut call);
+                self.record_acked_index(index);
                 self.reply(call.client, call.attempt, Reply::Error(error));
             }
-            SubmitOutcome::Started(Started { id, record }) => {
-                self.give_back(at, &mut call);
-                self.note_told(index);
+            SubmitOutcome::Started(StartedJob { id, record }) => {
+                self.release_locks(at, &mut call);
+                self.record_acked_index(index);
                 let changed = record.as_ref().is_some_and(|r| r.result.result_revision.is_some());
                 match record {
                     Some(record) if !(call.request.wait && changed) => {
@@ -450,11 +464,11 @@ impl Simulation {
         Ok(())
     }
 
-    fn note_told(&mut self, index: u64) {
+    fn record_acked_index(&mut self, index: u64) {
         self.ledger.acknowledged_index = self.ledger.acknowledged_index.max(index);
     }
 
-    fn give_back(&mut self, at: usize, call: &mut Call) {
+    fn release_locks(&mut self, at: usize, call: &mut Call) {
         if let Some(process) = &mut self.machines[at].process
             && std::mem::take(&mut call.reserved)
         {
@@ -466,26 +480,34 @@ impl Simulation {
     fn read(&mut self, at: usize, number: u64, call: Call, index: u64) -> Result<(), Halt> {
         let Some(process) = &self.machines[at].process else { return Ok(()) };
         let applied_state = process.applied_state.clone();
-        if applied_state.applied < index && self.settings.plant != Some(Plant::ReadWithoutWait) {
+        if applied_state.applied < index
+            && self.settings.plant != Some(InjectedBug::ReadWithoutWait)
+        {
             self.machines[at].pipeline.calls.insert(number, call);
             return Ok(());
         }
         if !process.leadership().is_master(&applied_state)
-            && !Plant::reads_anywhere(self.settings.plant)
+            && !InjectedBug::reads_anywhere(self.settings.plant)
         {
             // What another master did is in here, which may not show it yet.
             self.reply(call.client, call.attempt, Reply::Redirect(process.leader()));
             return Ok(());
         }
         invariants::reads_see_what_was_committed(&applied_state, call.floor)?;
-        let plan = self.plan_alone(at, &call, applied_state.clone());
+        let plan = self.plan_single_entry(at, &call, applied_state.clone());
         let found = (plan.outcome == Outcome::Ok).then_some(plan.output).flatten();
         self.reply(call.client, call.attempt, Reply::Read(found.as_deref().cloned()));
         Ok(())
     }
 
     /// How a job ended, if it did. One that made a change is answered once that is committed.
-    fn end_of(&mut self, at: usize, number: u64, call: &mut Call, id: &str) -> Option<Reply> {
+    fn poll_job_reply(
+        &mut self,
+        at: usize,
+        number: u64,
+        call: &mut Call,
+        id: &str,
+    ) -> Option<Reply> {
         let now_us = self.clock_us(at);
         let process = self.machines[at].process.as_ref()?;
         let record = match process.applied_state.live_job(id) {
@@ -497,39 +519,39 @@ impl Simulation {
             return Some(Reply::Done(record));
         };
         let wait = CommitWait::begin(&process.applied_state, process.leadership(), index, now_us);
-        if let Some(may) = self.committed(at, &wait) {
-            return Some(committed(record, may));
+        if let Some(may) = self.poll_commit_wait(at, &wait) {
+            return Some(commit_reply(record, may));
         }
-        let left_us = wait.until_us().saturating_sub(now_us);
+        let left_us = wait.deadline_us().saturating_sub(now_us);
         call.step = Step::Commit(record, wait);
         // A clock that is behind true time gets there later.
-        self.after_in_life(at, left_us + left_us / 1_000 + 1, Event::Call(number));
+        self.schedule_local(at, left_us + left_us / 1_000 + 1, Event::Call(number));
         None
     }
 
     /// Calls that wait look again.
-    pub(super) fn calls_go_on(&mut self, at: usize) -> Result<(), Halt> {
+    pub(super) fn poll_waiting_calls(&mut self, at: usize) -> Result<(), Halt> {
         let waits =
             |call: &Call| matches!(call.step, Step::Read(_) | Step::Wait(_) | Step::Commit(..));
         let calls = self.machines[at].pipeline.calls.iter();
         let waiting: Vec<u64> =
             calls.filter(|(_, call)| waits(call)).map(|(number, _)| *number).collect();
         for number in waiting {
-            self.call_steps(at, number)?;
+            self.advance_call(at, number)?;
         }
         Ok(())
     }
 
     /// There is a new State: calls and commands that wait for it look at it.
     pub(super) fn applied_changed(&mut self, at: usize) -> Result<(), Halt> {
-        self.calls_go_on(at)?;
+        self.poll_waiting_calls(at)?;
         self.poll_commands(at)
     }
 }
 
 /// The answer of a call whose wait is over. A master that is none any more may not say that the
 /// change is committed.
-fn committed(record: Arc<JobRecord>, may: bool) -> Reply {
+fn commit_reply(record: Arc<JobRecord>, may: bool) -> Reply {
     if may { Reply::Done(record) } else { Reply::Unknown }
 }
 

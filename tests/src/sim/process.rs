@@ -6,15 +6,15 @@
 
 mod writer;
 
-use super::apply::{Carried, carry_out};
+use super::apply::{AppliedOutcome, apply_entry};
 pub(super) use super::bootstrap::init;
 use super::bootstrap::log_settings;
 use super::history::{Archive, OpenError};
-use super::injected_bugs::{self, Plant};
+use super::injected_bugs::{self, InjectedBug};
 use super::invariants::{self, Applied};
 use super::ledger::Ledger;
 use super::manifest::Manifest;
-pub(super) use super::queues::{Halt, Identity, Round, Shown, Told};
+pub(super) use super::queues::{BatchOutput, Halt, Identity, RoundOutput, TicketResult};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use tiebeam_core::effect::{ApplyResult, Effect};
@@ -40,7 +40,7 @@ use tiebeam_replica::{
 const SNAPSHOT_EVERY: u64 = 40;
 
 /// Something for the log writer.
-enum Work {
+enum WriterTask {
     Append(WriteBatch),
     Compact(u64),
     /// A leader's snapshot, to be durable before the group that follows.
@@ -66,7 +66,7 @@ pub(super) struct Process {
     membership: Membership,
     /// Proposals that wait for the round before them.
     gathered: Vec<Input>,
-    writing: VecDeque<Work>,
+    writing: VecDeque<WriterTask>,
     applying: VecDeque<Batch>,
     waiters: BTreeMap<u64, (u64, u64)>,
     /// Locks of plans on their way into the log.
@@ -95,7 +95,7 @@ pub(super) struct Process {
 }
 
 /// Chain index and hash that a State's history ends with.
-pub(super) fn head_of(state: &State) -> Head {
+pub(super) fn chain_head(state: &State) -> Head {
     Head { index: state.chain.index, hash: state.chain.head }
 }
 
@@ -110,7 +110,7 @@ impl Process {
         let rng = Box::new(SeededRng::new(nonce));
         let found = recover(disk.clone(), log_settings(), rng).map_err(|e| format!("{e:?}"))?;
         let state = identity.library.state(&found.body)?;
-        let opened = Archive::open(disk.clone(), head_of(&state), identity.library.clone());
+        let opened = Archive::open(disk.clone(), chain_head(&state), identity.library.clone());
         let archive = opened.map_err(|error| match error {
             OpenError::Disk(error) => format!("{error:?}"),
             OpenError::Damaged { whole, needed } => {
@@ -119,11 +119,11 @@ impl Process {
         })?;
         let last = found.log.last().index;
         let membership = found.start.snapshot.membership.clone();
-        let mark = found.start.snapshot.mark;
+        let mark = found.start.snapshot.position;
         let place = SnapshotPosition { index: mark.index, record: state.chain.index };
         let prefix = Compaction::new(identity.raft, found.start.floor.index, place);
         let mut settings = NodeSettings::new(identity.raft, nonce);
-        if identity.plant == Some(Plant::KeepHangingMaster) {
+        if identity.plant == Some(InjectedBug::KeepHangingMaster) {
             settings.stall_ticks = u64::MAX;
         }
         let node = Node::new(settings, found.start).map_err(|error| format!("{error:?}"))?;
@@ -156,8 +156,11 @@ impl Process {
             replay_to: last,
             records: 0,
         };
-        process.offer(SnapshotMeta { mark, membership: process.membership.clone() }, found.body);
-        process.may_lead();
+        process.offer(
+            SnapshotMeta { position: mark, membership: process.membership.clone() },
+            found.body,
+        );
+        process.update_electable();
         Ok(process)
     }
 
@@ -178,7 +181,7 @@ impl Process {
 
     /// Its office, as raft last said.
     pub(super) fn leadership(&self) -> Leadership {
-        Leadership { leads: self.role.role == Role::Leader, term: self.role.term }
+        Leadership { is_leader: self.role.role == Role::Leader, term: self.role.term }
     }
 
     /// Node id of the leader that it knows of.
@@ -186,38 +189,39 @@ impl Process {
         self.role.leader.map(|raft| RaftId(raft).node())
     }
 
-    /// Hands an input to the node; what follows comes with the next [`Process::round`].
+    /// Hands an input to the node; what follows comes with the next [`Process::drain_outputs`].
     pub(super) fn receive(&mut self, input: Input) {
         self.node.receive(input);
     }
 
     /// Who lacks history must not lead.
-    pub(super) fn may_lead(&mut self) {
-        if self.identity.plant == Some(Plant::LeadWithGap) {
+    pub(super) fn update_electable(&mut self) {
+        if self.identity.plant == Some(InjectedBug::LeadWithGap) {
             return;
         }
-        let whole = !self.archive.has_gap();
-        self.receive(Input::Electable(whole));
-        if !whole && self.role.role == Role::Leader {
+        let complete = !self.archive.has_gap();
+        self.receive(Input::Electable(complete));
+        if !complete && self.role.role == Role::Leader {
             self.receive(Input::Transfer { to: None });
         }
     }
 
     /// Lets others fetch a snapshot.
-    fn offer(&mut self, SnapshotMeta { mark, membership }: SnapshotMeta, body: Vec<u8>) {
-        let manifest = Manifest::of(mark.index, &body);
-        let taken = Input::SnapshotTaken { mark, membership, manifest: manifest.encode().into() };
+    fn offer(&mut self, SnapshotMeta { position: mark, membership }: SnapshotMeta, body: Vec<u8>) {
+        let manifest = Manifest::new(mark.index, &body);
+        let taken =
+            Input::SnapshotTaken { position: mark, membership, manifest: manifest.encode().into() };
         self.offered = Some((manifest, Arc::new(body)));
         self.receive(taken);
     }
 
     /// Keeps a snapshot that was fetched for the install that the node may ask for.
-    pub(super) fn keep_fetched(&mut self, manifest: Manifest, body: Vec<u8>) {
+    pub(super) fn store_fetched(&mut self, manifest: Manifest, body: Vec<u8>) {
         self.fetched = Some((manifest, body));
     }
 
     /// A body as it is proposed now, by these clocks.
-    fn stamped(&mut self, body: Body, (now_us, wall): (u64, Time)) -> Vec<u8> {
+    fn encode_proposal(&mut self, body: Body, (now_us, wall): (u64, Time)) -> Vec<u8> {
         let elapsed_us = now_us.saturating_sub(self.stamped_us);
         self.stamped_us = self.stamped_us.max(now_us);
         let header = Header { wall, elapsed_us, proposer: self.identity.node };
@@ -226,7 +230,7 @@ impl Process {
 
     /// Proposes a body under a ticket.
     pub(super) fn propose(&mut self, ticket: u64, body: Body, clock: (u64, Time)) {
-        let payload = self.stamped(body, clock).into();
+        let payload = self.encode_proposal(body, clock).into();
         self.gathered.push(Input::Propose { ticket, payload });
     }
 
@@ -237,18 +241,18 @@ impl Process {
         (change, body): (Change, Body),
         clock: (u64, Time),
     ) {
-        let context = self.stamped(body, clock).into();
+        let context = self.encode_proposal(body, clock).into();
         self.receive(Input::ProposeConf { ticket, change, context });
     }
 
     /// Nobody waits for this ticket any more.
-    pub(super) fn forget(&mut self, ticket: u64) {
+    pub(super) fn remove_waiter(&mut self, ticket: u64) {
         self.waiters.retain(|_, (_, waiting)| *waiting != ticket);
     }
 
     /// Takes what the node wants done and puts it into the queues.
-    pub(super) fn round(&mut self) -> Round {
-        let mut round = Round::default();
+    pub(super) fn drain_outputs(&mut self) -> RoundOutput {
+        let mut round = RoundOutput::default();
         loop {
             if self.node.accepts_proposals() {
                 for proposal in std::mem::take(&mut self.gathered) {
@@ -257,49 +261,49 @@ impl Process {
             }
             let outputs = self.node.ready();
             if outputs.is_empty() {
-                round.untold = !self.untold().is_empty();
+                round.untold = !self.unnotified_members().is_empty();
                 return round;
             }
-            self.carry_out(outputs, &mut round);
+            self.handle_outputs(outputs, &mut round);
         }
     }
 
     /// Tells the members what is committed.
-    pub(super) fn tell_commits(&mut self) {
-        for to in self.untold() {
+    pub(super) fn notify_commits(&mut self) {
+        for to in self.unnotified_members() {
             self.receive(Input::SendCommit { to });
         }
     }
 
     /// Members that are to be told what is committed.
-    fn untold(&self) -> Vec<u64> {
-        let mut untold: Vec<u64> = self.node.untold().collect();
-        if self.identity.plant == Some(Plant::ForgetLastMember) {
-            untold.pop();
+    fn unnotified_members(&self) -> Vec<u64> {
+        let mut members: Vec<u64> = self.node.peers_lacking_commit().collect();
+        if self.identity.plant == Some(InjectedBug::ForgetLastMember) {
+            members.pop();
         }
-        untold
+        members
     }
 
-    fn carry_out(&mut self, outputs: Vec<Output>, round: &mut Round) {
+    fn handle_outputs(&mut self, outputs: Vec<Output>, round: &mut RoundOutput) {
         for output in outputs {
             match output {
                 Output::Persist(group) => {
-                    if self.identity.plant == Some(Plant::AcknowledgeBeforeSync) {
+                    if self.identity.plant == Some(InjectedBug::AcknowledgeBeforeSync) {
                         round.believed.push(group.number);
                     }
-                    self.writing.push_back(Work::Append(group));
+                    self.writing.push_back(WriterTask::Append(group));
                 }
                 Output::Committed(entries) => self.applying.push_back(Batch::Entries(entries)),
-                Output::Proposed { ticket, mark } => {
+                Output::Proposed { ticket, position: mark } => {
                     // An older proposal at this index is in no leader's log any more.
                     let old = self.waiters.insert(mark.index, (mark.term, ticket));
-                    round.told.extend(old.map(|(_, ticket)| (ticket, Told::Refused)));
+                    round.told.extend(old.map(|(_, ticket)| (ticket, TicketResult::Refused)));
                 }
                 Output::Refused { ticket, .. } | Output::ReadFailed { ticket } => {
-                    round.told.push((ticket, Told::Refused));
+                    round.told.push((ticket, TicketResult::Refused));
                 }
                 Output::ReadReady { ticket, index } => {
-                    round.told.push((ticket, Told::Readable(index)));
+                    round.told.push((ticket, TicketResult::Readable(index)));
                 }
                 Output::Role(role) => {
                     self.role = role;
@@ -307,11 +311,11 @@ impl Process {
                 }
                 Output::Halted(why) => round.halted = Some(why),
                 Output::Send(envelopes) => round.sent.extend(envelopes),
-                Output::InstallSnapshot { mark, membership, manifest, .. } => {
+                Output::InstallSnapshot { position: mark, membership, manifest, .. } => {
                     self.prepare_install(mark, membership, &manifest, round);
                 }
                 Output::SnapshotWanted { .. } => round.wants_snapshot = true,
-                Output::MembersChanged { .. } | Output::LogStalls(_) => {}
+                Output::MembersChanged { .. } | Output::LogStalled(_) => {}
             }
         }
     }
@@ -322,18 +326,19 @@ impl Process {
         mark: LogPosition,
         membership: Membership,
         manifest: &[u8],
-        round: &mut Round,
+        round: &mut RoundOutput,
     ) {
         self.applying.clear();
         (self.installed, self.installed_group) = (None, None);
         let covered: Vec<u64> = self.waiters.range(..=mark.index).map(|(at, _)| *at).collect();
         for index in covered {
             let gone = self.waiters.remove(&index);
-            round.told.extend(gone.map(|(_, ticket)| (ticket, Told::Unknown)));
+            round.told.extend(gone.map(|(_, ticket)| (ticket, TicketResult::Unknown)));
         }
         let (fetched, body) = self.fetched.take().expect("chunks come before their message");
         assert_eq!(Some(&fetched), Manifest::decode(manifest).as_ref(), "the offer's own chunks");
-        self.writing.push_back(Work::Install(SnapshotMeta { mark, membership }, body));
+        self.writing
+            .push_back(WriterTask::Install(SnapshotMeta { position: mark, membership }, body));
     }
 
     /// Whether the log writer has something to do.
@@ -347,28 +352,28 @@ impl Process {
     }
 
     /// Fails if the process was stopped; every other error of work ahead is only reported.
-    fn survives(&self, result: Result<(), LogError>) -> Result<(), Halt> {
-        if result.is_err() { self.alive() } else { Ok(()) }
+    fn ignore_unless_crashed(&self, result: Result<(), LogError>) -> Result<(), Halt> {
+        if result.is_err() { self.check_alive() } else { Ok(()) }
     }
 
-    fn alive(&self) -> Result<(), Halt> {
-        if self.disk.crashed().is_some() { Err(Halt::Died) } else { Ok(()) }
+    fn check_alive(&self) -> Result<(), Halt> {
+        if self.disk.crashed_at().is_some() { Err(Halt::Died) } else { Ok(()) }
     }
 
     /// A place where the process may be stopped.
-    pub(super) fn reached(&mut self, point: &'static str) -> Result<(), Halt> {
+    pub(super) fn crash_point(&mut self, point: &'static str) -> Result<(), Halt> {
         self.disk.crash_point(point).map_err(|_| Halt::Died)
     }
 
     /// The apply thread's turn: one batch. Records go to the history, then the new State to the
     /// board, then the answers out.
-    pub(super) fn apply(&mut self, ledger: &mut Ledger) -> Result<Shown, Halt> {
-        let mut shown = Shown::default();
+    pub(super) fn apply(&mut self, ledger: &mut Ledger) -> Result<BatchOutput, Halt> {
+        let mut shown = BatchOutput::default();
         let mut answers = Vec::new();
         let entries = match self.applying.pop_front() {
             Some(Batch::Entries(entries)) => entries,
             Some(Batch::Install(state, membership)) => {
-                self.reached("install.apply.before")?;
+                self.crash_point("install.apply.before")?;
                 invariants::installed_states_are_known(ledger, &state)?;
                 (self.state, self.membership) = (*state, membership);
                 shown.due = true;
@@ -378,29 +383,32 @@ impl Process {
             None => Vec::new(),
         };
         for entry in entries {
-            self.reached("apply.before")?;
+            self.crash_point("apply.before")?;
             let answer = self.apply_entry(&entry, ledger, &mut shown)?;
-            self.reached("apply.after")?;
+            self.crash_point("apply.after")?;
             if let Some((term, ticket)) = self.waiters.remove(&entry.index) {
                 let took_effect =
-                    term == entry.term || self.identity.plant == Some(Plant::SkipTermCheck);
-                let told =
-                    if took_effect { Told::Applied(entry.index, answer) } else { Told::Refused };
-                answers.push((ticket, told));
+                    term == entry.term || self.identity.plant == Some(InjectedBug::SkipTermCheck);
+                let response = if took_effect {
+                    TicketResult::Applied(entry.index, answer)
+                } else {
+                    TicketResult::Refused
+                };
+                answers.push((ticket, response));
             }
         }
         self.receive(Input::Applied { index: self.state.applied });
-        if self.identity.plant != Some(Plant::AnswerBeforeApply) {
-            self.show();
+        if self.identity.plant != Some(InjectedBug::AnswerBeforeApply) {
+            self.publish_state();
         }
-        self.may_lead();
-        self.reached("reply.before")?;
+        self.update_electable();
+        self.crash_point("reply.before")?;
         shown.told = answers;
         Ok(shown)
     }
 
     /// Shows readers the newest State.
-    pub(super) fn show(&mut self) {
+    pub(super) fn publish_state(&mut self) {
         let mut applied_state = self.state.clone();
         injected_bugs::forget_cancels(self.identity.plant, &mut applied_state);
         self.applied_state = Arc::new(applied_state);
@@ -410,26 +418,26 @@ impl Process {
         &mut self,
         entry: &Entry,
         ledger: &mut Ledger,
-        shown: &mut Shown,
+        shown: &mut BatchOutput,
     ) -> Result<ApplyResult, Halt> {
-        let skipped = self.identity.plant == Some(Plant::RestartWithoutReplay);
+        let skipped = self.identity.plant == Some(InjectedBug::RestartWithoutReplay);
         if skipped && entry.index <= self.replay_to && entry.kind != EntryKind::Conf {
             (self.state.applied, self.state.term) = (entry.index, entry.term);
             return Ok(ApplyResult::Done);
         }
         let before = self.state.clone();
-        let Carried { proposal, answer, effects, change } =
-            carry_out(&mut self.state, entry).map_err(Halt::Exits)?;
+        let AppliedOutcome { proposal, answer, effects, change } =
+            apply_entry(&mut self.state, entry).map_err(Halt::Exits)?;
         if let Some((change, accepted)) = change {
-            let told = accepted && !injected_bugs::counts_removed(self.identity.plant, change);
-            self.receive(Input::ConfApplied { index: entry.index, accepted: told });
+            let reported = accepted && !injected_bugs::counts_removed(self.identity.plant, change);
+            self.receive(Input::ConfApplied { index: entry.index, accepted: reported });
             if accepted {
-                let next = self.membership.with(change).map_err(|e| e.to_string());
+                let next = self.membership.with_change(change).map_err(|e| e.to_string());
                 self.membership = next.map_err(Halt::Exits)?;
                 // A replica that halted takes nothing any more.
                 if !self.log_failed {
                     let group = self.node.status().membership;
-                    invariants::the_group_is_what_state_says(&self.state, &group)?;
+                    invariants::membership_matches_state(&self.state, &group)?;
                 }
             }
         }
@@ -448,7 +456,7 @@ impl Process {
             match effect {
                 Effect::Archive(archived, record) => {
                     self.records += 1;
-                    let dropped = self.identity.plant == Some(Plant::DropRecord);
+                    let dropped = self.identity.plant == Some(InjectedBug::DropRecord);
                     if !dropped || !self.records.is_multiple_of(7) {
                         self.archive.push(archived, record);
                     }
@@ -468,13 +476,17 @@ impl Process {
     /// The history thread's turn.
     pub(super) fn sync_history(&mut self) -> Result<(), Halt> {
         let synced = self.archive.sync();
-        self.disk_went("the history", synced)
+        self.exit_on_disk_error("the history", synced)
     }
 
     /// A failure of the disk ends the process, unless it was stopped already.
-    pub(super) fn disk_went(&self, what: &str, result: Result<(), DiskError>) -> Result<(), Halt> {
+    pub(super) fn exit_on_disk_error(
+        &self,
+        what: &str,
+        result: Result<(), DiskError>,
+    ) -> Result<(), Halt> {
         if let Err(error) = result {
-            self.alive()?;
+            self.check_alive()?;
             return Err(Halt::Exits(format!("{what} failed: {error}")));
         }
         Ok(())
@@ -491,16 +503,16 @@ impl Process {
         (Box::new(self.state.clone()), self.membership.clone())
     }
 
-    /// The snapshot thread's turn: the history first, then the snapshot. [`Process::told`], which
+    /// The snapshot thread's turn: the history first, then the snapshot. [`Process::update_durable_ranges`], which
     /// may drop a prefix of the log, follows.
     pub(super) fn snapshot(
         &mut self,
         (mut state, membership): (Box<State>, Membership),
     ) -> Result<(), Halt> {
-        self.reached("snapshot.begin")?;
+        self.crash_point("snapshot.begin")?;
         self.sync_history()?;
-        self.reached("snapshot.history.after")?;
-        if self.identity.plant == Some(Plant::ForgetAppliedIndex) {
+        self.crash_point("snapshot.history.after")?;
+        if self.identity.plant == Some(InjectedBug::ForgetAppliedIndex) {
             state.applied -= 3;
         }
         let mark = LogPosition { index: state.applied, term: state.term };
@@ -508,25 +520,28 @@ impl Process {
             // A leader's snapshot was installed meanwhile.
             return Ok(());
         }
-        let meta = SnapshotMeta { mark, membership };
+        let meta = SnapshotMeta { position: mark, membership };
         let body = state_bytes::encode(&state);
         if snapshot::save(self.disk.clone(), SNAPSHOT_FOLDER, meta.clone(), &body).is_err() {
             // The daemon reports it and tries again later.
-            return self.alive();
+            return self.check_alive();
         }
         // Its own members: those of now may be others.
         self.offer(meta, body);
         let place = SnapshotPosition { index: mark.index, record: state.chain.index };
-        self.prefix.snapshotted(place);
-        if self.identity.plant == Some(Plant::DropLogUnasked) {
+        self.prefix.on_snapshot_taken(place);
+        if self.identity.plant == Some(InjectedBug::DropLogUnasked) {
             // Not even the older of two snapshots is waited for: there seems to be a newer one.
-            self.prefix.snapshotted(SnapshotPosition { index: place.index + 1, ..place });
+            self.prefix.on_snapshot_taken(SnapshotPosition { index: place.index + 1, ..place });
         }
         Ok(())
     }
 
     /// What the members hold of the history, by raft id.
-    pub(super) fn told(&mut self, held: BTreeMap<u64, DurableRange>) -> Result<(), Halt> {
+    pub(super) fn update_durable_ranges(
+        &mut self,
+        held: BTreeMap<u64, DurableRange>,
+    ) -> Result<(), Halt> {
         self.prefix.on_durable_ranges(held);
         self.compact()
     }
@@ -535,14 +550,14 @@ impl Process {
     fn compact(&mut self) -> Result<(), Halt> {
         let alone = BTreeSet::from([self.identity.raft]);
         let voters = match self.identity.plant {
-            Some(Plant::DropLogUnasked) => &alone,
+            Some(InjectedBug::DropLogUnasked) => &alone,
             _ => &self.membership.voters,
         };
-        if let Some(place) = self.prefix.drop_to(voters) {
-            self.reached("compact.before")?;
+        if let Some(place) = self.prefix.next_target(voters) {
+            self.crash_point("compact.before")?;
             self.dropped = self.dropped.max(Some(place.record));
             self.receive(Input::Compact { index: place.index });
-            self.writing.push_back(Work::Compact(place.index));
+            self.writing.push_back(WriterTask::Compact(place.index));
         }
         Ok(())
     }

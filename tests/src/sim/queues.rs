@@ -1,8 +1,8 @@
 //! What goes into a process and comes out of it: who it is, what it asks for, what it tells, and
 //! why it ends. Values only.
 
-use super::history::Library;
-use super::injected_bugs::Plant;
+use super::history::DecodeCache;
+use super::injected_bugs::InjectedBug;
 use super::invariants::Violation;
 use tiebeam_core::effect::ApplyResult;
 use tiebeam_replica::node::Halt as Stopped;
@@ -27,7 +27,7 @@ impl From<Violation> for Halt {
 
 /// What became of a ticket.
 #[derive(Debug)]
-pub(super) enum Told {
+pub(super) enum TicketResult {
     /// The entry at this index was applied, and this is what apply said.
     Applied(u64, ApplyResult),
     /// Nothing was proposed, or what was proposed never takes effect.
@@ -40,8 +40,8 @@ pub(super) enum Told {
 
 /// What the node asked for in one round.
 #[derive(Default)]
-pub(super) struct Round {
-    pub(super) told: Vec<(u64, Told)>,
+pub(super) struct RoundOutput {
+    pub(super) told: Vec<(u64, TicketResult)>,
     pub(super) sent: Vec<Envelope>,
     /// Groups that a planted fault takes for written.
     pub(super) believed: Vec<u64>,
@@ -55,8 +55,8 @@ pub(super) struct Round {
 
 /// What apply gave.
 #[derive(Default)]
-pub(super) struct Shown {
-    pub(super) told: Vec<(u64, Told)>,
+pub(super) struct BatchOutput {
+    pub(super) told: Vec<(u64, TicketResult)>,
     pub(super) due: bool,
 }
 
@@ -67,6 +67,6 @@ pub(super) struct Identity {
     pub(super) node: u32,
     /// Its raft id.
     pub(super) raft: u64,
-    pub(super) plant: Option<Plant>,
-    pub(super) library: Library,
+    pub(super) plant: Option<InjectedBug>,
+    pub(super) library: DecodeCache,
 }

@@ -5,11 +5,11 @@
 //! clocks, and time between the steps. A job function with commands is run from its start at every
 //! step of its commands, as a new master would run it.
 
-use super::injected_bugs::Planted;
-use super::pipeline::Asker;
-use super::process::{Halt, Process, Told};
+use super::injected_bugs::InjectedFaults;
+use super::pipeline::TicketOwner;
+use super::process::{Halt, Process, TicketResult};
 use super::simulation::{Event, Simulation};
-use super::world::{self, Asked, Live, Planned, Wanted};
+use super::world::{self, LiveJobContext, PlanOutcome, RequestTimes, RequiredEntry};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tiebeam_core::declaration::Params;
 use tiebeam_core::proposal::{Body, Intent, Plan, RecordedValue};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::command::{self, CommandRefusal, IntentOutcome};
-use tiebeam_executor::run::{self, ClockReading, JobDriver, RunAction};
+use tiebeam_executor::job_runner::{self, ClockReading, JobDriver, RunAction};
 use tiebeam_executor::scheduler::{
     NextWakeup, POLL_INTERVAL_US, Scheduler, SchedulerAction, SchedulerInput,
 };
@@ -26,8 +26,8 @@ use tiebeam_proto::{Outcome, canonical, time::Time};
 
 /// A node's scheduler and what it is about to do.
 #[derive(Default)]
-pub(super) struct Conducting {
-    scheduler: Option<Scheduler<Planted>>,
+pub(super) struct SchedulerDriver {
+    scheduler: Option<Scheduler<InjectedFaults>>,
     acts: VecDeque<SchedulerAction>,
     /// A proposal of it is not answered.
     busy: bool,
@@ -37,8 +37,8 @@ pub(super) struct Conducting {
 }
 
 /// A job whose function runs on this node.
-pub(super) struct Running {
-    run: JobDriver<Planted>,
+pub(super) struct RunningJob {
+    run: JobDriver<InjectedFaults>,
     /// It stands still until something becomes of a command.
     stands: bool,
     /// Its end, once it has been proposed, and when it ended.
@@ -49,20 +49,20 @@ pub(super) struct Running {
     intending: BTreeSet<String>,
     /// Commands that it cannot have.
     refused: BTreeMap<String, CommandRefusal>,
-    asked: Asked,
+    asked: RequestTimes,
 }
 
 impl Simulation {
     /// What this run leaves out of the executor.
-    pub(super) fn planted(&self) -> Planted {
-        Planted(self.settings.plant)
+    pub(super) fn injected_faults(&self) -> InjectedFaults {
+        InjectedFaults(self.settings.plant)
     }
 
     /// Something may be due: the scheduler looks, unless it is busy or rests.
     pub(super) fn run_scheduler(&mut self, at: usize) -> Result<(), Halt> {
         self.applied_changed(at)?;
-        self.functions_go_on(at);
-        let (planted, now_us) = (self.planted(), self.now_us);
+        self.resume_jobs(at);
+        let (planted, now_us) = (self.injected_faults(), self.now_us);
         let Some(process) = &self.machines[at].process else { return Ok(()) };
         let (applied_state, leadership) = (process.applied_state.clone(), process.leadership());
         let conducting = &mut self.machines[at].pipeline.conducting;
@@ -71,110 +71,110 @@ impl Simulation {
             return Ok(());
         }
         if leadership.is_master(&applied_state) {
-            self.reached(at, "conduct.before")?;
+            self.crash_point(at, "conduct.before")?;
         }
         let heard = self.member_view(at);
-        let ClockReading { now_us, clock_us } = self.moment(at, &applied_state);
+        let ClockReading { now_us, clock_us } = self.read_clocks(at, &applied_state);
         let own = self.machines[at].identity.node;
-        let sight = SchedulerInput { own, leadership, state: &applied_state, now_us, clock_us };
+        let input = SchedulerInput { own, leadership, state: &applied_state, now_us, clock_us };
         let conducting = &mut self.machines[at].pipeline.conducting;
         conducting.due = false;
         let scheduler = conducting.scheduler.get_or_insert_with(|| Scheduler::new(planted));
-        let round = scheduler.step(sight, &heard);
-        conducting.acts = round.acts.into();
-        if let NextWakeup::For(us) = round.rest {
+        let round = scheduler.step(input, &heard);
+        conducting.acts = round.actions.into();
+        if let NextWakeup::After(us) = round.wakeup {
             conducting.rests_until_us = self.now_us + us;
         }
-        self.act(at);
-        self.settle(at);
+        self.run_scheduler_actions(at);
+        self.drive_replica(at);
         Ok(())
     }
 
     /// Carries out what the scheduler wants, up to the next proposal.
-    fn act(&mut self, at: usize) {
+    fn run_scheduler_actions(&mut self, at: usize) {
         while let Some(act) = self.machines[at].pipeline.conducting.acts.pop_front() {
             if let SchedulerAction::Run(job) = act {
-                self.begin_to_run(at, job);
+                self.start_job(at, job);
                 continue;
             }
-            if let SchedulerAction::Stamp { parted, .. } = &act {
+            if let SchedulerAction::MarkCommitted { status: parted, .. } = &act {
                 self.counts.pending += parted.pending.len() as u64;
             }
-            if let Some(body) = act.body(self.wall(at)) {
+            if let Some(body) = act.proposal_body(self.wall_clock(at)) {
                 self.machines[at].pipeline.conducting.busy = true;
-                return self.propose(at, Asker::Scheduler, body);
+                return self.propose(at, TicketOwner::Scheduler, body);
             }
         }
         let conducting = &mut self.machines[at].pipeline.conducting;
         conducting.busy = false;
         let rests_us = conducting.rests_until_us.saturating_sub(self.now_us);
         if rests_us > 0 || conducting.due {
-            self.after_in_life(at, rests_us, Event::Schedule);
+            self.schedule_local(at, rests_us, Event::Schedule);
         }
     }
 
     /// The scheduler's proposal was answered: it goes on.
     pub(super) fn scheduler_notified(&mut self, at: usize) {
         if self.machines[at].pipeline.conducting.busy {
-            self.act(at);
-            self.after_in_life(at, 0, Event::Settle);
+            self.run_scheduler_actions(at);
+            self.schedule_local(at, 0, Event::Settle);
         }
     }
 
     /// Looks now and then without being told: deadlines.
-    pub(super) fn look(&mut self, at: usize) -> Result<(), Halt> {
-        self.after_in_life(at, POLL_INTERVAL_US, Event::Look);
+    pub(super) fn poll_scheduler(&mut self, at: usize) -> Result<(), Halt> {
+        self.schedule_local(at, POLL_INTERVAL_US, Event::Look);
         self.run_scheduler(at)
     }
 
     /// A machine's clocks now.
-    pub(super) fn moment(&self, at: usize, applied_state: &State) -> ClockReading {
+    pub(super) fn read_clocks(&self, at: usize, applied_state: &State) -> ClockReading {
         let now_us = self.clock_us(at);
         let passed_us = now_us.saturating_sub(self.machines[at].shown_us);
         ClockReading { now_us, clock_us: applied_state.clock_us + passed_us }
     }
 
-    fn begin_to_run(&mut self, at: usize, sequence: u64) {
+    fn start_job(&mut self, at: usize, sequence: u64) {
         let Some(process) = &self.machines[at].process else { return };
         let (applied_state, leadership) = (process.applied_state.clone(), process.leadership());
         let Some(job) = applied_state.jobs.get(&sequence) else {
-            return self.leave(at, sequence);
+            return self.remove_running_job(at, sequence);
         };
-        let began = (leadership, self.moment(at, &applied_state));
-        let limits = (self.settings.pace.grace_us, self.planted());
-        let run = JobDriver::begin(&applied_state, job, began, self.wall(at), limits);
-        let running = Running {
+        let began = (leadership, self.read_clocks(at, &applied_state));
+        let limits = (self.settings.pace.grace_us, self.injected_faults());
+        let run = JobDriver::begin(&applied_state, job, began, self.wall_clock(at), limits);
+        let running = RunningJob {
             run,
             stands: false,
             end: None,
             proposes: false,
             intending: BTreeSet::new(),
             refused: BTreeMap::new(),
-            asked: Asked::default(),
+            asked: RequestTimes::default(),
         };
         self.machines[at].pipeline.running.insert(sequence, running);
         let delay = 50 + self.rng.below(1_000);
-        self.after_in_life(at, delay, Event::Run(sequence));
+        self.schedule_local(at, delay, Event::Run(sequence));
     }
 
     /// The function of a job does not run here any more.
-    fn leave(&mut self, at: usize, sequence: u64) {
+    fn remove_running_job(&mut self, at: usize, sequence: u64) {
         let pipeline = &mut self.machines[at].pipeline;
         pipeline.running.remove(&sequence);
         if let Some(scheduler) = &mut pipeline.conducting.scheduler {
-            scheduler.left(sequence);
+            scheduler.on_job_exit(sequence);
         }
-        self.after_in_life(at, 0, Event::Schedule);
+        self.schedule_local(at, 0, Event::Schedule);
     }
 
     /// Functions that stand still go on: a command of theirs may have ended.
-    fn functions_go_on(&mut self, at: usize) {
+    fn resume_jobs(&mut self, at: usize) {
         let running = self.machines[at].pipeline.running.iter_mut();
         let stood =
-            |(job, one): (&u64, &mut Running)| std::mem::take(&mut one.stands).then_some(*job);
+            |(job, one): (&u64, &mut RunningJob)| std::mem::take(&mut one.stands).then_some(*job);
         let status: Vec<u64> = running.filter_map(stood).collect();
         for job in status {
-            self.after_in_life(at, 20, Event::Run(job));
+            self.schedule_local(at, 20, Event::Run(job));
         }
     }
 
@@ -193,33 +193,33 @@ impl Simulation {
         }
         let end = running.end.clone();
         let stopping = running.run.is_stopping(&applied_state, now_us);
-        let given_up = stopping && now_us >= running.run.patience_us();
-        let conflict = running.run.conflict();
-        self.reached(at, "run.before")?;
+        let given_up = stopping && now_us >= running.run.next_deadline_us();
+        let conflict = running.run.conflict_plan();
+        self.crash_point(at, "run.before")?;
         let (plan, finished) = match (end, conflict) {
             (Some(end), _) => end,
-            (None, Some(conflict)) => (conflict, self.wall(at)),
+            (None, Some(conflict)) => (conflict, self.wall_clock(at)),
             (None, None) => match self.plan_job(at, sequence, given_up) {
-                Planned::Ended(plan) => {
+                PlanOutcome::Ended(plan) => {
                     let Some(running) = self.machines[at].pipeline.running.get(&sequence) else {
                         return Ok(());
                     };
-                    (running.run.ended(&applied_state, now_us, *plan), self.wall(at))
+                    (running.run.final_plan(&applied_state, now_us, *plan), self.wall_clock(at))
                 }
-                Planned::Waits(_) if given_up => {
+                PlanOutcome::Waits(_) if given_up => {
                     let Some(running) = self.machines[at].pipeline.running.get(&sequence) else {
                         return Ok(());
                     };
-                    (running.run.abandoned(&applied_state), self.wall(at))
+                    (running.run.abandoned_plan(&applied_state), self.wall_clock(at))
                 }
-                Planned::Waits(wanted) => {
-                    self.wait_for(at, sequence, wanted);
+                PlanOutcome::Waits(wanted) => {
+                    self.suspend_job(at, sequence, wanted);
                     return Ok(());
                 }
             },
         };
         self.propose_end(at, sequence, (plan, finished));
-        self.settle(at);
+        self.drive_replica(at);
         Ok(())
     }
 
@@ -231,15 +231,15 @@ impl Simulation {
         match running.run.finish(leadership, plan, finished) {
             Some(finish) => {
                 running.proposes = true;
-                self.propose(at, Asker::Runner(sequence), Body::Finish(Box::new(finish)));
+                self.propose(at, TicketOwner::Runner(sequence), Body::Finish(Box::new(finish)));
             }
-            None => self.leave(at, sequence),
+            None => self.remove_running_job(at, sequence),
         }
     }
 
-    fn plan_job(&self, at: usize, sequence: u64, given_up: bool) -> Planned {
+    fn plan_job(&self, at: usize, sequence: u64, given_up: bool) -> PlanOutcome {
         let ended = |revision, why: &str| {
-            Planned::Ended(Box::new(Plan::ended(revision, Outcome::Indeterminate, why)))
+            PlanOutcome::Ended(Box::new(Plan::unsuccessful(revision, Outcome::Indeterminate, why)))
         };
         let Some(running) = self.machines[at].pipeline.running.get(&sequence) else {
             return ended(0, "it does not run");
@@ -249,9 +249,9 @@ impl Simulation {
         let opened = world::open(inputs).unwrap_or_else(|| inputs.as_bytes().to_vec());
         let params = serde_json::from_slice::<Params>(&opened);
         let nonce = job.record.nonce.clone().unwrap_or_else(|| format!("nonce-of-{sequence}"));
-        match (tiebeam_jobs::find(&job.record.name), params) {
+        match (tiebeam_jobs::find_job(&job.record.name), params) {
             (Some(found), Ok(params)) => {
-                let live = Live {
+                let live = LiveJobContext {
                     job: job.clone(),
                     refused: running.refused.clone(),
                     given_up,
@@ -269,38 +269,46 @@ impl Simulation {
     /// Members that do not answer this master. A job that is to stop waits for nobody.
     fn offline(&self, at: usize, job: u64) -> BTreeSet<u32> {
         let Some(applied_state) = self.machines[at].applied_state() else { return BTreeSet::new() };
-        if run::should_stop(applied_state, job, self.moment(at, applied_state).clock_us) {
+        if job_runner::should_stop(applied_state, job, self.read_clocks(at, applied_state).clock_us)
+        {
             return BTreeSet::new();
         }
-        let away = |node: &&u32| self.place(**node).is_some_and(|place| !self.hears(at, place));
+        let away = |node: &&u32| {
+            self.machine_index(**node).is_some_and(|place| !self.has_contact(at, place))
+        };
         applied_state.members.keys().filter(away).copied().collect()
     }
 
     /// A function stands still until a command ends: what it needs in the log is proposed.
-    fn wait_for(&mut self, at: usize, sequence: u64, mut wanted: Vec<Wanted>) {
+    fn suspend_job(&mut self, at: usize, sequence: u64, mut wanted: Vec<RequiredEntry>) {
         let now_us = self.clock_us(at);
         let Some(running) = self.machines[at].pipeline.running.get_mut(&sequence) else { return };
         running.stands = true;
         wanted.retain(|wanted| {
-            let (Wanted::Intent(CommandRequest { key, .. }) | Wanted::Absence(key, _)) = wanted;
+            let (RequiredEntry::Intent(CommandRequest { key, .. })
+            | RequiredEntry::Absence(key, _)) = wanted;
             running.intending.insert(key.clone())
         });
-        let patience_us = running.run.patience_us().saturating_sub(now_us);
+        let patience_us = running.run.next_deadline_us().saturating_sub(now_us);
         // A clock that is behind true time gets there later.
-        self.after_in_life(at, patience_us + patience_us / 1_000 + 1, Event::Run(sequence));
+        self.schedule_local(at, patience_us + patience_us / 1_000 + 1, Event::Run(sequence));
         for wanted in wanted {
             match wanted {
-                Wanted::Intent(request) => self.intend(at, sequence, &request),
-                Wanted::Absence(command, key) => {
+                RequiredEntry::Intent(request) => self.propose_intent(at, sequence, &request),
+                RequiredEntry::Absence(command, key) => {
                     let recorded = RecordedValue { job: sequence, key, value: Value::Null };
-                    self.propose(at, Asker::Intent(sequence, command), Body::Recorded(recorded));
+                    self.propose(
+                        at,
+                        TicketOwner::Intent(sequence, command),
+                        Body::Recorded(recorded),
+                    );
                 }
             }
         }
-        self.settle(at);
+        self.drive_replica(at);
     }
 
-    fn intend(&mut self, at: usize, job: u64, request: &CommandRequest) {
+    fn propose_intent(&mut self, at: usize, job: u64, request: &CommandRequest) {
         let plain = serde_json::to_value(request).unwrap_or_default();
         let intent = Intent {
             terms: Default::default(),
@@ -310,50 +318,56 @@ impl Simulation {
             digest: world::digest_of(request),
             spec: world::seal(&canonical::to_vec(&plain)),
             deadline_us: request.timeout_s.saturating_mul(1_000_000),
-            time: self.wall(at),
+            time: self.wall_clock(at),
         };
-        self.propose(at, Asker::Intent(job, request.key.clone()), Body::Intent(intent));
+        self.propose(at, TicketOwner::Intent(job, request.key.clone()), Body::Intent(intent));
     }
 
     /// The log's word on an intent: its function goes on.
-    pub(super) fn intent_told(&mut self, at: usize, sequence: u64, key: &str, told: &Told) {
+    pub(super) fn on_intent_result(
+        &mut self,
+        at: usize,
+        sequence: u64,
+        key: &str,
+        response: &TicketResult,
+    ) {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
-        let next = command::intended(
+        let next = command::after_intent(
             &process.applied_state,
             sequence,
-            in_short(told),
+            proposal_outcome(response),
             process.leadership(),
         );
         let Some(running) = machine.pipeline.running.get_mut(&sequence) else { return };
         let again_us = match next {
-            IntentOutcome::AskIn(us) => us,
+            IntentOutcome::RetryIn(us) => us,
             IntentOutcome::Refused(refusal) => {
                 running.refused.insert(key.to_owned(), refusal);
                 0
             }
         };
         running.intending.remove(key);
-        self.after_in_life(at, again_us + 20, Event::Run(sequence));
+        self.schedule_local(at, again_us + 20, Event::Run(sequence));
     }
 
     /// The log's word on a job's end.
-    pub(super) fn runner_told(&mut self, at: usize, sequence: u64, told: &Told) {
+    pub(super) fn on_finish_result(&mut self, at: usize, sequence: u64, response: &TicketResult) {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
         let Some(running) = machine.pipeline.running.get_mut(&sequence) else { return };
         running.proposes = false;
         match running.run.on_proposal_outcome(
-            in_short(told),
+            proposal_outcome(response),
             process.leadership(),
             &process.applied_state,
         ) {
-            RunAction::Plan => {
+            RunAction::Replan => {
                 (running.end, running.refused) = (None, BTreeMap::new());
-                self.after_in_life(at, 50, Event::Run(sequence));
+                self.schedule_local(at, 50, Event::Run(sequence));
             }
-            RunAction::ProposeIn(us) => self.after_in_life(at, us, Event::Run(sequence)),
-            RunAction::Over => self.leave(at, sequence),
+            RunAction::ProposeIn(us) => self.schedule_local(at, us, Event::Run(sequence)),
+            RunAction::Done => self.remove_running_job(at, sequence),
         }
     }
 
@@ -364,17 +378,17 @@ impl Simulation {
         ended: tiebeam_core::proposal::CommandEnded,
     ) {
         if self.machines[at].process.as_ref().is_some_and(Process::is_master) {
-            self.propose(at, Asker::Agent, Body::CommandEnded(Box::new(ended)));
-            self.settle(at);
+            self.propose(at, TicketOwner::Agent, Body::CommandEnded(Box::new(ended)));
+            self.drive_replica(at);
         }
     }
 }
 
 /// What the log said, in the executor's words.
-fn in_short(told: &Told) -> run::ProposalOutcome<'_> {
-    match told {
-        Told::Applied(_, answer) => run::ProposalOutcome::Answered(answer),
-        Told::Refused => run::ProposalOutcome::NotMaster,
-        Told::Unknown | Told::Readable(_) => run::ProposalOutcome::Unknown,
+fn proposal_outcome(response: &TicketResult) -> job_runner::ProposalOutcome<'_> {
+    match response {
+        TicketResult::Applied(_, answer) => job_runner::ProposalOutcome::Applied(answer),
+        TicketResult::Refused => job_runner::ProposalOutcome::NotMaster,
+        TicketResult::Unknown | TicketResult::Readable(_) => job_runner::ProposalOutcome::Unknown,
     }
 }

@@ -46,15 +46,15 @@ use tiebeam_replica::env::mem::{CrashMode, MemDisk};
 const PATIENCE_US: u64 = 120_000_000;
 
 /// A story being told.
-struct Story {
+struct ScriptRunner {
     simulation: Simulation,
     calls: BTreeMap<String, usize>,
     told_lines: usize,
 }
 
 /// Runs a story and writes it anew: its commands, its own words, and what came of each command.
-pub fn retell(text: &str) -> Result<String, String> {
-    let mut summary: Option<Story> = None;
+pub fn run_script(text: &str) -> Result<String, String> {
+    let mut runner: Option<ScriptRunner> = None;
     let mut out = String::new();
     for line in text.lines() {
         if line.starts_with('#') || line.is_empty() {
@@ -64,21 +64,21 @@ pub fn retell(text: &str) -> Result<String, String> {
         let Some(command) = line.strip_prefix("> ") else { continue };
         out.push_str(line);
         out.push('\n');
-        let mut told = match (&mut summary, command.strip_prefix("start ")) {
+        let mut output = match (&mut runner, command.strip_prefix("start ")) {
             (None, Some(nodes)) => {
-                let mut new = Story::begin(nodes)?;
-                let told = new.until(&["master"])?;
-                summary = Some(new);
-                told
+                let mut new = ScriptRunner::begin(nodes)?;
+                let output = new.until(&["master"])?;
+                runner = Some(new);
+                output
             }
-            (Some(summary), None) => summary.carry_out(command)?,
+            (Some(summary), None) => summary.execute(command)?,
             _ => return Err(format!("{command:?}: a story begins with one `start`")),
         };
-        if let Some(summary) = &mut summary {
-            let essence = summary.essence();
-            told = essence.into_iter().chain(told).collect();
+        if let Some(summary) = &mut runner {
+            let essence = summary.take_trace();
+            output = essence.into_iter().chain(output).collect();
         }
-        for line in told {
+        for line in output {
             out.push_str(&line);
             out.push('\n');
         }
@@ -87,10 +87,10 @@ pub fn retell(text: &str) -> Result<String, String> {
 }
 
 /// The part of a trace line that a story tells, if it tells it.
-fn essential(line: &str) -> Option<String> {
+fn filter_trace_line(line: &str) -> Option<String> {
     let text = line.trim_start().split_once(' ')?.1;
     let (node, what) = text.split_once(' ')?;
-    let told = [
+    let prefixes = [
         "proposes ",
         "starts",
         "stopped at ",
@@ -106,12 +106,12 @@ fn essential(line: &str) -> Option<String> {
         "gets offer",
     ];
     let leads = what.starts_with("is Leader");
-    (leads || (node.starts_with('n') && told.iter().any(|begin| what.starts_with(begin))))
+    (leads || (node.starts_with('n') && prefixes.iter().any(|begin| what.starts_with(begin))))
         .then(|| format!("  {text}"))
 }
 
-impl Story {
-    fn begin(nodes: &str) -> Result<Story, String> {
+impl ScriptRunner {
+    fn begin(nodes: &str) -> Result<ScriptRunner, String> {
         let nodes = nodes.trim().parse().map_err(|_| format!("{nodes:?} is no number of nodes"))?;
         let pace = Pace { load_us: u64::MAX, ..Pace::CLUSTER };
         let settings = Settings {
@@ -125,25 +125,25 @@ impl Story {
         };
         let mut simulation = Simulation::new(settings)?;
         simulation.begin();
-        Ok(Story { simulation, calls: BTreeMap::new(), told_lines: 0 })
+        Ok(ScriptRunner { simulation, calls: BTreeMap::new(), told_lines: 0 })
     }
 
     /// What the trace tells of the last command.
-    fn essence(&mut self) -> Vec<String> {
+    fn take_trace(&mut self) -> Vec<String> {
         let lines = &self.simulation.lines[self.told_lines..];
-        let told = lines.iter().filter_map(|line| essential(line)).collect();
+        let output = lines.iter().filter_map(|line| filter_trace_line(line)).collect();
         self.told_lines = self.simulation.lines.len();
-        told
+        output
     }
 
-    fn carry_out(&mut self, command: &str) -> Result<Vec<String>, String> {
+    fn execute(&mut self, command: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = command.split_whitespace().collect();
         let (verb, rest) = words.split_first().ok_or("a command is empty")?;
         match (*verb, rest) {
             ("call", _) => self.call(command),
             ("answer", [name]) => self.answer(name),
             ("until", condition) => self.until(condition),
-            ("run", [ms]) => self.pass(1_000 * number(ms)?).map(|()| Vec::new()),
+            ("run", [ms]) => self.advance_time(1_000 * number(ms)?).map(|()| Vec::new()),
             ("show", [path]) => self.show(path),
             ("nodes", []) => Ok(self.nodes()),
             ("jobs", []) => Ok(self.jobs()),
@@ -154,28 +154,32 @@ impl Story {
                 Ok(Vec::new())
             }
             (_, [node, more @ ..]) => {
-                let at = self.place(node)?;
-                self.befall(verb, at, more)?;
+                let at = self.machine_index(node)?;
+                self.execute_on_node(verb, at, more)?;
                 Ok(Vec::new())
             }
             _ => Err(format!("{command:?} is no command")),
         }
     }
 
-    fn place(&self, node: &str) -> Result<usize, String> {
+    fn machine_index(&self, node: &str) -> Result<usize, String> {
         let number = node.strip_prefix('n').and_then(|number| number.parse::<u32>().ok());
-        let at = number.and_then(|number| self.simulation.place(number));
+        let at = number.and_then(|number| self.simulation.machine_index(number));
         at.ok_or_else(|| format!("there is no node {node:?}"))
     }
 
     /// Something happens to a node.
-    fn befall(&mut self, verb: &str, at: usize, more: &[&str]) -> Result<(), String> {
+    fn execute_on_node(&mut self, verb: &str, at: usize, more: &[&str]) -> Result<(), String> {
         let simulation = &mut self.simulation;
         let now_us = simulation.now_us;
         let nodes = simulation.machines.len();
         match (verb, more) {
-            ("kill", []) => simulation.dies(at, "the process is killed", Some(CrashMode::Kill)),
-            ("power", []) => simulation.dies(at, "the power is cut", Some(CrashMode::LoseAll)),
+            ("kill", []) => {
+                simulation.crash_process(at, "the process is killed", Some(CrashMode::Kill))
+            }
+            ("power", []) => {
+                simulation.crash_process(at, "the power is cut", Some(CrashMode::LoseAll))
+            }
             ("boot", []) => {
                 let started = simulation.restart(at);
                 started.map_err(|halt| format!("{halt:?}"))?;
@@ -192,11 +196,11 @@ impl Story {
                 }
             }
             ("cut", [to]) => {
-                let to = self.place(to)?;
+                let to = self.machine_index(to)?;
                 self.simulation.net.cut(at, to);
             }
             ("clog", [to, ms]) => {
-                let to = self.place(to)?;
+                let to = self.machine_index(to)?;
                 let until_us = now_us + 1_000 * number(ms)?;
                 self.simulation.net.clog(at, to, until_us);
             }
@@ -205,13 +209,13 @@ impl Story {
             }
             ("stop", ["at", point, nth @ ..]) => {
                 let nth = nth.first().map_or(Ok(0), |nth| number(nth))?;
-                simulation.machines[at].disk.arm(point, nth);
+                simulation.machines[at].disk.crash_at(point, nth);
             }
             ("slow", [ms]) => simulation.machines[at].write_us = 1_000 * number(ms)?,
             ("failing", []) => simulation.machines[at].disk.fail_sync_after(0),
             ("full", []) => simulation.machines[at].disk.limit_bytes(Some(0)),
             ("roomy", []) => simulation.machines[at].disk.limit_bytes(None),
-            ("rot", [folder]) => self.rot(at, folder)?,
+            ("rot", [folder]) => self.flip_bit(at, folder)?,
             ("clock", [years]) => {
                 let year_us = 365 * 24 * 3_600_000_000;
                 simulation.machines[at].wall_offset_us = year_us * number(years)? as i64;
@@ -223,7 +227,7 @@ impl Story {
     }
 
     /// Turns a bit over in the last record of a log, or in the newest snapshot.
-    fn rot(&mut self, at: usize, folder: &str) -> Result<(), String> {
+    fn flip_bit(&mut self, at: usize, folder: &str) -> Result<(), String> {
         let machine = &mut self.simulation.machines[at];
         let used = |path: &String| {
             let bytes = machine.disk.content(path).unwrap_or_default();
@@ -250,23 +254,23 @@ impl Story {
         };
         let params: Value = serde_json::from_str(parts.next().unwrap_or("{}"))
             .map_err(|error| format!("{command:?}: {error}"))?;
-        let job = tiebeam_jobs::find(job).ok_or_else(|| format!("there is no job {job:?}"))?;
+        let job = tiebeam_jobs::find_job(job).ok_or_else(|| format!("there is no job {job:?}"))?;
         let mut request = call(job.declaration.name, params);
         let mut at = self.master().unwrap_or(0);
         for option in options.split(", ").filter(|option| !option.is_empty()) {
             at = self.option(&mut request, option, at)?;
         }
-        let client = self.simulation.script_calls(at, request);
+        let client = self.simulation.send_scripted_call(at, request);
         self.calls.insert(name.to_owned(), client);
         // It is on the wire: what follows in the story happens to a call that was read.
-        self.pass(300)?;
+        self.advance_time(300)?;
         Ok(Vec::new())
     }
 
     fn option(&self, request: &mut Request, option: &str, at: usize) -> Result<usize, String> {
         let (key, value) = option.split_once(' ').unwrap_or((option, ""));
         match key {
-            "at" => return self.place(value),
+            "at" => return self.machine_index(value),
             "request" => request.request_id = Some(value.to_owned()),
             "as" => request.user = value.to_owned(),
             "deadline" => request.deadline_s = Some(number(value)?),
@@ -289,7 +293,7 @@ impl Story {
         self.simulation.step().map_err(|violation| violation.to_string())
     }
 
-    fn pass(&mut self, time_us: u64) -> Result<(), String> {
+    fn advance_time(&mut self, time_us: u64) -> Result<(), String> {
         let end_us = self.simulation.now_us + time_us;
         while self.simulation.next_us().is_some_and(|next_us| next_us <= end_us) {
             self.step()?;
@@ -298,7 +302,7 @@ impl Story {
         Ok(())
     }
 
-    fn wait(&mut self, mut holds: impl FnMut(&Story) -> bool) -> Result<bool, String> {
+    fn wait(&mut self, mut holds: impl FnMut(&ScriptRunner) -> bool) -> Result<bool, String> {
         let end_us = self.simulation.now_us + PATIENCE_US;
         while !holds(self) {
             if self.simulation.now_us > end_us || !self.step()? {
@@ -312,18 +316,18 @@ impl Story {
         let held = match condition {
             ["master"] => self.wait(|summary| summary.master().is_some())?,
             [node, "leads"] => {
-                let at = self.place(node)?;
+                let at = self.machine_index(node)?;
                 self.wait(|summary| summary.simulation.is_master(at))?
             }
             [node, "down"] => {
-                let at = self.place(node)?;
+                let at = self.machine_index(node)?;
                 self.wait(|summary| summary.simulation.machines[at].process.is_none())?
             }
             [node, "back"] => {
-                let at = self.place(node)?;
-                self.wait(|summary| !summary.simulation.is_moving(at))?
+                let at = self.machine_index(node)?;
+                self.wait(|summary| !summary.simulation.is_joining_or_leaving(at))?
             }
-            ["equal"] => self.wait(|summary| summary.simulation.rests())?,
+            ["equal"] => self.wait(|summary| summary.simulation.is_quiescent())?,
             ["job", job, stage] => {
                 let job = number(job)?;
                 let wanted = stages().find(|wanted| wanted.name() == *stage);
@@ -345,19 +349,19 @@ impl Story {
     fn answer(&mut self, name: &str) -> Result<Vec<String>, String> {
         let client = *self.calls.get(name).ok_or_else(|| format!("there is no call {name:?}"))?;
         self.wait(|summary| summary.simulation.clients[client].told.is_some())?;
-        let told = self.simulation.clients[client].told.clone();
-        Ok(vec![format!("{name}: {}", told.as_deref().unwrap_or("no answer").trim())])
+        let response = self.simulation.clients[client].told.clone();
+        Ok(vec![format!("{name}: {}", response.as_deref().unwrap_or("no answer").trim())])
     }
 
     fn cancel(&mut self, job: u64) -> Result<Vec<String>, String> {
         let at = self.master().ok_or("there is no master")?;
-        let (user, time) = ("admin".to_owned(), self.simulation.wall(at));
+        let (user, time) = ("admin".to_owned(), self.simulation.wall_clock(at));
         let body = Body::Cancel(Cancel { job, user, time, late: false });
-        self.simulation.propose(at, super::pipeline::Asker::Agent, body);
-        self.simulation.settle(at);
+        self.simulation.propose(at, super::pipeline::TicketOwner::Agent, body);
+        self.simulation.drive_replica(at);
         self.wait(|summary| summary.simulation.ledger.cancels.contains_key(&job))?;
-        let told = self.simulation.ledger.cancels.get(&job).unwrap_or(&"nothing");
-        Ok(vec![format!("job {job}: {told}")])
+        let result = self.simulation.ledger.cancels.get(&job).unwrap_or(&"nothing");
+        Ok(vec![format!("job {job}: {result}")])
     }
 
     fn show(&self, path: &str) -> Result<Vec<String>, String> {
@@ -398,13 +402,16 @@ impl Story {
     fn jobs(&self) -> Vec<String> {
         let records = self.simulation.ledger.records.iter();
         let read = |canonical: &[u8]| serde_json::from_slice::<JobRecord>(canonical).ok();
-        records.filter_map(|record| read(&record.canonical)).map(|record| ended(&record)).collect()
+        records
+            .filter_map(|record| read(&record.canonical))
+            .map(|record| describe_job(&record))
+            .collect()
     }
 
     /// Heals everything and looks at everything.
     fn end(&mut self) -> Result<Vec<String>, String> {
         self.simulation.heal();
-        let rested = self.wait(|journal_summary| journal_summary.simulation.rests())?;
+        let rested = self.wait(|journal_summary| journal_summary.simulation.is_quiescent())?;
         if !rested {
             return Ok(vec!["it does not come to rest".to_owned()]);
         }
@@ -426,7 +433,7 @@ fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("{text:?} is no number"))
 }
 
-fn ended(record: &JobRecord) -> String {
+fn describe_job(record: &JobRecord) -> String {
     let outcome = record.outcome.map_or("none", Outcome::name);
     let mut text = format!("{} {} {outcome}", record.job, record.name);
     if let Some(revision) = record.result.result_revision {

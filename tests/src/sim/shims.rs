@@ -10,7 +10,7 @@ use super::simulation::{Event, Simulation};
 use super::world;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::job::Command;
-use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState, EndLine};
+use tiebeam_executor::command_result::{CommandEnd, CommandResult, CommandState, JournalEndLine};
 use tiebeam_executor::journal::{self, JournalStatus};
 use tiebeam_jobs::CommandRequest;
 use tiebeam_replica::env::mem::MemDisk;
@@ -21,7 +21,7 @@ const FOLDER: &str = "journal";
 
 /// A line of a journal; a shim is named by the boot that it lives in.
 pub(super) type Line = journal::JournalLine<u64>;
-type Story = journal::JournalSummary<u64>;
+type ParsedJournal = journal::JournalSummary<u64>;
 
 /// The shims of a machine.
 #[derive(Default)]
@@ -51,7 +51,7 @@ impl Shims {
     }
 
     /// Whether a shim was started and has not begun.
-    pub(super) fn is_silent(&self, name: &CommandId) -> bool {
+    pub(super) fn is_starting(&self, name: &CommandId) -> bool {
         self.shims.get(name).is_some_and(|shim| shim.ends_us.is_none())
     }
 
@@ -60,25 +60,25 @@ impl Shims {
     }
 }
 
-fn path_of((job, key): &CommandId) -> String {
+fn journal_path((job, key): &CommandId) -> String {
     format!("{FOLDER}/{job}-{key}")
 }
 
 /// What the journal of a command says.
-pub(super) fn read(disk: &MemDisk, name: &CommandId) -> Story {
-    Story::parse(&disk.content(&path_of(name)).unwrap_or_default()).0
+pub(super) fn read(disk: &MemDisk, name: &CommandId) -> ParsedJournal {
+    ParsedJournal::parse(&disk.content(&journal_path(name)).unwrap_or_default()).0
 }
 
 /// Adds a line to a journal, durably; a torn tail is cut first.
 fn append(disk: &mut MemDisk, path: &str, line: &Line) -> Result<(), DiskError> {
     disk.create_folder(FOLDER)?;
-    let (_, whole) = Story::parse(&disk.content(path).unwrap_or_default());
+    let (_, intact) = ParsedJournal::parse(&disk.content(path).unwrap_or_default());
     let file = match disk.open(path, OpenMode::Write) {
         Err(DiskError::NotFound { .. }) => disk.open(path, OpenMode::Create)?,
         opened => opened?,
     };
-    disk.set_len(file, whole)?;
-    disk.write_at(file, whole, &journal::encode(line).unwrap_or_default())?;
+    disk.set_len(file, intact)?;
+    disk.write_at(file, intact, &journal::encode(line).unwrap_or_default())?;
     disk.sync(file)?;
     disk.close(file);
     disk.sync_folder(FOLDER)
@@ -87,8 +87,8 @@ fn append(disk: &mut MemDisk, path: &str, line: &Line) -> Result<(), DiskError> 
 /// Voids the attempts that no shim has taken over.
 pub(super) fn void_orphans(disk: &mut MemDisk) -> Result<(), DiskError> {
     for path in disk.paths().into_iter().filter(|path| path.starts_with(FOLDER)) {
-        let summary = Story::parse(&disk.content(&path).unwrap_or_default()).0;
-        if let Some(nonce) = summary.orphan() {
+        let summary = ParsedJournal::parse(&disk.content(&path).unwrap_or_default()).0;
+        if let Some(nonce) = summary.orphaned_attempt() {
             let why = "the daemon ended before the shim began".to_owned();
             append(disk, &path, &Line::Void { nonce: nonce.to_owned(), why })?;
         }
@@ -105,8 +105,8 @@ impl Simulation {
         line: &Line,
     ) -> Result<Result<(), String>, Halt> {
         let disk = &mut self.machines[at].disk;
-        let appended = append(disk, &path_of(name), line);
-        if disk.crashed().is_some() {
+        let appended = append(disk, &journal_path(name), line);
+        if disk.crashed_at().is_some() {
             return Err(Halt::Died);
         }
         Ok(appended.map_err(|error| error.to_string()))
@@ -124,7 +124,7 @@ impl Simulation {
             JournalStatus::NotStarted => CommandState::NotStarted,
             JournalStatus::Starting => CommandState::Starting,
             JournalStatus::Running => CommandState::Running,
-            JournalStatus::Ended(end) => CommandState::Ended(Box::new(end_of(end))),
+            JournalStatus::Ended(end) => CommandState::Ended(Box::new(command_end(end))),
             JournalStatus::Unknown(evidence) => CommandState::Unknown { evidence },
             JournalStatus::Refused(why) => CommandState::Refused { why: why.to_owned() },
             JournalStatus::Vanished => {
@@ -138,7 +138,7 @@ impl Simulation {
     }
 
     /// Starts a shim and gives it its order. It begins whether the daemon lives on or not.
-    pub(super) fn order_shim(
+    pub(super) fn launch_shim(
         &mut self,
         at: usize,
         name: &CommandId,
@@ -150,23 +150,23 @@ impl Simulation {
         let shim = Shim { nonce, command, ordered_at, ends_us: None, end: None };
         self.machines[at].programs.shims.shims.insert(name.clone(), shim);
         let delay = 50 + self.rng.below(500);
-        self.after_on(at, delay, Event::ShimBegins(name.clone()));
+        self.schedule_on(at, delay, Event::ShimBegins(name.clone()));
     }
 
     /// A shim takes its attempt over, and only then starts the program.
     pub(super) fn shim_begins(&mut self, at: usize, name: &CommandId) -> Result<(), Halt> {
-        let planted = self.planted();
+        let planted = self.injected_faults();
         let machine = &mut self.machines[at];
         let shims = &mut machine.programs.shims;
         let boot = shims.boot;
         let Some(shim) = shims.shims.get(name) else { return Ok(()) };
         let (nonce, command) = (shim.nonce.clone(), shim.command.clone());
         let ordered_at = shim.ordered_at;
-        self.after_in_life(at, 1, Event::PollCommands);
+        self.schedule_local(at, 1, Event::PollCommands);
         let machine = &mut self.machines[at];
         let line = Line::Running { nonce: nonce.clone(), shim: boot, cgroup: None, at_us: 0 };
         let begins = read(&machine.disk, name).may_begin(&nonce, &planted)
-            && append(&mut machine.disk, &path_of(name), &line).is_ok();
+            && append(&mut machine.disk, &journal_path(name), &line).is_ok();
         let shims = &mut machine.programs.shims;
         if !begins {
             shims.shims.remove(name);
@@ -178,14 +178,14 @@ impl Simulation {
             shim.ends_us = Some(self.now_us + duration_us);
         }
         if stopped {
-            self.after_on(at, 0, Event::ProgramEnds(name.clone(), CommandResult::Cancelled));
+            self.schedule_on(at, 0, Event::ProgramEnds(name.clone(), CommandResult::Cancelled));
             return Ok(());
         }
         let order = (machine.identity.node, ordered_at);
         invariants::commands_start_once(&mut self.ledger, name, order, &command)?;
         self.counts.commands += 1;
-        self.trace_of(at, || format!("starts {} of job {}", name.1, name.0));
-        self.after_on(at, duration_us, Event::ProgramEnds(name.clone(), CommandResult::Ok));
+        self.trace_node(at, || format!("starts {} of job {}", name.1, name.0));
+        self.schedule_on(at, duration_us, Event::ProgramEnds(name.clone(), CommandResult::Ok));
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl Simulation {
         let shims = &mut machine.programs.shims;
         shims.stops.insert(name.clone());
         if shims.shims.get(name).is_some_and(|shim| shim.ends_us.is_some()) {
-            self.after_on(at, 2_000, Event::ProgramEnds(name.clone(), CommandResult::Cancelled));
+            self.schedule_on(at, 2_000, Event::ProgramEnds(name.clone(), CommandResult::Cancelled));
         }
     }
 
@@ -218,8 +218,8 @@ impl Simulation {
         }
         let how = *shim.end.get_or_insert(how);
         let key = (name.0, name.1.clone(), machine.identity.node);
-        self.ledger.ended.insert(key, how.name());
-        let end = EndLine {
+        self.ledger.ended.insert(key, how.as_str());
+        let end = JournalEndLine {
             result: how,
             status: (how == CommandResult::Ok).then_some(0),
             signal: None,
@@ -231,26 +231,26 @@ impl Simulation {
             evidence: None,
         };
         let line = Line::Ended(Box::new(end));
-        if append(&mut machine.disk, &path_of(&name), &line).is_err() {
+        if append(&mut machine.disk, &journal_path(&name), &line).is_err() {
             // The shim tries again until the disk takes it.
-            self.after_on(at, 20_000, Event::ProgramEnds(name, how));
+            self.schedule_on(at, 20_000, Event::ProgramEnds(name, how));
             return Ok(());
         }
         shims.shims.remove(&name);
         shims.stops.remove(&name);
-        self.trace_of(at, || format!("{} of job {} ended {}", name.1, name.0, how.name()));
-        self.after_in_life(at, 1, Event::PollCommands);
+        self.trace_node(at, || format!("{} of job {} ended {}", name.1, name.0, how.as_str()));
+        self.schedule_local(at, 1, Event::PollCommands);
         Ok(())
     }
 
     /// Whether no program runs anywhere.
-    pub(super) fn programs_rest(&self) -> bool {
+    pub(super) fn are_programs_idle(&self) -> bool {
         self.machines.iter().all(|machine| machine.programs.shims.shims.is_empty())
     }
 }
 
 /// The end as it is reported: nothing is printed here.
-fn end_of(end: &EndLine) -> CommandEnd {
+fn command_end(end: &JournalEndLine) -> CommandEnd {
     CommandEnd {
         status: end.status,
         evidence: end.evidence.clone(),

@@ -6,12 +6,12 @@
 use super::agent;
 use super::clients::{Client, Reply, Request};
 use super::coverage::Counts;
-use super::final_checks::Last;
-use super::history::Library;
-use super::invariants::{self, Essence, Violation};
+use super::final_checks::FinalCheck;
+use super::history::DecodeCache;
+use super::invariants::{self, RunFingerprint, Violation};
 use super::ledger::Ledger;
 use super::machine::Machine;
-use super::members::Course;
+use super::members::MembershipOp;
 use super::net::{Frame, Net};
 use super::process::{self, Halt, Identity, Process};
 use super::{Settings, Summary};
@@ -34,7 +34,7 @@ pub(super) const WALL_BEGIN_US: i64 = 1_795_132_800_000_000;
 pub(super) const FIRST_NODE: u32 = 11;
 /// Longest time to rest after everything was healed: the longest deadline of jobs and the stop
 /// grace.
-const REST_US: u64 = 90_000_000;
+const QUIESCE_LIMIT_US: u64 = 90_000_000;
 /// Events between two looks at everything.
 const POLL_INTERVAL: u64 = 1_000;
 /// Events of a minute with faults: no run comes near it unless it goes in circles.
@@ -126,24 +126,24 @@ pub(super) enum Phase {
 }
 
 /// Whose event it is: a machine's, in any life or in one.
-type Whose = Option<(usize, Option<u64>)>;
+type EventOwner = Option<(usize, Option<u64>)>;
 
 /// One run.
 pub(super) struct Simulation {
     pub(super) settings: Settings,
     pub(super) rng: SeededRng,
     pub(super) now_us: u64,
-    queue: BTreeMap<(u64, u64), (Whose, Event)>,
+    queue: BTreeMap<(u64, u64), (EventOwner, Event)>,
     numbers: u64,
     events: u64,
     pub(super) phase: Phase,
     healed_us: u64,
     /// What is tried while everything is well.
-    pub(super) last: Last,
+    pub(super) last: FinalCheck,
     pub(super) machines: Vec<Machine>,
     pub(super) net: Net,
     /// The change of members that is under way.
-    pub(super) course: Option<Course>,
+    pub(super) course: Option<MembershipOp>,
     pub(super) clients: Vec<Client>,
     /// The newest revision that clients know of each register.
     pub(super) revisions: BTreeMap<&'static str, u64>,
@@ -195,14 +195,14 @@ impl Simulation {
         let mut rng = SeededRng::new(settings.seed);
         let most = settings.nodes.max(settings.voters.1);
         let genesis = genesis(settings.nodes, most)?;
-        let library = Library::default();
+        let library = DecodeCache::default();
         let mut machines = Vec::new();
         for node in FIRST_NODE..FIRST_NODE + most {
             let disk = MemDisk::new();
             let is_member = genesis.members.contains_key(&node);
             if is_member {
                 let voters = genesis.members.values().map(|member| member.raft_id);
-                let voters = Membership::of_voters(voters);
+                let voters = Membership::from_voters(voters);
                 process::init(&disk, rng.next_u64(), &genesis, voters)?;
             }
             let identity = Identity {
@@ -227,7 +227,7 @@ impl Simulation {
             events: 0,
             phase: Phase::Load,
             healed_us: 0,
-            last: Last::default(),
+            last: FinalCheck::default(),
             machines,
             net: Net::new(),
             course: None,
@@ -241,7 +241,7 @@ impl Simulation {
     }
 
     /// A number that was never given before.
-    pub(super) fn number(&mut self) -> u64 {
+    pub(super) fn next_number(&mut self) -> u64 {
         self.numbers += 1;
         self.numbers
     }
@@ -254,51 +254,51 @@ impl Simulation {
     }
 
     /// Notes what a machine does.
-    pub(super) fn trace_of(&mut self, at: usize, line: impl FnOnce() -> String) {
+    pub(super) fn trace_node(&mut self, at: usize, line: impl FnOnce() -> String) {
         if self.settings.trace {
             let node = self.machines[at].identity.node;
             self.lines.push(format!("{:>10} n{node} {}", self.now_us, line()));
         }
     }
 
-    fn plan_event(&mut self, delay_us: u64, whose: Whose, event: Event) {
-        let number = self.number();
+    fn enqueue_event(&mut self, delay_us: u64, whose: EventOwner, event: Event) {
+        let number = self.next_number();
         self.queue.insert((self.now_us + delay_us, number), (whose, event));
     }
 
     /// Lets something happen later, whatever becomes of the nodes.
-    pub(super) fn after(&mut self, delay_us: u64, event: Event) {
-        self.plan_event(delay_us, None, event);
+    pub(super) fn schedule(&mut self, delay_us: u64, event: Event) {
+        self.enqueue_event(delay_us, None, event);
     }
 
     /// Lets something happen later on a machine, whichever life its process is in.
-    pub(super) fn after_on(&mut self, at: usize, delay_us: u64, event: Event) {
-        self.plan_event(delay_us, Some((at, None)), event);
+    pub(super) fn schedule_on(&mut self, at: usize, delay_us: u64, event: Event) {
+        self.enqueue_event(delay_us, Some((at, None)), event);
     }
 
     /// Lets something happen later, in this life of a machine's process.
-    pub(super) fn after_in_life(&mut self, at: usize, delay_us: u64, event: Event) {
+    pub(super) fn schedule_local(&mut self, at: usize, delay_us: u64, event: Event) {
         let life = self.machines[at].life;
-        self.plan_event(delay_us, Some((at, Some(life))), event);
+        self.enqueue_event(delay_us, Some((at, Some(life))), event);
     }
 
     /// Begins a run: the machines are switched on, the clients begin to call.
     pub(super) fn begin(&mut self) {
         for at in 0..self.machines.len() {
-            self.after(0, Event::Restart(at));
+            self.schedule(0, Event::Restart(at));
         }
         for client in 0..self.clients.len() {
             let delay = 5_000 + self.rng.below(5_000);
-            self.after(delay, Event::Client(client));
+            self.schedule(delay, Event::Client(client));
         }
     }
 
     /// Runs to the end.
     pub(super) fn run(&mut self) -> Result<Summary, Violation> {
         self.begin();
-        self.after(10_000, Event::Fault);
+        self.schedule(10_000, Event::Fault);
         while self.step()? {
-            if self.go_on()? {
+            if self.advance_phase()? {
                 break;
             }
         }
@@ -331,63 +331,67 @@ impl Simulation {
         self.events += 1;
         let at = whose.map(|(at, _)| at);
         let handled = match at {
-            Some(at) => self.happen_on(at, event),
-            None => self.happen(event),
+            Some(at) => self.dispatch_on(at, event),
+            None => self.dispatch(event),
         };
-        self.survive(at, handled)?;
+        self.handle_halt(at, handled)?;
         if let Some(violation) = self.broken.take() {
             return Err(violation);
         }
         if self.events.is_multiple_of(POLL_INTERVAL) {
             let disks = self.machines.iter().map(|machine| &machine.disk);
-            invariants::status(&mut self.ledger, disks)?;
+            invariants::check_running(&mut self.ledger, disks)?;
         }
         Ok(true)
     }
 
     /// A process that cannot go on is gone; a broken invariant ends the run.
-    fn survive(&mut self, at: Option<usize>, handled: Result<(), Halt>) -> Result<(), Violation> {
+    fn handle_halt(
+        &mut self,
+        at: Option<usize>,
+        handled: Result<(), Halt>,
+    ) -> Result<(), Violation> {
         let halt = match handled {
             Err(Halt::Broken(violation)) => return Err(violation),
             Err(halt) => Some(halt),
             Ok(()) => None,
         };
         for at in 0..self.machines.len() {
-            if let Some(point) = self.machines[at].disk.crashed() {
-                self.counts.stopped_at(&point);
-                self.dies(at, &format!("stopped at {point}"), None);
+            if let Some(point) = self.machines[at].disk.crashed_at() {
+                self.counts.count_crash(&point);
+                self.crash_process(at, &format!("stopped at {point}"), None);
             }
         }
         if let (Some(at), Some(Halt::Exits(why))) = (at, halt) {
             // Others still find it alive for a moment: it must be silent already.
-            self.settle(at);
+            self.drive_replica(at);
             let delay = 500 + self.rng.below(5_000);
-            self.after_in_life(at, delay, Event::Exit(why));
+            self.schedule_local(at, delay, Event::Exit(why));
         }
         Ok(())
     }
 
-    fn happen(&mut self, event: Event) -> Result<(), Halt> {
+    fn dispatch(&mut self, event: Event) -> Result<(), Halt> {
         match event {
-            Event::Client(client) => self.client_calls(client),
+            Event::Client(client) => self.start_next_call(client),
             Event::Arrive { at, client, attempt, request } => {
                 let machine = &self.machines[at];
                 if machine.process.is_some() && self.now_us < machine.paused_until_us {
                     let wait = machine.paused_until_us - self.now_us;
-                    self.after(wait, Event::Arrive { at, client, attempt, request });
+                    self.schedule(wait, Event::Arrive { at, client, attempt, request });
                 } else {
-                    self.call_arrives(at, client, attempt, &request);
+                    self.on_call(at, client, attempt, &request);
                 }
             }
             Event::Lost { client, attempt } | Event::Impatient { client, attempt } => {
                 self.reply(client, attempt, Reply::Lost);
             }
-            Event::Again { client, attempt } => self.client_again(client, attempt),
-            Event::Fault if self.phase == Phase::Load => return self.fault(),
-            Event::Swap => return self.swap_goes_on(),
+            Event::Again { client, attempt } => self.retry_call(client, attempt),
+            Event::Fault if self.phase == Phase::Load => return self.inject_fault(),
+            Event::Swap => return self.advance_member_change(),
             Event::Cancel(stage, tries) if self.phase == Phase::Load => self.cancel(stage, tries),
             Event::Cut(links, lasts) if self.phase == Phase::Load => self.cut(links, lasts),
-            Event::Mend(links) => self.mend(links),
+            Event::Mend(links) => self.restore_links(links),
             Event::Clear => self.net.heal(),
             Event::Room(at) => self.machines[at].disk.limit_bytes(None),
             Event::Restart(at) => return self.restart(at),
@@ -396,107 +400,109 @@ impl Simulation {
         Ok(())
     }
 
-    fn happen_on(&mut self, at: usize, event: Event) -> Result<(), Halt> {
+    fn dispatch_on(&mut self, at: usize, event: Event) -> Result<(), Halt> {
         match event {
             Event::Deliver { from, peer, frame } => return self.deliver(at, (from, peer), frame),
             Event::ProgramEnds(name, how) => return self.program_ends(at, name, how),
             Event::ShimBegins(name) => return self.shim_begins(at, &name),
             Event::Tick => self.tick(at),
             Event::Write => return self.write(at),
-            Event::TellCommits => self.tell_commits(at),
+            Event::TellCommits => self.notify_commits(at),
             Event::Persisted(group) => {
                 if let Some(process) = &mut self.machines[at].process {
                     process.persisted(group);
                 }
-                self.settle(at);
+                self.drive_replica(at);
             }
             Event::Apply => return self.apply(at),
-            Event::Show => return self.show(at),
+            Event::Show => return self.publish_state(at),
             Event::SyncHistory => return self.sync_history(at),
-            Event::Snapshot(state, membership) => return self.saved(at, state, membership),
-            Event::Call(call) => return self.call_steps(at, call),
+            Event::Snapshot(state, membership) => {
+                return self.finish_snapshot(at, state, membership);
+            }
+            Event::Call(call) => return self.advance_call(at, call),
             Event::Expire(ticket) => return self.expire(at, ticket),
             Event::Schedule => return self.run_scheduler(at),
-            Event::Look => return self.look(at),
+            Event::Look => return self.poll_scheduler(at),
             Event::Run(job) => return self.run_job(at, job),
             Event::PollCommands => return self.poll_commands(at),
-            Event::Settle => self.settle(at),
-            Event::Report => self.report(at),
-            Event::ReportAgain => self.report_again(at),
+            Event::Settle => self.drive_replica(at),
+            Event::Report => self.send_report(at),
+            Event::ReportAgain => self.report_periodically(at),
             Event::Unreachable(peer) => self.receive(at, Input::Unreachable { peer }),
-            Event::Exit(why) => self.dies(at, &format!("ends itself: {why}"), None),
+            Event::Exit(why) => self.crash_process(at, &format!("ends itself: {why}"), None),
             _ => {}
         }
         Ok(())
     }
 
     /// From load to rest to the last reads; true at the end.
-    fn go_on(&mut self) -> Result<bool, Violation> {
+    fn advance_phase(&mut self) -> Result<bool, Violation> {
         let minutes = self.settings.pace.load_us / 60_000_000;
         if self.events / EVENTS_A_MINUTE > minutes.max(1) {
-            let boards = self.whole_machines().into_iter().filter_map(Machine::applied_state);
-            invariants::jobs_end_in_time(boards, self.now_us)?;
+            let states = self.intact_members().into_iter().filter_map(Machine::applied_state);
+            invariants::jobs_end_in_time(states, self.now_us)?;
             return Ok(true);
         }
         let load_us = self.settings.pace.load_us;
         match self.phase {
-            Phase::Load if self.clients_rest() || (load_us > 0 && self.now_us >= load_us) => {
+            Phase::Load if self.are_clients_done() || (load_us > 0 && self.now_us >= load_us) => {
                 self.heal();
             }
             Phase::Rest if self.events.is_multiple_of(16) => {
                 if self.events.is_multiple_of(1_024) {
-                    self.rejoin_strangers();
+                    self.rejoin_stale_member();
                 }
-                if self.rests() {
+                if self.is_quiescent() {
                     self.phase = Phase::LastReads;
                     self.clients[0].last_reads = self.settings.registers().to_vec();
-                    self.begin_the_last();
-                } else if self.now_us - self.healed_us > REST_US {
-                    let boards =
-                        self.whole_machines().into_iter().filter_map(Machine::applied_state);
-                    invariants::jobs_end_in_time(boards, REST_US)?;
-                    invariants::the_cluster_comes_back(&self.whole_machines(), REST_US)?;
-                    invariants::requests_are_answered(self.open_calls(), REST_US)?;
+                    self.start_final_checks();
+                } else if self.now_us - self.healed_us > QUIESCE_LIMIT_US {
+                    let states =
+                        self.intact_members().into_iter().filter_map(Machine::applied_state);
+                    invariants::jobs_end_in_time(states, QUIESCE_LIMIT_US)?;
+                    invariants::the_cluster_comes_back(&self.intact_members(), QUIESCE_LIMIT_US)?;
+                    invariants::requests_are_answered(self.open_calls(), QUIESCE_LIMIT_US)?;
                     return Ok(true);
                 }
             }
-            Phase::LastReads if self.last != Last::Over => self.look_at_the_last()?,
-            Phase::LastReads if self.clients_rest() => return Ok(self.rests()),
+            Phase::LastReads if self.last != FinalCheck::Over => self.poll_final_checks()?,
+            Phase::LastReads if self.are_clients_done() => return Ok(self.is_quiescent()),
             _ => {}
         }
         Ok(false)
     }
 
-    fn clients_rest(&self) -> bool {
+    fn are_clients_done(&self) -> bool {
         self.clients.iter().all(Client::is_done)
     }
 
     /// Machines of members, whose disks are not lost.
-    pub(super) fn whole_machines(&self) -> Vec<&Machine> {
+    pub(super) fn intact_members(&self) -> Vec<&Machine> {
         self.machines.iter().filter(|machine| !machine.lost && !machine.out).collect()
     }
 
     fn open_calls(&self) -> usize {
-        self.whole_machines().iter().map(|machine| machine.pipeline.calls.len()).sum()
+        self.intact_members().iter().map(|machine| machine.pipeline.calls.len()).sum()
     }
 
     /// Whether nothing is left to do: one master, all nodes equal, all jobs ended and answered.
-    pub(super) fn rests(&self) -> bool {
-        let whole = self.whole_machines();
-        let running = || whole.iter().filter_map(|machine| machine.process.as_ref());
+    pub(super) fn is_quiescent(&self) -> bool {
+        let intact = self.intact_members();
+        let running = || intact.iter().filter_map(|machine| machine.process.as_ref());
         let masters = running().filter(|process| process.is_master()).count();
-        let boards: Vec<&State> =
-            whole.iter().filter_map(|machine| machine.applied_state()).collect();
-        let applied = boards.first().map_or(0, |applied_state| applied_state.applied);
+        let states: Vec<&State> =
+            intact.iter().filter_map(|machine| machine.applied_state()).collect();
+        let applied = states.first().map_or(0, |applied_state| applied_state.applied);
         masters == 1
-            && boards.len() == whole.len()
-            && boards.iter().all(|applied_state| {
+            && states.len() == intact.len()
+            && states.iter().all(|applied_state| {
                 applied_state.applied == applied && applied_state.jobs.is_empty()
             })
             && running().all(|process| !process.archive.has_gap())
-            && self.clients_rest()
+            && self.are_clients_done()
             && self.open_calls() == 0
-            && self.programs_rest()
+            && self.are_programs_idle()
             && self.course.is_none()
     }
 
@@ -515,9 +521,9 @@ impl Simulation {
             machine.paused_until_us = 0;
             machine.hangs_until_us = 0;
             machine.disk.limit_bytes(None);
-            self.dies(at, "the power is cut for the last time", Some(CrashMode::LoseAll));
+            self.crash_process(at, "the power is cut for the last time", Some(CrashMode::LoseAll));
             self.machines[at].disk.restart(CrashMode::Kill);
-            self.after(20_000, Event::Restart(at));
+            self.schedule(20_000, Event::Restart(at));
         }
     }
 
@@ -539,15 +545,15 @@ impl Simulation {
                 invariants::acknowledged_entries_are_there(&self.ledger, again.last_index())?;
             }
             let state = process.applied_state.clone();
-            invariants::whole(&mut self.ledger, &machine.disk, &state)?;
+            invariants::check_node_at_end(&mut self.ledger, &machine.disk, &state)?;
             newest = Some(state);
         }
-        for told in self.ledger.cancels.values() {
-            self.counts.told(told);
+        for result in self.ledger.cancels.values() {
+            self.counts.count_cancel(result);
         }
         let traffic = self.net.traffic;
         let state = newest.unwrap_or_default();
-        invariants::everything_at_the_end(&mut self.ledger, &state)?;
+        invariants::check_run_at_end(&mut self.ledger, &state)?;
         Ok(Summary {
             events: self.events,
             seconds: self.now_us / 1_000_000,
@@ -556,7 +562,7 @@ impl Simulation {
             lives: self.machines.iter().map(|machine| machine.life + 1).sum(),
             counts: std::mem::take(&mut self.counts),
             frames: (traffic.delivered, traffic.lost, traffic.doubled),
-            essence: Essence::of(&self.ledger, &state),
+            essence: RunFingerprint::new(&self.ledger, &state),
         })
     }
 }

@@ -1,6 +1,6 @@
 //! What the trace says of proposals and answers, in short.
 
-use super::process::Told;
+use super::process::TicketResult;
 use std::sync::Arc;
 use tiebeam_core::effect::ApplyResult;
 use tiebeam_core::proposal::Body;
@@ -8,7 +8,7 @@ use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 
 /// What is proposed.
-pub(super) fn named(body: &Body) -> String {
+pub(super) fn describe_proposal(body: &Body) -> String {
     match body {
         Body::Submit(submission) => format!("Submit {}", submission.name),
         Body::RunOnce(run) => format!(
@@ -37,9 +37,9 @@ pub(super) fn named(body: &Body) -> String {
 }
 
 /// What who asked is told.
-pub(super) fn shortly(told: &Told) -> String {
-    match told {
-        Told::Applied(index, ApplyResult::Job { id, record }) => {
+pub(super) fn describe_result(response: &TicketResult) -> String {
+    match response {
+        TicketResult::Applied(index, ApplyResult::Job { id, record }) => {
             let ended = record.as_ref().map(|record: &Arc<JobRecord>| {
                 let outcome = record.outcome.map_or("none", Outcome::name);
                 format!(" {outcome}, revision {:?}", record.result.result_revision)

@@ -5,7 +5,7 @@
 //! already is not fetched again, each piece is verified, and a node that cannot get it says so.
 //! Gaps of the history are filled from above, verified by the chain.
 
-use super::injected_bugs::Plant;
+use super::injected_bugs::InjectedBug;
 use super::manifest::{Chunk, ChunkRequest, Manifest, Range, RangeRequest};
 use super::net::Frame;
 use super::process::Halt;
@@ -19,7 +19,7 @@ const REQUEST_TICKS: u64 = 3;
 /// Ticks without a new chunk after which a snapshot is given up.
 const GIVE_UP_TICKS: u64 = 60;
 /// Chunks that are asked for at once.
-const COMMANDS_MAX: usize = 4;
+const INFLIGHT_MAX: usize = 4;
 
 /// A snapshot that is being fetched.
 struct Fetch {
@@ -52,19 +52,19 @@ impl Simulation {
         let ticks = machine.transfers.ticks;
         machine.transfers.offers.push((to, ticks));
         self.counts.offers += 1;
-        self.trace_of(at, || format!("offers its snapshot at {} to {to}", manifest.index));
+        self.trace_node(at, || format!("offers its snapshot at {} to {to}", manifest.index));
         self.send(at, to, Frame::Offer(message, manifest));
     }
 
     /// A snapshot is offered: what is there of it is kept, the rest is asked for.
-    pub(super) fn offered(
+    pub(super) fn on_offer(
         &mut self,
         at: usize,
         from: usize,
         message: Vec<u8>,
         manifest: Manifest,
     ) -> Result<(), Halt> {
-        self.reached(at, "offer.received")?;
+        self.crash_point(at, "offer.received")?;
         let transfers = &mut self.machines[at].transfers;
         let ticks = transfers.ticks;
         let old = transfers.fetch.take();
@@ -75,11 +75,11 @@ impl Simulation {
         let (asked, asked_tick, moved_tick) = (BTreeSet::new(), ticks, ticks);
         let fetch = Fetch { from, message, manifest, chunks, asked, asked_tick, moved_tick };
         transfers.fetch = Some(fetch);
-        self.ask_chunks(at);
+        self.request_chunks(at);
         Ok(())
     }
 
-    fn ask_chunks(&mut self, at: usize) {
+    fn request_chunks(&mut self, at: usize) {
         let transfers = &mut self.machines[at].transfers;
         let Some(fetch) = &mut transfers.fetch else { return };
         if transfers.ticks >= fetch.asked_tick + REQUEST_TICKS {
@@ -87,7 +87,7 @@ impl Simulation {
         }
         fetch.asked_tick = transfers.ticks;
         let (from, index) = (fetch.from, fetch.manifest.index);
-        let room = COMMANDS_MAX.saturating_sub(fetch.asked.len());
+        let room = INFLIGHT_MAX.saturating_sub(fetch.asked.len());
         let missing = fetch.chunks.iter().enumerate().filter(|(_, chunk)| chunk.is_none());
         let missing = missing.map(|(nth, _)| nth).filter(|nth| !fetch.asked.contains(nth));
         let missing: Vec<usize> = missing.take(room).collect();
@@ -97,13 +97,13 @@ impl Simulation {
         }
     }
 
-    pub(super) fn give_chunk(
+    pub(super) fn send_chunk(
         &mut self,
         at: usize,
         to: usize,
         request: &ChunkRequest,
     ) -> Result<(), Halt> {
-        self.reached(at, "chunk.given")?;
+        self.crash_point(at, "chunk.given")?;
         let Some(process) = &self.machines[at].process else { return Ok(()) };
         let bytes = process.offered.as_ref().and_then(|(manifest, body)| {
             let bytes = super::manifest::chunk_bytes(body);
@@ -116,13 +116,8 @@ impl Simulation {
         Ok(())
     }
 
-    pub(super) fn chunk_arrives(
-        &mut self,
-        at: usize,
-        from: usize,
-        chunk: Chunk,
-    ) -> Result<(), Halt> {
-        self.reached(at, "chunk.received")?;
+    pub(super) fn on_chunk(&mut self, at: usize, from: usize, chunk: Chunk) -> Result<(), Halt> {
+        self.crash_point(at, "chunk.received")?;
         let transfers = &mut self.machines[at].transfers;
         let ticks = transfers.ticks;
         let Some(fetch) = &mut transfers.fetch else { return Ok(()) };
@@ -131,34 +126,34 @@ impl Simulation {
         }
         let Some(bytes) = chunk.bytes else {
             // The giver has a newer one by now and will offer that.
-            return self.fetched(at, false);
+            return self.finish_fetch(at, false);
         };
-        if fetch.manifest.holds(chunk.nth, &bytes) {
+        if fetch.manifest.is_valid_chunk(chunk.nth, &bytes) {
             fetch.moved_tick = ticks;
             fetch.asked.remove(&chunk.nth);
             fetch.chunks[chunk.nth] = Some(bytes);
         }
         if fetch.chunks.iter().all(Option::is_some) {
-            return self.fetched(at, true);
+            return self.finish_fetch(at, true);
         }
-        self.ask_chunks(at);
+        self.request_chunks(at);
         Ok(())
     }
 
     /// A fetch came to its end: raft gets the message, the giver is told.
-    fn fetched(&mut self, at: usize, whole: bool) -> Result<(), Halt> {
+    fn finish_fetch(&mut self, at: usize, complete: bool) -> Result<(), Halt> {
         let Some(fetch) = self.machines[at].transfers.fetch.take() else { return Ok(()) };
         let giver = self.machines[fetch.from].identity.raft;
-        if whole {
-            self.reached(at, "fetch.complete")?;
+        if complete {
+            self.crash_point(at, "fetch.complete")?;
             self.counts.installs += 1;
             let body = fetch.chunks.into_iter().flatten().flatten().collect();
             if let Some(process) = &mut self.machines[at].process {
-                process.keep_fetched(fetch.manifest, body);
+                process.store_fetched(fetch.manifest, body);
             }
             self.receive(at, Input::Message { from: giver, bytes: fetch.message.into() });
         }
-        self.send(at, fetch.from, Frame::Delivered(whole));
+        self.send(at, fetch.from, Frame::Delivered(complete));
         Ok(())
     }
 
@@ -176,20 +171,20 @@ impl Simulation {
         if let Some(fetch) = &transfers.fetch {
             if late(fetch.moved_tick, GIVE_UP_TICKS) {
                 // Told that it failed, the leader offers it again.
-                let _ = self.fetched(at, false);
+                let _ = self.finish_fetch(at, false);
             } else if late(fetch.asked_tick, REQUEST_TICKS) {
-                self.ask_chunks(at);
+                self.request_chunks(at);
             }
         }
         for (to, _) in late_offers {
             let peer = self.machines[to].identity.raft;
             self.receive(at, Input::SnapshotSent { peer, delivered: false });
         }
-        self.ask_range(at);
+        self.request_range(at);
     }
 
     /// Asks some peer for the newest records that are missing.
-    fn ask_range(&mut self, at: usize) {
+    fn request_range(&mut self, at: usize) {
         let others = self.machines.len() as u64 - 1;
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
@@ -203,16 +198,16 @@ impl Simulation {
         self.send(at, peer, Frame::RangeRequest(request));
     }
 
-    pub(super) fn give_range(
+    pub(super) fn send_range(
         &mut self,
         at: usize,
         to: usize,
         request: &RangeRequest,
     ) -> Result<(), Halt> {
-        self.reached(at, "range.given")?;
+        self.crash_point(at, "range.given")?;
         let Some(process) = &self.machines[at].process else { return Ok(()) };
         let mut range = process.archive.range(request);
-        if self.settings.plant == Some(Plant::SpoilHistory)
+        if self.settings.plant == Some(InjectedBug::SpoilHistory)
             && let Some(record) = range.records.first_mut()
         {
             record.push(b' ');
@@ -221,27 +216,27 @@ impl Simulation {
         Ok(())
     }
 
-    pub(super) fn range_arrives(&mut self, at: usize, range: &Range) -> Result<(), Halt> {
-        self.reached(at, "range.received")?;
-        let unchecked = self.settings.plant == Some(Plant::SpoilHistory);
+    pub(super) fn on_range(&mut self, at: usize, range: &Range) -> Result<(), Halt> {
+        self.crash_point(at, "range.received")?;
+        let unchecked = self.settings.plant == Some(InjectedBug::SpoilHistory);
         let Some(process) = &mut self.machines[at].process else { return Ok(()) };
-        let filled = process.archive.fill(range, unchecked);
+        let filled = process.archive.fill_gap(range, unchecked);
         let filled = match filled {
             Ok(filled) => filled,
             Err(error) => {
-                process.disk_went("the history", Err(error))?;
+                process.exit_on_disk_error("the history", Err(error))?;
                 false
             }
         };
-        self.reached(at, "range.filled")?;
+        self.crash_point(at, "range.filled")?;
         if filled {
             self.counts.ranges += 1;
             self.machines[at].transfers.range_asked_tick = None;
-            self.ask_range(at);
+            self.request_range(at);
             if let Some(process) = &mut self.machines[at].process {
-                process.may_lead();
+                process.update_electable();
             }
-            self.settle(at);
+            self.drive_replica(at);
             // Who waits for the end of a job may find it now.
             self.applied_changed(at)?;
         }

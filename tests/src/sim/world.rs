@@ -13,7 +13,7 @@ use tiebeam_core::declaration::Params;
 use tiebeam_core::member::NodeState;
 use tiebeam_core::proposal::Plan;
 use tiebeam_core::{Path, State, Tree, diff, job};
-use tiebeam_executor::command::{self, CommandAction, CommandRefusal, Presence};
+use tiebeam_executor::command::{self, CommandAction, CommandRefusal, NodePresence};
 use tiebeam_jobs::world::stub;
 use tiebeam_jobs::world::{Clock, Cluster, History, Secrets};
 use tiebeam_jobs::world::{CommandRequest, DerivedSecret, SealedSecret};
@@ -26,15 +26,15 @@ use tiebeam_proto::timeline::Seen;
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// What a run of a job function came to.
-pub(super) enum Planned {
+pub(super) enum PlanOutcome {
     /// It ended.
     Ended(Box<Plan>),
     /// It waits for commands, and needs these in the log.
-    Waits(Vec<Wanted>),
+    Waits(Vec<RequiredEntry>),
 }
 
 /// What a job function needs in the log before it goes on.
-pub(super) enum Wanted {
+pub(super) enum RequiredEntry {
     /// The intent of a command.
     Intent(CommandRequest),
     /// That the node of this command stayed away, under the second key.
@@ -42,10 +42,10 @@ pub(super) enum Wanted {
 }
 
 /// Since when a function has asked for each of its commands.
-pub(super) type Asked = Arc<Mutex<BTreeMap<String, u64>>>;
+pub(super) type RequestTimes = Arc<Mutex<BTreeMap<String, u64>>>;
 
 /// A job on the long path.
-pub(super) struct Live {
+pub(super) struct LiveJobContext {
     pub(super) job: Arc<job::Job>,
     /// Commands that its function cannot have.
     pub(super) refused: BTreeMap<String, CommandRefusal>,
@@ -53,18 +53,18 @@ pub(super) struct Live {
     pub(super) given_up: bool,
     /// Members that do not answer; none for a job that is to stop.
     pub(super) offline: BTreeSet<u32>,
-    pub(super) asked: Asked,
+    pub(super) asked: RequestTimes,
     /// The node's monotonic clock.
     pub(super) now_us: u64,
 }
 
-impl Live {
+impl LiveJobContext {
     /// How the node of a command is seen.
-    fn presence(&self, request: &CommandRequest) -> Presence {
+    fn presence(&self, request: &CommandRequest) -> NodePresence {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         let since_us = *asked.entry(request.key.clone()).or_insert(self.now_us);
         let online = !self.offline.contains(&request.node);
-        Presence::of(online, self.now_us - since_us, 1_000_000 * request.timeout_s)
+        NodePresence::from_wait(online, self.now_us - since_us, 1_000_000 * request.timeout_s)
     }
 }
 
@@ -85,25 +85,25 @@ pub(super) struct SimWorld {
     /// What is derived depends on it.
     pub(super) nonce: String,
     /// The job, on the long path.
-    pub(super) live: Option<Live>,
+    pub(super) live: Option<LiveJobContext>,
     /// The node's jobs have other code than they had.
     pub(super) upgraded: bool,
     /// What the run needs in the log.
-    pub(super) wanted: Arc<Mutex<Vec<Wanted>>>,
+    pub(super) wanted: Arc<Mutex<Vec<RequiredEntry>>>,
 }
 
 /// Runs a job function from its start: recorded results come back at once, and where there is none
 /// the run stands still.
-pub(super) fn plan(job: &Job, user: &str, params: &Params, world: SimWorld) -> Planned {
+pub(super) fn plan(job: &Job, user: &str, params: &Params, world: SimWorld) -> PlanOutcome {
     let (state, wanted) = (world.state.clone(), world.wanted.clone());
     let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(world));
     let mut function = pin!((job.run)(run.clone()));
     let polled = function.as_mut().poll(&mut Context::from_waker(Waker::noop()));
     match polled {
-        Poll::Ready(result) => Planned::Ended(Box::new(run.into_plan(result, false))),
+        Poll::Ready(result) => PlanOutcome::Ended(Box::new(run.into_plan(result, false))),
         Poll::Pending => {
             let mut wanted = wanted.lock().unwrap_or_else(PoisonError::into_inner);
-            Planned::Waits(std::mem::take(&mut *wanted))
+            PlanOutcome::Waits(std::mem::take(&mut *wanted))
         }
     }
 }
@@ -184,11 +184,11 @@ impl stub::StubWorld for SimWorld {
             CommandAction::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
             CommandAction::Await | CommandAction::AwaitNode => Box::pin(std::future::pending()),
             CommandAction::GiveUpNode(key) => {
-                wants(Wanted::Absence(request.key.clone(), key));
+                wants(RequiredEntry::Absence(request.key.clone(), key));
                 Box::pin(std::future::pending())
             }
-            CommandAction::Intend => {
-                wants(Wanted::Intent(request));
+            CommandAction::ProposeIntent => {
+                wants(RequiredEntry::Intent(request));
                 Box::pin(std::future::pending())
             }
         }
@@ -203,11 +203,11 @@ impl stub::StubWorld for SimWorld {
     }
 
     fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        command::unasked(&self.newest, self.live.as_ref()?.job.sequence, asked)
+        command::unrequested_command(&self.newest, self.live.as_ref()?.job.sequence, asked)
     }
 
     fn recorded(&self, key: &str) -> Option<Value> {
-        command::recorded(&self.newest, self.live.as_ref()?.job.sequence, key)
+        command::recorded_value(&self.newest, self.live.as_ref()?.job.sequence, key)
     }
 }
 

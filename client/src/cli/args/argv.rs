@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 /// Commands that take inline YAML.
-const INLINE: [&str; 2] = ["exec", "start"];
+const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
 /// The name under which the program behaves as `exec`.
 const CONFD_CLIENT: &str = "confd_client";
 
@@ -44,11 +44,12 @@ pub fn normalise(
     }
     let rest = words.split_off(at + 1);
     let command = words.last().and_then(|name| root.find_subcommand(name));
-    let Some(command) = command.filter(|command| INLINE.contains(&command.get_name())) else {
+    let Some(command) = command.filter(|command| INLINE_COMMANDS.contains(&command.get_name()))
+    else {
         words.extend(rest);
         return Ok(words);
     };
-    let (options, inline) = split(rest, &[root, command]);
+    let (options, inline) = split_options(rest, &[root, command]);
     words.extend(options);
     words.push("--".to_owned());
     words.extend(inline);
@@ -62,20 +63,20 @@ fn command_position(words: &[String], root: &clap::Command) -> Option<usize> {
         if !word.starts_with('-') {
             return Some(at);
         }
-        at += match option(word, &[root]) {
-            Some(Takes::NextWord) => 2,
+        at += match option_arity(word, &[root]) {
+            Some(OptionArity::NextWord) => 2,
             _ => 1,
         };
     }
     None
 }
 
-enum Takes {
+enum OptionArity {
     Nothing,
     NextWord,
 }
 
-fn split(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<String>) {
+fn split_options(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<String>) {
     let (mut options, mut inline) = (Vec::new(), Vec::<String>::new());
     let mut rest = rest.into_iter();
     while let Some(word) = rest.next() {
@@ -91,12 +92,12 @@ fn split(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<Strin
             inline.push(word);
             continue;
         }
-        match option(&word, known) {
-            Some(Takes::NextWord) => {
+        match option_arity(&word, known) {
+            Some(OptionArity::NextWord) => {
                 options.push(word);
                 options.extend(rest.next());
             }
-            Some(Takes::Nothing) => options.push(word),
+            Some(OptionArity::Nothing) => options.push(word),
             // An unknown long option is clap's to refuse; `-5` or `-x` belongs to a value.
             None if word.starts_with("--") || inline.is_empty() => options.push(word),
             None => inline.push(word),
@@ -106,19 +107,19 @@ fn split(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, Vec<Strin
 }
 
 /// Whether a word is a known option, and whether its value is the next word.
-fn option(word: &str, known: &[&clap::Command]) -> Option<Takes> {
+fn option_arity(word: &str, known: &[&clap::Command]) -> Option<OptionArity> {
     let arguments = || known.iter().flat_map(|command| command.get_arguments());
     let takes = |argument: &clap::Arg, attached: bool| {
         if argument.get_action().takes_values() && !attached {
-            Takes::NextWord
+            OptionArity::NextWord
         } else {
-            Takes::Nothing
+            OptionArity::Nothing
         }
     };
     if let Some(long) = word.strip_prefix("--") {
         let name = long.split('=').next().unwrap_or(long);
         if name == "help" {
-            return Some(Takes::Nothing);
+            return Some(OptionArity::Nothing);
         }
         let argument = arguments().find(|argument| argument.get_long() == Some(name))?;
         return Some(takes(argument, long.contains('=')));
@@ -126,7 +127,7 @@ fn option(word: &str, known: &[&clap::Command]) -> Option<Takes> {
     let mut letters = word.strip_prefix('-')?.chars();
     let letter = letters.next()?;
     if letter == 'h' && letters.as_str().is_empty() {
-        return Some(Takes::Nothing);
+        return Some(OptionArity::Nothing);
     }
     let argument = arguments().find(|argument| argument.get_short() == Some(letter))?;
     Some(takes(argument, !letters.as_str().is_empty()))
@@ -142,9 +143,9 @@ mod tests {
     use super::*;
     use crate::cli::commands;
 
-    fn normal(line: &str) -> String {
+    fn normalised(line: &str) -> String {
         let words = line.split('|').map(OsString::from);
-        normalise(words, &commands::root()).unwrap().join("|")
+        normalise(words, &commands::root_command()).unwrap().join("|")
     }
 
     #[test]
@@ -173,7 +174,7 @@ mod tests {
             ("tiebeam|__complete|--|x", "tiebeam|__complete|--|x"),
             ("tiebeam|nodelist", "tiebeam|nodelist"),
         ] {
-            assert_eq!(normal(line), means, "{line}");
+            assert_eq!(normalised(line), means, "{line}");
         }
     }
 
@@ -185,7 +186,7 @@ mod tests {
             ("confd_client|db_info|db_name:|X|-j", "confd_client|exec|-j|--|db_info|db_name:|X"),
             ("confd_client|-c|help|-a|f", "confd_client|exec|-c|help|-a|f|--"),
         ] {
-            assert_eq!(normal(line), means, "{line}");
+            assert_eq!(normalised(line), means, "{line}");
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::description::{JobDescription, Parameter};
 use serde_json::{Map, Value, json};
 
 /// The position of the JSON Schema among a job's details.
-const SCHEMA_AT: usize = 9;
+const SCHEMA_INDEX: usize = 9;
 
 /// Keeps words as they were typed wherever the job wants strings inside a list or map. Returns
 /// warnings for words whose type nothing decides.
@@ -20,8 +20,8 @@ pub fn keep_strings(parameters: &mut Parameters, job: &JobDescription) -> Vec<St
         let Some(declared) = job.parameters.get(name) else { continue };
         let pointers = string_pointers(job, name, declared);
         given.keep_strings(&pointers);
-        let is_open = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
-        if is_open && !declared.secret {
+        let is_container = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
+        if is_container && !declared.secret {
             let found = given.ambiguous_numbers(&pointers);
             warnings.extend(found.into_iter().map(|warning| format!("`{name}`: {warning}")));
         }
@@ -34,7 +34,7 @@ fn string_pointers(job: &JobDescription, name: &str, declared: &Parameter) -> Ve
     if declared.texts {
         return vec![String::new()];
     }
-    let schema = job.details.get(SCHEMA_AT).unwrap_or(&Value::Null);
+    let schema = job.details.get(SCHEMA_INDEX).unwrap_or(&Value::Null);
     serde_json::from_value(schema["properties"][name]["x-strings"].clone()).unwrap_or_default()
 }
 
@@ -42,37 +42,40 @@ fn string_pointers(job: &JobDescription, name: &str, declared: &Parameter) -> Ve
 ///
 /// # Errors
 /// A value cannot be kept as it was typed, and the job wants no text.
-pub fn params(given: Parameters, job: &JobDescription) -> Result<Value, Failure> {
+pub fn coerce_params(given: Parameters, job: &JobDescription) -> Result<Value, Failure> {
     let mut params = Map::new();
     for (name, given) in given {
         let value = match job.parameters.get(&name) {
-            Some(declared) => coerced(given, declared, &name)?,
-            None => given.kept(&name)?,
+            Some(declared) => coerce_value(given, declared, &name)?,
+            None => given.into_value(&name)?,
         };
         params.insert(name, value);
     }
     Ok(Value::Object(params))
 }
 
-fn coerced(given: ParamValue, declared: &Parameter, name: &str) -> Result<Value, Failure> {
+fn coerce_value(given: ParamValue, declared: &Parameter, name: &str) -> Result<Value, Failure> {
     let types = &declared.types;
-    if given.wrong.is_some() {
-        let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_text(wanted)));
-        return text.map_or_else(|| given.kept(name), |text| Ok(text.into()));
+    if given.error.is_some() {
+        let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_string_type(wanted)));
+        return text.map_or_else(|| given.into_value(name), |text| Ok(text.into()));
     }
-    if given.value.is_null() || types.is_empty() || types.iter().any(|t| fits(&given.value, t)) {
-        return Ok(without_line_end(given.value, declared));
+    if given.value.is_null()
+        || types.is_empty()
+        || types.iter().any(|t| matches_type(&given.value, t))
+    {
+        return Ok(trim_secret_newline(given.value, declared));
     }
     let converted = types.iter().find_map(|wanted| convert(&given, wanted));
     Ok(converted.unwrap_or(given.value))
 }
 
-fn is_text(wanted: &str) -> bool {
+fn is_string_type(wanted: &str) -> bool {
     matches!(wanted, "str" | "string")
 }
 
 /// A secret read from a file mostly ends with a line end that is not part of it.
-fn without_line_end(value: Value, declared: &Parameter) -> Value {
+fn trim_secret_newline(value: Value, declared: &Parameter) -> Value {
     match value {
         Value::String(text) if declared.secret => {
             let line = text.strip_suffix('\n').unwrap_or(&text);
@@ -82,7 +85,7 @@ fn without_line_end(value: Value, declared: &Parameter) -> Value {
     }
 }
 
-fn fits(value: &Value, wanted: &str) -> bool {
+fn matches_type(value: &Value, wanted: &str) -> bool {
     match wanted {
         "str" | "string" => value.is_string(),
         "int" | "integer" => value.is_i64() || value.is_u64(),
@@ -129,11 +132,11 @@ mod tests {
         };
         let mut job = JobDescription::default();
         job.parameters.insert("p".to_owned(), declared);
-        params(parse_words(&words).unwrap(), &job).unwrap()["p"].take()
+        coerce_params(parse_words(&words).unwrap(), &job).unwrap()["p"].take()
     }
 
     #[test]
-    fn values_become_what_was_meant() {
+    fn values_get_their_declared_type() {
         for (word, types, means) in [
             ("8.10", &["str"][..], json!("8.10")),
             ("0644", &["str"], json!("0644")),
@@ -179,7 +182,7 @@ mod tests {
         ] {
             let mut given = parse_words(&[format!("{name}:"), word.to_owned()]).unwrap();
             assert_eq!(keep_strings(&mut given, &job).len(), warnings, "{word}");
-            assert_eq!(params(given, &job).unwrap()[name], sent, "{word}");
+            assert_eq!(coerce_params(given, &job).unwrap()[name], sent, "{word}");
         }
     }
 
@@ -188,6 +191,6 @@ mod tests {
         let declared =
             Parameter { types: vec!["str".into()], secret: true, ..Parameter::default() };
         let given = ParamValue::plain(json!("pw\n"));
-        assert_eq!(coerced(given, &declared, "p").unwrap(), json!("pw"));
+        assert_eq!(coerce_value(given, &declared, "p").unwrap(), json!("pw"));
     }
 }

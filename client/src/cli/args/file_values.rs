@@ -14,7 +14,7 @@ use std::path::Path;
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 
 /// The source of file contents, which tests replace.
-pub trait Contents {
+pub trait FileSource {
     /// The bytes of a file; `-` is standard input.
     ///
     /// # Errors
@@ -24,17 +24,17 @@ pub trait Contents {
 
 /// The process's files and standard input. Each is read once, because it may be a pipe.
 #[derive(Debug, Default)]
-pub struct RealContents {
-    read: BTreeMap<String, Vec<u8>>,
+pub struct CachedFiles {
+    cache: BTreeMap<String, Vec<u8>>,
 }
 
-impl Contents for RealContents {
+impl FileSource for CachedFiles {
     fn read(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
-        if let Some(content) = self.read.get(name) {
+        if let Some(content) = self.cache.get(name) {
             return Ok(content.clone());
         }
-        let content = read(name, BODY_BYTES_MAX, "a request")?;
-        self.read.insert(name.to_owned(), content.clone());
+        let content = read_limited(name, BODY_BYTES_MAX, "a request")?;
+        self.cache.insert(name.to_owned(), content.clone());
         Ok(content)
     }
 }
@@ -43,7 +43,7 @@ impl Contents for RealContents {
 ///
 /// # Errors
 /// The file cannot be read, or is too large.
-pub fn read(name: &str, bytes_max: usize, limited: &str) -> Result<Vec<u8>, Failure> {
+pub fn read_limited(name: &str, bytes_max: usize, limited: &str) -> Result<Vec<u8>, Failure> {
     let read_all = || {
         let from: Box<dyn Read> = match name {
             "-" => Box::new(std::io::stdin().lock()),
@@ -68,51 +68,51 @@ pub fn read(name: &str, bytes_max: usize, limited: &str) -> Result<Vec<u8>, Fail
 ///
 /// # Errors
 /// A file cannot be read, or is no text and stands within a text.
-pub fn substitute(into: &mut Parameters, contents: &mut dyn Contents) -> Result<(), Failure> {
+pub fn expand_files(into: &mut Parameters, contents: &mut dyn FileSource) -> Result<(), Failure> {
     for given in into.values_mut() {
-        if replace(&mut given.value, contents)? {
+        if expand_value(&mut given.value, contents)? {
             *given = ParamValue::plain(std::mem::take(&mut given.value));
         }
     }
     Ok(())
 }
 
-fn replace(value: &mut Value, contents: &mut dyn Contents) -> Result<bool, Failure> {
+fn expand_value(value: &mut Value, contents: &mut dyn FileSource) -> Result<bool, Failure> {
     match value {
         Value::String(text) => {
-            let Some(filled) = fill(text, contents)? else { return Ok(false) };
+            let Some(filled) = expand_string(text, contents)? else { return Ok(false) };
             *value = filled;
             Ok(true)
         }
         Value::Array(items) => {
-            items.iter_mut().try_fold(false, |any, item| Ok(replace(item, contents)? || any))
+            items.iter_mut().try_fold(false, |any, item| Ok(expand_value(item, contents)? || any))
         }
         Value::Object(map) => {
             // An unquoted {< file} within YAML reads as a mapping of `< file` to nothing.
-            if let Some(name) = bare(map) {
-                *value = whole(contents.read(&name)?);
+            if let Some(name) = unquoted_file_name(map) {
+                *value = content_to_json(contents.read(&name)?);
                 return Ok(true);
             }
-            map.values_mut().try_fold(false, |any, item| Ok(replace(item, contents)? || any))
+            map.values_mut().try_fold(false, |any, item| Ok(expand_value(item, contents)? || any))
         }
         _ => Ok(false),
     }
 }
 
-fn bare(map: &serde_json::Map<String, Value>) -> Option<String> {
+fn unquoted_file_name(map: &serde_json::Map<String, Value>) -> Option<String> {
     let (key, value) = map.iter().next().filter(|_| map.len() == 1)?;
     let name = key.strip_prefix('<').filter(|_| value.is_null())?;
     Some(name.trim().to_owned()).filter(|name| !name.is_empty())
 }
 
-fn fill(text: &str, contents: &mut dyn Contents) -> Result<Option<Value>, Failure> {
+fn expand_string(text: &str, contents: &mut dyn FileSource) -> Result<Option<Value>, Failure> {
     let mut filled = String::new();
     let mut rest = text;
     let mut any = false;
-    while let Some((before, name, after)) = next_mark(rest) {
+    while let Some((before, name, after)) = next_placeholder(rest) {
         let content = contents.read(name)?;
         if !any && before.is_empty() && after.is_empty() {
-            return Ok(Some(whole(content)));
+            return Ok(Some(content_to_json(content)));
         }
         let content = String::from_utf8(content).map_err(|_| {
             Failure::usage(format!("{name:?} is no UTF-8, so it cannot stand within a text"))
@@ -127,14 +127,14 @@ fn fill(text: &str, contents: &mut dyn Contents) -> Result<Option<Value>, Failur
 }
 
 /// The text before the next mark, the name in it, the text after it.
-fn next_mark(text: &str) -> Option<(&str, &str, &str)> {
+fn next_placeholder(text: &str) -> Option<(&str, &str, &str)> {
     let (before, from) = text.split_once("{<")?;
     let (name, after) = from.split_once('}')?;
     let name = name.trim();
     (!name.is_empty()).then_some((before, name, after))
 }
 
-fn whole(content: Vec<u8>) -> Value {
+fn content_to_json(content: Vec<u8>) -> Value {
     String::from_utf8(content).map_or_else(
         |error| {
             let engine = base64::engine::general_purpose::STANDARD;
@@ -149,9 +149,9 @@ mod tests {
     use super::super::params::parse_yaml;
     use super::*;
 
-    struct Fixed;
+    struct FakeFiles;
 
-    impl Contents for Fixed {
+    impl FileSource for FakeFiles {
         fn read(&mut self, name: &str) -> Result<Vec<u8>, Failure> {
             match name {
                 "-" => Ok(b"from stdin\n".to_vec()),
@@ -162,14 +162,14 @@ mod tests {
         }
     }
 
-    fn filled(yaml: &str) -> Result<Value, Failure> {
+    fn expanded(yaml: &str) -> Result<Value, Failure> {
         let mut parameters = parse_yaml(yaml)?;
-        substitute(&mut parameters, &mut Fixed)?;
+        expand_files(&mut parameters, &mut FakeFiles)?;
         Ok(parameters.into_iter().map(|(name, given)| (name, given.value)).collect())
     }
 
     #[test]
-    fn marks_are_filled_wherever_they_stand() {
+    fn placeholders_are_expanded_at_any_depth() {
         for (yaml, means) in [
             (r#"k: "{< /a b}""#, json!({"k": "content"})),
             (r#"k: "{< -}""#, json!({"k": "from stdin\n"})),
@@ -180,9 +180,9 @@ mod tests {
             (r#"k: "{<}""#, json!({"k": "{<}"})),
             ("k: 5", json!({"k": 5})),
         ] {
-            assert_eq!(filled(yaml).unwrap(), means, "{yaml}");
+            assert_eq!(expanded(yaml).unwrap(), means, "{yaml}");
         }
-        assert!(filled(r#"k: "x {< /raw}""#).is_err());
-        assert!(filled(r#"k: "{< /missing}""#).is_err());
+        assert!(expanded(r#"k: "x {< /raw}""#).is_err());
+        assert!(expanded(r#"k: "{< /missing}""#).is_err());
     }
 }

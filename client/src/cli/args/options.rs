@@ -41,7 +41,7 @@ pub struct Options {
     pub json: bool,
     /// How a job's list is printed. Else a table on a terminal, and YAML in a pipe
     #[arg(short, long, value_name = "FORM", global = true, conflicts_with = "json")]
-    pub output: Option<crate::cli::output::listing::Format>,
+    pub output: Option<crate::cli::output::listing::ListingFormat>,
     /// Use, or make, the login that is kept under this name. Else TIEBEAM_CLUSTER
     #[arg(long, value_name = "NAME", global = true)]
     pub cluster: Option<String>,
@@ -49,17 +49,17 @@ pub struct Options {
 
 impl Options {
     /// Reads them from what clap matched.
-    pub fn of(matches: &clap::ArgMatches) -> Options {
+    pub fn from_matches(matches: &clap::ArgMatches) -> Options {
         // Global options are on the innermost command's matches too, where they were given.
         let mut innermost = matches;
-        while let Some((_, below)) = innermost.subcommand() {
-            innermost = below;
+        while let Some((_, sub)) = innermost.subcommand() {
+            innermost = sub;
         }
         Options::from_arg_matches(innermost).unwrap_or_default()
     }
 
     /// The time to keep retrying.
-    pub fn patience(&self) -> Duration {
+    pub fn retry_timeout(&self) -> Duration {
         Duration::from_secs(self.retry_for)
     }
 }

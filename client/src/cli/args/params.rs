@@ -33,29 +33,29 @@ pub struct ParamValue {
     /// The value with its spelling, and the text that it was read from.
     source: Option<(Node, Rc<str>)>,
     /// The error to report unless the parameter is a string, as for an integer of 25 digits.
-    pub wrong: Option<String>,
+    pub error: Option<String>,
 }
 
 impl ParamValue {
     /// A value that is no more than that.
     pub fn plain(value: Value) -> ParamValue {
-        ParamValue { value, text: None, source: None, wrong: None }
+        ParamValue { value, text: None, source: None, error: None }
     }
 
-    fn of(node: Node, source: Rc<str>) -> ParamValue {
+    fn from_node(node: Node, source: Rc<str>) -> ParamValue {
         let text = node.typed().map(str::to_owned);
         let (value, wrong) = match node.to_value() {
             Ok(value) => (value, None),
             Err(error) => (Value::Null, Some(error.to_string())),
         };
-        ParamValue { value, text, source: Some((node, source)), wrong }
+        ParamValue { value, text, source: Some((node, source)), error: wrong }
     }
 
     /// Takes the words at and below these JSON pointers as strings, as they were typed.
     pub fn keep_strings(&mut self, pointers: &[String]) {
         if let Some((mut node, source)) = self.source.take_if(|_| !pointers.is_empty()) {
             node.keep_strings(pointers);
-            *self = ParamValue::of(node, source);
+            *self = ParamValue::from_node(node, source);
         }
     }
 
@@ -69,8 +69,8 @@ impl ParamValue {
     ///
     /// # Errors
     /// It cannot be kept as it was typed.
-    pub fn kept(self, name: &str) -> Result<Value, Failure> {
-        match self.wrong {
+    pub fn into_value(self, name: &str) -> Result<Value, Failure> {
+        match self.error {
             Some(reason) => Err(Failure::usage(format!("`{name}`: {reason}"))),
             None => Ok(self.value),
         }
@@ -90,7 +90,7 @@ pub fn parse_words(words: &[String]) -> Result<Parameters, Failure> {
         Some(first) if first.trim_start().starts_with('{') => parse_yaml(&words.join(" ")),
         Some(first) if first.trim_end().contains('\n') => parse_yaml(&words.join("\n")),
         // Only the first word decides: `nodes: rack=r1` has one value, not two parameters.
-        Some(first) if assignment(first).is_some() => parse_assignments(words),
+        Some(first) if split_assignment(first).is_some() => parse_assignments(words),
         Some(_) => parse_pairs(words),
     }
 }
@@ -98,9 +98,9 @@ pub fn parse_words(words: &[String]) -> Result<Parameters, Failure> {
 fn parse_pairs(words: &[String]) -> Result<Parameters, Failure> {
     let mut pairs: Vec<(String, Vec<String>)> = Vec::new();
     for word in words {
-        let open = pairs.last().is_some_and(|(_, value)| is_open(&value.join(" ")));
-        let fresh = pairs.last().is_some_and(|(_, value)| value.is_empty());
-        let pair = if open { None } else { as_pair(word, fresh) };
+        let open = pairs.last().is_some_and(|(_, value)| is_unclosed(&value.join(" ")));
+        let after_name = pairs.last().is_some_and(|(_, value)| value.is_empty());
+        let pair = if open { None } else { parse_pair(word, after_name) };
         match (pair, pairs.last_mut()) {
             (Some((name, value)), _) => {
                 pairs.push((name, value.into_iter().map(str::to_owned).collect()));
@@ -123,7 +123,7 @@ fn parse_pairs(words: &[String]) -> Result<Parameters, Failure> {
 }
 
 /// `name:`, or `name: value` in one word (not as the value of a name just before it).
-fn as_pair(word: &str, after_name: bool) -> Option<(String, Option<&str>)> {
+fn parse_pair(word: &str, after_name: bool) -> Option<(String, Option<&str>)> {
     if let Some(name) = word.strip_suffix(':').filter(|name| is_name(name)) {
         return Some((name.to_owned(), None));
     }
@@ -141,15 +141,15 @@ pub fn is_key_word(word: &str) -> bool {
 pub fn is_within_value(words: &[String]) -> bool {
     let mut value: Option<String> = None;
     for word in words {
-        let open = value.as_deref().is_some_and(is_open);
-        let pair = if open { None } else { as_pair(word, value.as_deref() == Some("")) };
+        let open = value.as_deref().is_some_and(is_unclosed);
+        let pair = if open { None } else { parse_pair(word, value.as_deref() == Some("")) };
         value = Some(match (pair, value) {
             (Some((_, begun)), _) => begun.unwrap_or_default().to_owned(),
             (None, Some(before)) if !before.is_empty() => format!("{before} {word}"),
             (None, _) => word.clone(),
         });
     }
-    value.as_deref().is_some_and(is_open)
+    value.as_deref().is_some_and(is_unclosed)
 }
 
 fn is_name(text: &str) -> bool {
@@ -158,7 +158,7 @@ fn is_name(text: &str) -> bool {
 }
 
 /// Whether a bracket or quote that began the value still stands open.
-fn is_open(value: &str) -> bool {
+fn is_unclosed(value: &str) -> bool {
     let Some(first) = value.chars().next() else { return false };
     if !matches!(first, '[' | '{' | '"' | '\'') || value.starts_with("{<") {
         return false;
@@ -198,14 +198,14 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, Failure> 
         )
     })?;
     let Content::Scalar { value, text: typed } = node.content.clone() else {
-        return Ok(ParamValue::of(node, text.into()));
+        return Ok(ParamValue::from_node(node, text.into()));
     };
     if typed != text {
-        return Ok(ParamValue::of(node, text.into()));
+        return Ok(ParamValue::from_node(node, text.into()));
     }
     // A bare word keeps its spelling, for a job that wants a text.
-    let given = ParamValue::of(node, text.as_str().into());
-    Ok(ParamValue { text: Some(text), wrong: value.err(), ..given })
+    let given = ParamValue::from_node(node, text.as_str().into());
+    Ok(ParamValue { text: Some(text), error: value.err(), ..given })
 }
 
 /// Reads one YAML mapping.
@@ -221,15 +221,18 @@ pub fn parse_yaml(text: &str) -> Result<Parameters, Failure> {
     };
     match yaml::read(text).map_err(|error| bad(error.to_string()))? {
         None => Ok(Parameters::new()),
-        Some(node) => members(node, text).ok_or_else(|| bad("it is something else".to_owned())),
+        Some(node) => {
+            mapping_to_params(node, text).ok_or_else(|| bad("it is something else".to_owned()))
+        }
     }
 }
 
-fn members(node: Node, source: &str) -> Option<Parameters> {
+fn mapping_to_params(node: Node, source: &str) -> Option<Parameters> {
     let Content::Map(members) = node.content else { return None };
     let source = Rc::<str>::from(source);
-    let given =
-        members.into_iter().map(|(name, node)| (name.text, ParamValue::of(node, source.clone())));
+    let given = members
+        .into_iter()
+        .map(|(name, node)| (name.text, ParamValue::from_node(node, source.clone())));
     Some(given.collect())
 }
 
@@ -240,7 +243,7 @@ fn members(node: Node, source: &str) -> Option<Parameters> {
 pub fn parse_json(text: &str) -> Result<Parameters, Failure> {
     let bad = |error: &str| Failure::usage(format!("-A takes a JSON object: {error}"));
     let node = yaml::read_json(text).map_err(|error| bad(&error.to_string()))?;
-    members(node, text).ok_or_else(|| bad("this is something else"))
+    mapping_to_params(node, text).ok_or_else(|| bad("this is something else"))
 }
 
 /// Puts further parameters to those that are there.
@@ -259,7 +262,7 @@ fn insert(into: &mut Parameters, name: String, given: ParamValue) -> Result<(), 
     Ok(())
 }
 
-fn assignment(word: &str) -> Option<(&str, &str)> {
+fn split_assignment(word: &str) -> Option<(&str, &str)> {
     word.split_once('=').filter(|(name, _)| is_name(name))
 }
 
@@ -270,7 +273,7 @@ fn parse_assignments(words: &[String]) -> Result<Parameters, Failure> {
         let is_value =
             is_within_value(&pairs) || pairs.last().is_some_and(|last| is_key_word(last));
         pairs.push(
-            assignment(word)
+            split_assignment(word)
                 .filter(|_| !is_value)
                 .map_or(word.clone(), |(name, value)| format!("{name}: {value}")),
         );
@@ -292,7 +295,7 @@ mod tests {
     fn as_strings(given: &ParamValue) -> Value {
         let mut given = given.clone();
         given.keep_strings(&[String::new()]);
-        given.kept("p").unwrap()
+        given.into_value("p").unwrap()
     }
 
     #[test]
@@ -372,22 +375,22 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_too_long_is_kept_for_whoever_wants_a_text() {
+    fn oversized_integer_stays_usable_as_string() {
         let long = "89490200001234567890";
         let words = ["a:".to_owned(), long.to_owned(), "b:".to_owned(), format!("[{long}]")];
         let read = parse_words(&words).unwrap();
         assert_eq!(read["a"].text.as_deref(), Some(long));
         assert_eq!(as_strings(&read["b"]), json!([long]));
         for name in ["a", "b"] {
-            let error = read[name].clone().kept(name).unwrap_err().to_string();
+            let error = read[name].clone().into_value(name).unwrap_err().to_string();
             assert!(error.contains(&format!("`{name}`")) && error.contains("64 bits"), "{error}");
         }
         let json = parse_json(&format!(r#"{{"a": {{"b": {long}}}}}"#)).unwrap().remove("a");
-        assert!(json.unwrap().kept("a").is_err());
+        assert!(json.unwrap().into_value("a").is_err());
     }
 
     #[test]
-    fn what_is_no_parameter_is_refused() {
+    fn malformed_parameters_are_rejected() {
         for line in [&["alice"][..], &["a:", "1", "a:", "2"], &["a:", "[1"], &["{a: 1"]] {
             let words: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
             assert!(parse_words(&words).is_err(), "{line:?}");

@@ -11,8 +11,8 @@ const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)
 ///
 /// # Errors
 /// It is no time.
-pub fn read(text: &str) -> Result<String, Failure> {
-    match moment(text, &Zoned::now()) {
+pub fn parse_time(text: &str) -> Result<String, Failure> {
+    match resolve_time(text, &Zoned::now()) {
         Some(time) => Ok(time),
         None => Err(Failure::usage_hint(
             format!("{text:?} is no time"),
@@ -21,27 +21,27 @@ pub fn read(text: &str) -> Result<String, Failure> {
     }
 }
 
-fn moment(text: &str, now: &Zoned) -> Option<String> {
+fn resolve_time(text: &str, now: &Zoned) -> Option<String> {
     let text = text.trim();
     if text.parse::<Timestamp>().is_ok() {
         return Some(text.to_owned());
     }
     let zone = now.time_zone();
-    let begin_of = |date: Date| date.to_zoned(zone.clone()).ok();
+    let start_of = |date: Date| date.to_zoned(zone.clone()).ok();
     let time = match text {
         "now" => Some(now.clone()),
-        "today" => begin_of(now.date()),
-        "yesterday" => begin_of(now.date().yesterday().ok()?),
+        "today" => start_of(now.date()),
+        "yesterday" => start_of(now.date().yesterday().ok()?),
         _ => match text.parse::<DateTime>() {
             Ok(time) => time.to_zoned(zone.clone()).ok(),
-            Err(_) => now.checked_sub(length(text)?).ok(),
+            Err(_) => now.checked_sub(parse_duration(text)?).ok(),
         },
     };
     time.map(|time| time.timestamp().to_string())
 }
 
 /// `90s`, `15m`, `2h`, `3d`, `1w`, also with `ago` behind it.
-fn length(text: &str) -> Option<SignedDuration> {
+fn parse_duration(text: &str) -> Option<SignedDuration> {
     let text = text.strip_suffix("ago").unwrap_or(text).trim_end();
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic()).trim_end();
     let unit = text.strip_prefix(digits)?.trim_start();
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_type_is_a_time() {
+    fn parses_absolute_and_relative_times() {
         let now: Zoned = "2026-12-22T10:30:00+09:00[+09:00]".parse().unwrap();
         for (text, means) in [
             ("2026-11-20T04:05:06.1Z", "2026-11-20T04:05:06.1Z"),
@@ -69,11 +69,11 @@ mod tests {
             ("90 s ago", "2026-12-22T01:28:30Z"),
             ("1w", "2026-12-15T01:30:00Z"),
         ] {
-            assert_eq!(moment(text, &now).as_deref(), Some(means), "{text}");
+            assert_eq!(resolve_time(text, &now).as_deref(), Some(means), "{text}");
         }
         for text in ["", "5", "-1h", "h", "1x", "tomorrow?", "99999999999999999w"] {
-            assert_eq!(moment(text, &now), None, "{text}");
+            assert_eq!(resolve_time(text, &now), None, "{text}");
         }
-        assert!(read("soon").unwrap_err().to_string().contains("soon"));
+        assert!(parse_time("soon").unwrap_err().to_string().contains("soon"));
     }
 }

@@ -35,7 +35,7 @@ impl Execute for Cancel {
 
 /// The word of the wire.
 pub fn render(answer: Cancelled, screen: &Screen) -> String {
-    screen.value(&json!(match answer {
+    screen.render_value(&json!(match answer {
         Cancelled::Cancelled => "cancelled",
         Cancelled::Stopping => "stopping",
         Cancelled::TooLate => "too_late",

@@ -14,7 +14,7 @@ use clap::{ArgAction, Args, CommandFactory};
 use clap_complete::Shell;
 
 /// Seconds that completion may take: a person is typing.
-const PATIENCE: u64 = 1;
+const RETRY_SECS: u64 = 1;
 
 /// Print a completion script for a shell
 ///
@@ -41,18 +41,18 @@ enum ShellName {
 impl Execute for Completion {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         session.print(&match self.shell {
-            ShellName::Bash => script(Shell::Bash),
-            ShellName::Zsh => script(Shell::Zsh),
-            ShellName::Fish => script(Shell::Fish),
+            ShellName::Bash => completion_script(Shell::Bash),
+            ShellName::Zsh => completion_script(Shell::Zsh),
+            ShellName::Fish => completion_script(Shell::Fish),
         })?;
         Ok(Exit::Ok)
     }
 }
 
 /// A shell's script: what clap makes of commands and options, and our part about jobs behind it.
-pub fn script(shell: Shell) -> String {
+pub fn completion_script(shell: Shell) -> String {
     let mut bytes = Vec::new();
-    clap_complete::generate(shell, &mut commands::root_shown(), "tiebeam", &mut bytes);
+    clap_complete::generate(shell, &mut commands::visible_root_command(), "tiebeam", &mut bytes);
     let mut script = String::from_utf8_lossy(&bytes).into_owned();
     if shell == Shell::Zsh {
         // The file is the function `_tiebeam`; what it does when it is called stands at its end.
@@ -61,12 +61,12 @@ pub fn script(shell: Shell) -> String {
             script.truncate(functions.len());
         }
     }
-    script.push_str(own_part(shell));
+    script.push_str(job_script(shell));
     script
 }
 
 /// Our part of a shell's script.
-pub fn own_part(shell: Shell) -> &'static str {
+pub fn job_script(shell: Shell) -> &'static str {
     match shell {
         Shell::Bash => BASH,
         Shell::Zsh => ZSH,
@@ -153,13 +153,15 @@ pub struct Complete {
 
 impl Execute for Complete {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        session.options.retry_for = session.options.retry_for.min(PATIENCE);
-        let Some(words) = without_options(joined(&self.words)) else { return Ok(Exit::Ok) };
+        session.options.retry_for = session.options.retry_for.min(RETRY_SECS);
+        let Some(words) = without_options(rejoin_colons(&self.words)) else { return Ok(Exit::Ok) };
         let client = session.client()?;
         let found = match words.as_slice() {
-            [] => jobs_like(&client.job_list()?, ""),
-            [typed] => jobs_like(&client.job_list()?, typed),
-            [job, between @ .., typed] => parameters_like(&client.job_desc(job)?, between, typed),
+            [] => complete_jobs(&client.job_list()?, ""),
+            [typed] => complete_jobs(&client.job_list()?, typed),
+            [job, between @ .., typed] => {
+                complete_parameters(&client.job_desc(job)?, between, typed)
+            }
         };
         session.print(&found.iter().map(|word| format!("{word}\n")).collect::<String>())?;
         Ok(Exit::Ok)
@@ -167,15 +169,15 @@ impl Execute for Complete {
 }
 
 /// `name` and `:`, split by bash, are one word.
-fn joined(words: &[String]) -> Vec<String> {
-    let mut whole: Vec<String> = Vec::new();
+fn rejoin_colons(words: &[String]) -> Vec<String> {
+    let mut joined: Vec<String> = Vec::new();
     for word in words {
-        match whole.last_mut() {
+        match joined.last_mut() {
             Some(last) if word == ":" => last.push(':'),
-            _ => whole.push(word.clone()),
+            _ => joined.push(word.clone()),
         }
     }
-    whole
+    joined
 }
 
 /// The job, its parameters and the word that is being typed, without options between them; `None`
@@ -197,7 +199,7 @@ fn without_options(words: Vec<String>) -> Option<Vec<String>> {
         if takes_value(word) {
             let value = rest.next()?;
             job = job.or(matches!(word.as_str(), "-c" | "--job").then(|| value.clone()));
-        } else if !word.starts_with('-') || before_is_key(&kept) {
+        } else if !word.starts_with('-') || ends_with_key(&kept) {
             kept.push(word.clone());
         }
     }
@@ -205,22 +207,22 @@ fn without_options(words: Vec<String>) -> Option<Vec<String>> {
 }
 
 /// Whether a parameter's value is next: one may begin with a minus.
-fn before_is_key(kept: &[String]) -> bool {
-    kept.last().is_some_and(|word| is_key_word(word))
+fn ends_with_key(words: &[String]) -> bool {
+    words.last().is_some_and(|word| is_key_word(word))
 }
 
-fn jobs_like(jobs: &[String], typed: &str) -> Vec<String> {
+fn complete_jobs(jobs: &[String], typed: &str) -> Vec<String> {
     jobs.iter().filter(|job| job.starts_with(typed)).cloned().collect()
 }
 
 /// Parameters that are not given yet, mandatory ones first; nothing in a value's place.
-fn parameters_like(job: &JobDescription, before: &[String], typed: &str) -> Vec<String> {
-    if before_is_key(before) {
+fn complete_parameters(job: &JobDescription, before: &[String], typed: &str) -> Vec<String> {
+    if ends_with_key(before) {
         return Vec::new();
     }
     let given = |name: &str| before.iter().any(|word| word.strip_suffix(':') == Some(name));
-    let open = job.parameters.iter().filter(|(name, _)| name.starts_with(typed) && !given(name));
-    let mut names: Vec<_> = open.collect();
+    let unused = job.parameters.iter().filter(|(name, _)| name.starts_with(typed) && !given(name));
+    let mut names: Vec<_> = unused.collect();
     names.sort_by_key(|(name, parameter)| (!parameter.mandatory, name.as_str()));
     names.into_iter().map(|(name, _)| format!("{name}:")).collect()
 }
@@ -230,7 +232,7 @@ mod tests {
     use super::*;
     use crate::Parameter;
 
-    fn texts(words: &[&str]) -> Vec<String> {
+    fn strings(words: &[&str]) -> Vec<String> {
         words.iter().map(|word| (*word).to_owned()).collect()
     }
 
@@ -240,14 +242,14 @@ mod tests {
         for (name, mandatory) in [("username", true), ("userid", true), ("password", false)] {
             job.parameters.insert(name.into(), Parameter { mandatory, ..Parameter::default() });
         }
-        assert_eq!(parameters_like(&job, &[], ""), ["userid:", "username:", "password:"]);
-        assert_eq!(parameters_like(&job, &texts(&["userid:", "5"]), "user"), ["username:"]);
-        assert!(parameters_like(&job, &texts(&["userid:"]), "").is_empty());
-        assert_eq!(joined(&texts(&["x", "userid", ":", "5"])), ["x", "userid:", "5"]);
+        assert_eq!(complete_parameters(&job, &[], ""), ["userid:", "username:", "password:"]);
+        assert_eq!(complete_parameters(&job, &strings(&["userid:", "5"]), "user"), ["username:"]);
+        assert!(complete_parameters(&job, &strings(&["userid:"]), "").is_empty());
+        assert_eq!(rejoin_colons(&strings(&["x", "userid", ":", "5"])), ["x", "userid:", "5"]);
     }
 
     #[test]
-    fn options_between_the_words_are_passed_over() {
+    fn options_between_words_are_skipped() {
         for (words, left) in [
             (&["--dry-run", "x", "a:", "-5", "b"][..], Some(&["x", "a:", "-5", "b"][..])),
             (&["--reason", "why", "-j", "x", ""], Some(&["x", ""])),
@@ -256,8 +258,8 @@ mod tests {
             (&["x", "--reason", "wh"], None),
             (&[], None),
         ] {
-            let left = left.map(texts);
-            assert_eq!(without_options(texts(words)), left, "{words:?}");
+            let left = left.map(strings);
+            assert_eq!(without_options(strings(words)), left, "{words:?}");
         }
     }
 }

@@ -29,8 +29,8 @@ impl Execute for Console {
         if self.print || !url.starts_with("https://") {
             return Ok(Exit::Ok);
         }
-        let usual = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-        let mut browser = Command::new(std::env::var_os("BROWSER").unwrap_or(usual.into()));
+        let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+        let mut browser = Command::new(std::env::var_os("BROWSER").unwrap_or(opener.into()));
         if browser
             .arg(url)
             .stdin(Stdio::null())

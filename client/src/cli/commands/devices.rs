@@ -37,7 +37,7 @@ pub struct Devices {
     #[arg(long, value_name = "CHECKS")]
     checks: Vec<String>,
     /// Only rows whose cell is one of these values, or '<1', '>8', '~text'
-    #[arg(long = "where", value_name = "CHECK=CONDITION", value_parser = condition)]
+    #[arg(long = "where", value_name = "CHECK=CONDITION", value_parser = parse_condition)]
     conditions: Vec<(String, Value)>,
     /// Show the devices with nothing wrong, too
     #[arg(long)]
@@ -49,7 +49,7 @@ pub struct Devices {
     import: Import,
 }
 
-fn condition(text: &str) -> Result<(String, Value), &'static str> {
+fn parse_condition(text: &str) -> Result<(String, Value), &'static str> {
     let at = text.find(['=', '<', '>', '~']).ok_or("write CHECK=CONDITION, such as state=hung")?;
     let (check, wanted) = text.split_at(at);
     Ok((check.to_owned(), wanted.strip_prefix('=').unwrap_or(wanted).split(',').collect()))
@@ -58,7 +58,7 @@ fn condition(text: &str) -> Result<(String, Value), &'static str> {
 impl Execute for Devices {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let Devices { devices, checks, conditions, all, max_age, import } = self;
-        if let Some(file) = import.file(&devices, session)? {
+        if let Some(file) = import.file_argument(&devices, session)? {
             return import.run(file, session);
         }
         let is_overview = !all && devices.is_empty() && checks.is_empty() && conditions.is_empty();
@@ -79,15 +79,15 @@ impl Execute for Devices {
 /// The rows; on a terminal with the explanations below them.
 pub fn render(table: &Value, is_overview: bool, screen: &Screen) -> String {
     if screen.json {
-        return screen.value(&table["rows"]);
+        return screen.render_value(&table["rows"]);
     }
     let all = table["rows"].as_array().map_or(&[][..], Vec::as_slice);
     let fine = table["fine"].as_u64().filter(|_| is_overview && screen.terminal).unwrap_or(0);
     let shown = &all[..all.len().saturating_sub(usize::try_from(fine).unwrap_or(0))];
     let mut columns = rows::columns(table);
     columns.extend((!screen.terminal).then_some("why"));
-    let cells = |row: &Value| columns.iter().map(|column| toned(&row[column])).collect();
-    let text = screen.rows(&columns, &shown.iter().map(cells).collect::<Vec<_>>());
+    let cells = |row: &Value| columns.iter().map(|column| styled_cell(&row[column])).collect();
+    let text = screen.render_table(&columns, &shown.iter().map(cells).collect::<Vec<_>>());
     let are_up = if fine == 1 { "is up" } else { "are up" };
     match (shown.len(), fine) {
         _ if !screen.terminal => text,
@@ -99,11 +99,11 @@ pub fn render(table: &Value, is_overview: bool, screen: &Screen) -> String {
     }
 }
 
-fn toned(value: &Value) -> (String, Tone) {
+fn styled_cell(value: &Value) -> (String, Tone) {
     let text = rows::cell(value);
     let tone = match rows::concern(&text) {
         Some(Concern::Bad) => Tone::Bad,
-        Some(Concern::Doubtful) => Tone::Doubtful,
+        Some(Concern::Doubtful) => Tone::Warning,
         None => Tone::Plain,
     };
     (text, tone)
@@ -122,7 +122,7 @@ fn explanations(rows: &[Value], screen: &Screen) -> String {
         let (named, others) = names.split_at(names.len().min(NAMED_MAX));
         let more =
             if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        screen.dim(&screen.line(&format!("{}{more}: {why}", named.join(", ")))) + "\n"
+        screen.dim(&screen.safe_line(&format!("{}{more}: {why}", named.join(", ")))) + "\n"
     };
     lines.into_iter().map(line).collect()
 }

@@ -17,7 +17,7 @@ use tiebeam_proto::limits::BODY_BYTES_MAX;
 /// Far more than a file needs whose devices fill the configuration.
 const FILE_BYTES_MAX: usize = 32 << 20;
 /// The text of one request, as a JSON string. The rest of the limit is for the other parameters.
-const PIECE_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
+const CHUNK_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
 
 /// The options of an import.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
@@ -41,7 +41,7 @@ pub struct Import {
 }
 
 /// The devices of all pieces by what became of them: `added`, `changed` or `kept`.
-type Results = BTreeMap<&'static str, BTreeSet<String>>;
+type ImportResults = BTreeMap<&'static str, BTreeSet<String>>;
 
 impl Import {
     /// The file, if the words are `import FILE`. Without such a file, a device that is called
@@ -49,7 +49,7 @@ impl Import {
     ///
     /// # Errors
     /// An option of the import is given without a file.
-    pub fn file<'a>(
+    pub fn file_argument<'a>(
         &self,
         words: &'a [String],
         session: &mut Session,
@@ -72,10 +72,10 @@ impl Import {
     /// # Errors
     /// The file cannot be read, or the cluster refuses it.
     pub fn run(&self, file: &str, session: &mut Session) -> Result<Exit, Failure> {
-        let bytes = file_values::read(file, FILE_BYTES_MAX, "an inventory")?;
+        let bytes = file_values::read_limited(file, FILE_BYTES_MAX, "an inventory")?;
         let text = tiebeam_inventory::decode(&bytes);
         let text = text.map_err(|why| Failure::usage(format!("{file}: {why}")))?;
-        if json!(text).to_string().len() <= PIECE_BYTES_MAX {
+        if json!(text).to_string().len() <= CHUNK_BYTES_MAX {
             let params = self.params(&text, self.format.as_deref());
             let result = session.client()?.exec("device_import", params, &self.options(false))?;
             return job_result::print(&result, session);
@@ -84,7 +84,7 @@ impl Import {
             tiebeam_inventory::read(self.format.as_deref(), &text).map_err(|error| {
                 Failure::Usage { message: format!("{file}: {}", error.message), hint: error.hint }
             })?;
-        self.import_pieces(inventory, session)
+        self.import_chunks(inventory, session)
     }
 
     fn params(&self, text: &str, format: Option<&str>) -> Value {
@@ -97,17 +97,17 @@ impl Import {
         StartOptions { reason: self.reason.clone(), dry_run, ..StartOptions::default() }
     }
 
-    fn import_pieces(&self, inventory: Inventory, session: &mut Session) -> Result<Exit, Failure> {
+    fn import_chunks(&self, inventory: Inventory, session: &mut Session) -> Result<Exit, Failure> {
         let Inventory { devices, lines, warnings, .. } = inventory;
         session.warn(warnings);
         let count = devices.len();
-        let pieces = pieces(devices);
+        let pieces = split_into_chunks(devices);
         let client = session.client()?;
         let send = |piece: &str, is_check| {
             let params = self.params(piece, Some("yaml"));
             client.run("device_import", params, &self.options(is_check)).map_err(|mut error| {
                 if let Error::Rpc(refusal) = &mut error {
-                    refusal.message = lines.locate(&refusal.message);
+                    refusal.message = lines.add_line_number(&refusal.message);
                 }
                 Failure::from(error)
             })
@@ -117,21 +117,21 @@ impl Import {
         }
         if self.dry_run {
             let summary = format!("{count} devices can be imported, in {} jobs", pieces.len());
-            session.print_end(&session.screen.value(&json!({"summary": summary})))?;
+            session.print_result(&session.screen.render_value(&json!({"summary": summary})))?;
             return Ok(Exit::Ok);
         }
-        let mut results = Results::new();
+        let mut results = ImportResults::new();
         for piece in &pieces {
-            let result = send(piece, false).inspect_err(|_| self.take_back(&results, session))?;
+            let result = send(piece, false).inspect_err(|_| self.roll_back(&results, session))?;
             session.warn(result.result_warnings);
-            note(&mut results, &result.result_output.unwrap_or_default());
+            add_result(&mut results, &result.result_output.unwrap_or_default());
         }
-        session.print_end(&session.screen.value(&output(&results)))?;
+        session.print_result(&session.screen.render_value(&merged_output(&results)))?;
         Ok(Exit::Ok)
     }
 
     /// Removes what the earlier pieces added. Only together can pieces collide, or be too large.
-    fn take_back(&self, results: &Results, session: &mut Session) {
+    fn roll_back(&self, results: &ImportResults, session: &mut Session) {
         let folded =
             |key| results.get(key).map(|all| hostlist::fold(all.iter().map(String::as_str)));
         if let Some(added) = folded("added") {
@@ -159,7 +159,7 @@ fn is_device(name: &str, session: &mut Session) -> bool {
 
 /// JSON texts that each fit into a request. A piece repeats the PDUs that its outlets name, because
 /// its dry run sees no other piece.
-fn pieces(devices: BTreeMap<String, Value>) -> Vec<String> {
+fn split_into_chunks(devices: BTreeMap<String, Value>) -> Vec<String> {
     let mut pieces = Vec::new();
     let mut piece = Map::new();
     let mut bytes = 0;
@@ -173,7 +173,7 @@ fn pieces(devices: BTreeMap<String, Value>) -> Vec<String> {
                 bytes += name.len() + json!(fields.to_string()).to_string().len() + 8;
             }
         }
-        if bytes >= PIECE_BYTES_MAX {
+        if bytes >= CHUNK_BYTES_MAX {
             pieces.push(Value::from(std::mem::take(&mut piece)).to_string());
             bytes = 0;
         }
@@ -185,7 +185,7 @@ fn pieces(devices: BTreeMap<String, Value>) -> Vec<String> {
 }
 
 /// Adds a piece's result. A repeated PDU keeps the result that it had first.
-fn note(results: &mut Results, output: &Value) {
+fn add_result(results: &mut ImportResults, output: &Value) {
     for key in ["added", "changed", "kept"] {
         let names = hostlist::expand(output[key].as_str().unwrap_or_default()).unwrap_or_default();
         for name in names {
@@ -197,7 +197,7 @@ fn note(results: &mut Results, output: &Value) {
 }
 
 /// The results in the form that one job gives.
-fn output(results: &Results) -> Value {
+fn merged_output(results: &ImportResults) -> Value {
     let counts = results.iter().map(|(key, names)| format!("{key} {}", names.len()));
     let mut output = json!({"summary": Vec::from_iter(counts).join(", ")});
     for (key, names) in results {

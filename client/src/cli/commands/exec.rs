@@ -1,11 +1,11 @@
 //! `tiebeam exec`: run a job, wait, print its output. Also what `confd_client` does.
 
 use super::execute::Execute;
-use super::invocation::Invocation;
+use super::invocation::JobInvocation;
 use super::{help, job_result};
 use crate::cli::output::exit::Exit;
 use crate::cli::output::failure::Failure;
-use crate::cli::output::interrupt::Interrupt;
+use crate::cli::output::interrupt::CtrlCHandler;
 use crate::cli::output::progress;
 use crate::cli::session::Session;
 use crate::{Error, blocking};
@@ -14,7 +14,7 @@ use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
 
 /// Time in which most jobs end; of one that goes on, the id is known from then on.
-const QUIET: Duration = Duration::from_secs(1);
+const INITIAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Run a job, wait for its last stage, print its output
 ///
@@ -39,12 +39,12 @@ const QUIET: Duration = Duration::from_secs(1);
 #[command(name = "exec", verbatim_doc_comment)]
 pub struct Exec {
     #[command(flatten)]
-    invocation: Invocation,
+    invocation: JobInvocation,
 }
 
 impl Execute for Exec {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let (name, words) = self.invocation.split()?;
+        let (name, words) = self.invocation.split_job_name()?;
         // Two words that confd_client takes in a job's place.
         match name {
             "list" => return help::print_list(session),
@@ -60,29 +60,29 @@ impl Execute for Exec {
         let (name, params) = self.invocation.resolve(session)?;
         let options = self.invocation.options();
         let client = session.client()?;
-        let interrupt = Interrupt::follow();
-        let mut result = client.exec_within(&name, params, &options, QUIET)?;
+        let interrupt = CtrlCHandler::install();
+        let mut result = client.exec_within(&name, params, &options, INITIAL_WAIT)?;
         if result.result_code == UNFINISHED {
-            interrupt.is_job(&result.result_jobid);
-            match end_of(&client, &result.result_jobid, &interrupt) {
+            interrupt.set_job(&result.result_jobid);
+            match wait_for_result(&client, &result.result_jobid, &interrupt) {
                 Ok(ended) => result = ended,
                 // As an error it would look like a call that made no job.
                 Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
             }
         }
-        interrupt.is_over();
+        interrupt.mark_finished();
         job_result::print(&result, session)
     }
 }
 
 /// Waits for a job's end: with a bar if somebody looks on.
-fn end_of(
+fn wait_for_result(
     client: &blocking::Client,
     job: &str,
-    interrupt: &Interrupt,
+    interrupt: &CtrlCHandler,
 ) -> Result<ResultObject, Error> {
-    if progress::wanted() {
-        return progress::watch(client, job, interrupt);
+    if progress::is_interactive() {
+        return progress::wait_with_progress(client, job, interrupt);
     }
     client.wait(job, None)?;
     client.result(job)

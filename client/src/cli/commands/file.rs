@@ -42,7 +42,7 @@ impl Execute for File {
 fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit, Failure> {
     let client = session.client()?;
     let is_raw = !session.screen.json && !session.screen.terminal;
-    let (mut from, mut bytes, mut shown) = (Some(0), 0, Vec::new());
+    let (mut from, mut bytes, mut buffered) = (Some(0), 0, Vec::new());
     let mut printed = 0;
     while let Some(at) = from {
         let piece = match client.output_piece(job, command, at) {
@@ -59,12 +59,12 @@ fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit,
         if is_raw {
             session.print_bytes(&piece.bytes)?;
         } else {
-            shown.extend_from_slice(&piece.bytes);
+            buffered.extend_from_slice(&piece.bytes);
         }
         (from, printed) = (piece.next, piece.printed);
     }
     if !is_raw {
-        session.print(&render_output(&String::from_utf8_lossy(&shown), &session.screen))?;
+        session.print(&render_output(&String::from_utf8_lossy(&buffered), &session.screen))?;
     }
     if bytes == printed {
         return Ok(Exit::Ok);
@@ -77,13 +77,13 @@ fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit,
 
 /// The text as it is; harmless on a terminal.
 pub fn render(text: &str, screen: &Screen) -> String {
-    screen.value(&json!(text))
+    screen.render_value(&json!(text))
 }
 
 /// Renders a command's output. A pipe gets exactly its bytes, with no newline added.
 pub fn render_output(printed: &str, screen: &Screen) -> String {
     match screen.json || screen.terminal {
-        true => screen.value(&json!(printed)),
+        true => screen.render_value(&json!(printed)),
         false => printed.to_owned(),
     }
 }

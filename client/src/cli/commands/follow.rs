@@ -6,7 +6,7 @@ use crate::cli::output::child_jobs::ChildJobLines;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::failure::Failure;
 use crate::cli::output::job_status;
-use crate::cli::output::progress::{self, Bar, POLL_INTERVAL};
+use crate::cli::output::progress::{self, JobProgressBar, POLL_INTERVAL};
 use crate::cli::output::screen::{Screen, Tone, tone_of};
 use crate::cli::session::Session;
 use crate::error::Error;
@@ -61,22 +61,22 @@ fn follow_job(
     session: &mut Session,
 ) -> Result<Exit, Failure> {
     let client = session.client()?;
-    let bar = progress::wanted().then(Bar::new);
-    let mut seen = Value::Null;
+    let bar = progress::is_interactive().then(JobProgressBar::new);
+    let mut previous = Value::Null;
     // The first look is at once, so that there is something to see from the beginning.
-    let mut patience = Duration::ZERO;
+    let mut poll_wait = Duration::ZERO;
     loop {
-        let done = client.wait(job, Some(patience))?;
+        let done = client.wait(job, Some(poll_wait))?;
         let info = client.info(job)?;
-        let mut new = job_status::new_facts(&seen, &info);
-        new.extend(job_status::new_output(&seen, &info));
+        let mut new = job_status::new_updates(&previous, &info);
+        new.extend(job_status::new_output(&previous, &info));
         let mut lines: String = new.iter().map(|fact| fact.render(job, &session.screen)).collect();
         if let Some(parts) = &mut parts {
-            let news = parts.news(&info, &client, &session.screen)?;
-            lines.insert_str(if done { 0 } else { lines.len() }, &news);
+            let updates = parts.render_updates(&info, &client, &session.screen)?;
+            lines.insert_str(if done { 0 } else { lines.len() }, &updates);
         }
         match &bar {
-            Some(bar) if !lines.is_empty() => bar.above(|| session.print(&lines))?,
+            Some(bar) if !lines.is_empty() => bar.print_above(|| session.print(&lines))?,
             Some(_) => {}
             None => session.print(&lines)?,
         }
@@ -85,16 +85,16 @@ fn follow_job(
         }
         // A job that ended since it was waited for needs no bar any more.
         if let Some(bar) = bar.as_ref().filter(|_| info["outcome"].is_null()) {
-            bar.show(job, &info);
+            bar.update(job, &info);
         }
-        (seen, patience) = (info, POLL_INTERVAL);
+        (previous, poll_wait) = (info, POLL_INTERVAL);
     }
     drop(bar);
     let result = client.result(job)?;
     if session.screen.json {
         let line = format!("{}\n", serde_json::json!(result));
-        session.print_end(&session.screen.text(&line))?;
-        return Ok(Exit::of_result(result.result_code));
+        session.print_result(&session.screen.safe_text(&line))?;
+        return Ok(Exit::from_result_code(result.result_code));
     }
     job_result::print(&result, session)
 }
@@ -119,7 +119,7 @@ impl Follow {
 /// One event as a line.
 pub fn render_event(event: &Value, screen: &Screen) -> String {
     if screen.json {
-        return screen.text(&format!("{event}\n")).into_owned();
+        return screen.safe_text(&format!("{event}\n")).into_owned();
     }
     let text = |key: &str| event[key].as_str().unwrap_or_default();
     let (what, tone) = match text("kind") {
@@ -135,20 +135,20 @@ pub fn render_event(event: &Value, screen: &Screen) -> String {
             (format!("{job} {command} on node {}: {result}", event["node"]), tone_of(result))
         }
         "config" => (format!("revision {} by {}", event["revision"], text("job")), Tone::Plain),
-        _ => (rest_of(event), Tone::Plain),
+        _ => (format_other_event(event), Tone::Plain),
     };
-    let what = screen.line(&what);
+    let what = screen.safe_line(&what);
     if screen.terminal {
-        let time = format!("{:<19}", screen.time(text("time")));
-        format!("{} {}\n", screen.dim(&time), screen.toned(&what, tone))
+        let time = format!("{:<19}", screen.format_time(text("time")));
+        format!("{} {}\n", screen.dim(&time), screen.colourize(&what, tone))
     } else {
-        let line = [text("cursor"), text("time"), text("kind")].map(|cell| screen.line(cell));
+        let line = [text("cursor"), text("time"), text("kind")].map(|cell| screen.safe_line(cell));
         format!("{}\t{what}\n", line.join("\t"))
     }
 }
 
 /// The members of an event of another kind, but for those that every line shows.
-fn rest_of(event: &Value) -> String {
+fn format_other_event(event: &Value) -> String {
     let rest = event.as_object().into_iter().flatten();
     let shown = ["cursor", "kind", "time"];
     let parts =

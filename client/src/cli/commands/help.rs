@@ -26,9 +26,9 @@ pub struct Help {
 impl Execute for Help {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         match &self.job {
-            None => session.print(&commands::root().render_long_help().to_string())?,
+            None => session.print(&commands::root_command().render_long_help().to_string())?,
             Some(name) => {
-                let mut root = commands::root();
+                let mut root = commands::root_command();
                 root.build();
                 match root.find_subcommand_mut(name) {
                     Some(command) => {
@@ -77,10 +77,10 @@ pub fn print_list(session: &mut Session) -> Result<Exit, Failure> {
 /// The help text; on a terminal with its headings in bold.
 pub fn render(text: &str, screen: &Screen) -> String {
     if screen.json || !screen.colour {
-        return screen.value(&json!(text));
+        return screen.render_value(&json!(text));
     }
     let mut rendered = String::new();
-    for line in screen.text(text).lines() {
+    for line in screen.safe_text(text).lines() {
         match line.split_once(':') {
             Some((heading, rest))
                 if line.starts_with(|c: char| c.is_ascii_uppercase()) && heading.len() < 30 =>

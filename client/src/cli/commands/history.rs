@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, RpcError, Stage};
 
 /// Records asked for at once.
-const PAGE: u64 = 200;
+const PAGE_SIZE: u64 = 200;
 
 /// List jobs: those that run, then the others, what ended last first
 ///
@@ -26,13 +26,13 @@ const PAGE: u64 = 200;
 #[command(name = "history", verbatim_doc_comment, args_conflicts_with_subcommands = true)]
 pub struct History {
     #[command(subcommand)]
-    below: Option<Below>,
+    below: Option<HistorySubcommand>,
     #[command(flatten)]
     filter: Filter,
 }
 
 #[derive(clap::Subcommand, Clone, Debug)]
-enum Below {
+enum HistorySubcommand {
     Verify(Verify),
 }
 
@@ -81,7 +81,7 @@ struct Filter {
 
 impl Execute for History {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        if let Some(Below::Verify(verify)) = self.below {
+        if let Some(HistorySubcommand::Verify(verify)) = self.below {
             return verify.run(session);
         }
         let wanted = if self.filter.all { usize::MAX } else { self.filter.limit as usize };
@@ -90,7 +90,8 @@ impl Execute for History {
         let hides_reads = hides_reads && !self.filter.reads && self.filter.name.is_none();
         let mut records = Vec::new();
         for page in session.client()?.history_pages(self.filter.to_wire()?) {
-            let mut page = page.map_err(|error| self.filter.explained(error, session))?.records;
+            let mut page =
+                page.map_err(|error| self.filter.add_login_hint(error, session))?.records;
             page.retain(|record| !hides_reads || record["kind"] != "read");
             records.extend(page);
             if records.len() >= wanted {
@@ -105,7 +106,7 @@ impl Execute for History {
 
 impl Filter {
     /// Adds a hint if `--user` was meant as a filter: that option sets the login.
-    fn explained(&self, error: Error, session: &Session) -> Failure {
+    fn add_login_hint(&self, error: Error, session: &Session) -> Failure {
         let user = session.options.user.as_deref();
         match (user, &error) {
             (Some(user), Error::Login { address }) if self.by.is_none() => {
@@ -119,9 +120,10 @@ impl Filter {
     }
 
     fn to_wire(&self) -> Result<Map<String, Value>, Failure> {
-        let time =
-            |text: &Option<String>| text.as_deref().map(crate::cli::args::time::read).transpose();
-        let limit = if self.all { PAGE } else { self.limit.clamp(1, PAGE) };
+        let time = |text: &Option<String>| {
+            text.as_deref().map(crate::cli::args::time::parse_time).transpose()
+        };
+        let limit = if self.all { PAGE_SIZE } else { self.limit.clamp(1, PAGE_SIZE) };
         let members = [
             ("name", json!(self.name)),
             ("user", json!(self.by)),
@@ -143,11 +145,11 @@ impl Filter {
 /// The records.
 pub fn render(records: &[Value], screen: &Screen) -> String {
     if screen.json {
-        return screen.value(&json!(records));
+        return screen.render_value(&json!(records));
     }
     let rows: Vec<Vec<_>> = records.iter().map(|record| row(record, screen)).collect();
-    let submitted = format!("submitted ({})", screen.zone());
-    screen.rows(&["job", &submitted, "name", "user", "outcome", "rev", "reason"], &rows)
+    let submitted = format!("submitted ({})", screen.time_zone());
+    screen.render_table(&["job", &submitted, "name", "user", "outcome", "rev", "reason"], &rows)
 }
 
 /// A summary, or a whole record. Audit facts and addenda have no outcome; they say what they are.
@@ -158,7 +160,7 @@ fn row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     };
     let stage = || match record["stage"].as_str() {
         Some(stage) => stage.to_owned(),
-        None => job_status::stage(record).map_or("", Stage::name).to_owned(),
+        None => job_status::latest_stage(record).map_or("", Stage::name).to_owned(),
     };
     let previewed = screen.terminal && record["mode"] == "dry_run" && record["outcome"] == "ok";
     let outcome = match previewed {
@@ -177,7 +179,7 @@ fn row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     let revision = record["revision"].as_u64().or(record["result"]["result_revision"].as_u64());
     vec![
         (first(&["job"]), Tone::Plain),
-        (screen.time(&time), Tone::Plain),
+        (screen.format_time(&time), Tone::Plain),
         (name, Tone::Plain),
         (first(&["user"]), Tone::Plain),
         (outcome, tone),

@@ -2,7 +2,7 @@
 
 use crate::StartOptions;
 use crate::cli::args::coerce;
-use crate::cli::args::file_values::{self, RealContents};
+use crate::cli::args::file_values::{self, CachedFiles};
 use crate::cli::args::params::{self, Parameters};
 use crate::cli::output::failure::Failure;
 use crate::cli::session::Session;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A job and how it is to run.
 #[derive(Args, Clone, Debug, Default)]
-pub struct Invocation {
+pub struct JobInvocation {
     /// The job, unless it is the first word
     #[arg(short = 'c', long = "job", value_name = "JOB")]
     pub job: Option<String>,
@@ -54,12 +54,12 @@ pub struct Invocation {
     pub words: Vec<String>,
 }
 
-impl Invocation {
+impl JobInvocation {
     /// The job's name and the words behind it.
     ///
     /// # Errors
     /// There is no name.
-    pub fn split(&self) -> Result<(&str, &[String]), Failure> {
+    pub fn split_job_name(&self) -> Result<(&str, &[String]), Failure> {
         match (&self.job, self.words.split_first()) {
             (Some(job), _) => Ok((job, &self.words)),
             (None, Some((job, rest))) => Ok((job, rest)),
@@ -92,7 +92,7 @@ impl Invocation {
     /// # Errors
     /// They cannot be read, or one is given twice.
     pub fn parameters(&self) -> Result<Parameters, Failure> {
-        let (_, inline) = self.split()?;
+        let (_, inline) = self.split_job_name()?;
         let mut parameters = params::parse_words(inline)?;
         if let Some(yaml) = &self.yaml {
             params::merge(&mut parameters, params::parse_yaml(yaml)?)?;
@@ -108,17 +108,17 @@ impl Invocation {
     /// # Errors
     /// As [`parameters`](Self::parameters); a file cannot be read; the job does not exist.
     pub fn resolve(&self, session: &mut Session) -> Result<(String, Value), Failure> {
-        let (name, _) = self.split()?;
+        let (name, _) = self.split_job_name()?;
         let mut parameters = self.parameters()?;
         if parameters.is_empty() {
             return Ok((name.to_owned(), Value::Null));
         }
-        let mut contents = RealContents::default();
+        let mut contents = CachedFiles::default();
         // A file that cannot be read is reported without a cluster.
-        file_values::substitute(&mut parameters.clone(), &mut contents)?;
+        file_values::expand_files(&mut parameters.clone(), &mut contents)?;
         let job = session.client()?.job_desc(name)?;
         session.warn(coerce::keep_strings(&mut parameters, &job));
-        file_values::substitute(&mut parameters, &mut contents)?;
-        Ok((name.to_owned(), coerce::params(parameters, &job)?))
+        file_values::expand_files(&mut parameters, &mut contents)?;
+        Ok((name.to_owned(), coerce::coerce_params(parameters, &job)?))
     }
 }

@@ -15,17 +15,17 @@ use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
 
 /// The text for standard output.
-pub fn output(result: &ResultObject, screen: &Screen) -> String {
+pub fn render_output(result: &ResultObject, screen: &Screen) -> String {
     match (&result.result_output, &result.result_plan) {
-        (Some(output), _) => screen.value(output),
-        (None, Some(plan)) => plan_text(plan, screen),
-        (None, None) if screen.json => screen.value(&Value::Null),
+        (Some(output), _) => screen.render_value(output),
+        (None, Some(plan)) => render_plan(plan, screen),
+        (None, None) if screen.json => screen.render_value(&Value::Null),
         (None, None) => String::new(),
     }
 }
 
 /// The text for standard error.
-pub fn notes(result: &ResultObject, screen: &Screen) -> String {
+pub fn render_notes(result: &ResultObject, screen: &Screen) -> String {
     let mut text = String::new();
     for warning in &result.result_warnings {
         text.push_str(&warning_line(warning, screen));
@@ -36,15 +36,16 @@ pub fn notes(result: &ResultObject, screen: &Screen) -> String {
         let _ = writeln!(
             text,
             "{} not yet applied on: {nodes}",
-            screen.toned("pending:", Tone::Doubtful)
+            screen.colourize("pending:", Tone::Warning)
         );
     }
-    let job = screen.line(&result.result_jobid);
+    let job = screen.safe_line(&result.result_jobid);
     if result.result_code == UNFINISHED {
         let _ = writeln!(text, "job {job} still runs; `tiebeam follow {job}` shows it");
     } else if result.result_code != 0 {
-        let word = screen.toned(&screen.line(&result.result_name), tone_of(&result.result_name));
-        let _ = writeln!(text, "job {job} ended {word}: {}", screen.text(&result.result_desc));
+        let word =
+            screen.colourize(&screen.safe_line(&result.result_name), tone_of(&result.result_name));
+        let _ = writeln!(text, "job {job} ended {word}: {}", screen.safe_text(&result.result_desc));
     }
     text
 }
@@ -57,25 +58,25 @@ pub fn print(result: &ResultObject, session: &mut Session) -> Result<Exit, Failu
     let listed = result.result_output.as_ref().and_then(|all| {
         crate::cli::output::listing::render(all, session.options.output, &session.screen)
     });
-    let shown = listed.unwrap_or_else(|| output(result, &session.screen));
-    session.print_end(&shown)?;
-    let screen = Screen::of_stderr(false);
-    print_stderr(&notes(result, &screen));
+    let shown = listed.unwrap_or_else(|| render_output(result, &session.screen));
+    session.print_result(&shown)?;
+    let screen = Screen::for_stderr(false);
+    print_stderr(&render_notes(result, &screen));
     if screen.terminal && !session.screen.json {
-        print_stderr(&asides(result, shown.is_empty(), session));
+        print_stderr(&terminal_notes(result, shown.is_empty(), session));
     }
-    Ok(Exit::of_result(result.result_code))
+    Ok(Exit::from_result_code(result.result_code))
 }
 
 /// Notes for a terminal: that a silent job succeeded, and where to find the rest of a truncated
 /// output.
-fn asides(result: &ResultObject, is_silent: bool, session: &mut Session) -> String {
+fn terminal_notes(result: &ResultObject, is_silent: bool, session: &mut Session) -> String {
     let job = &result.result_jobid;
     if result.result_code == 0 && is_silent {
         let revision = result.result_revision.map(|revision| format!(", revision {revision}"));
         return format!("ok {job}{}\n", revision.unwrap_or_default());
     }
-    if !result.result_output.as_ref().is_some_and(is_cut) {
+    if !result.result_output.as_ref().is_some_and(is_truncated) {
         return String::new();
     }
     let record = session.client().ok().and_then(|client| client.info(job).ok()).unwrap_or_default();
@@ -86,18 +87,19 @@ fn asides(result: &ResultObject, is_silent: bool, session: &mut Session) -> Stri
 }
 
 /// Whether some part of an output says that it is not all.
-fn is_cut(output: &Value) -> bool {
+fn is_truncated(output: &Value) -> bool {
     match output {
         Value::Object(members) => {
-            members.get("truncated") == Some(&Value::Bool(true)) || members.values().any(is_cut)
+            members.get("truncated") == Some(&Value::Bool(true))
+                || members.values().any(is_truncated)
         }
         _ => false,
     }
 }
 
-fn plan_text(plan: &Value, screen: &Screen) -> String {
+fn render_plan(plan: &Value, screen: &Screen) -> String {
     if screen.json {
-        return screen.value(plan);
+        return screen.render_value(plan);
     }
     let mut text = format!("against revision {}\n", screen.inline(&plan["base_revision"]));
     let _ = write!(text, "{}", diff::render(&plan["diff"], screen));

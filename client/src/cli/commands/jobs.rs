@@ -26,14 +26,14 @@ impl Execute for Jobs {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         let mut jobs = client.job_descs(&client.job_list()?)?;
-        jobs.retain(|job| self.wants(job));
+        jobs.retain(|job| self.matches_filter(job));
         session.print(&render(&jobs, &session.screen))?;
         Ok(Exit::Ok)
     }
 }
 
 impl Jobs {
-    fn wants(&self, job: &JobDescription) -> bool {
+    fn matches_filter(&self, job: &JobDescription) -> bool {
         let group = self.group.as_ref().is_none_or(|group| *group == job.group);
         let text = self.text.as_ref().is_none_or(|text| {
             let text = text.to_lowercase();
@@ -52,14 +52,14 @@ pub fn render(jobs: &[JobDescription], screen: &Screen) -> String {
             json!({"name": job.name, "group": job.group, "kind": job.kind,
                    "description": job.summary})
         });
-        return screen.value(&Value::from_iter(list));
+        return screen.render_value(&Value::from_iter(list));
     }
     let rows: Vec<Vec<_>> = jobs
         .iter()
         .map(|job| {
             let tone = match job.kind.as_str() {
                 "read" => Tone::Good,
-                "act" => Tone::Doubtful,
+                "act" => Tone::Warning,
                 _ => Tone::Plain,
             };
             vec![
@@ -70,5 +70,5 @@ pub fn render(jobs: &[JobDescription], screen: &Screen) -> String {
             ]
         })
         .collect();
-    screen.rows(&["job", "group", "kind", "what it does"], &rows)
+    screen.render_table(&["job", "group", "kind", "what it does"], &rows)
 }

@@ -7,8 +7,8 @@ use crate::cli::output::failure::Failure;
 use crate::cli::output::prompt;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
+use crate::cli::session::connection_target::{self, ClientFile, Environment, Target};
 use crate::cli::session::member_cache;
-use crate::cli::session::target::{self, ClientFile, Environment, Target};
 use crate::{Error, Secret, StartOptions, blocking};
 use serde_json::{Value, json};
 use std::io::Write;
@@ -46,7 +46,8 @@ impl Execute for Login {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let mut options = session.options.clone();
         options.user = self.name.or(options.user);
-        let mut target = target::resolve(&options, &Environment::real(&options)?)?;
+        let mut target =
+            connection_target::resolve_target(&options, &Environment::from_process(&options)?)?;
         let user = target
             .user
             .take()
@@ -63,15 +64,16 @@ impl Execute for Login {
                 path,
                 source,
             })?,
-            None => prompt::password(&format!("Password of {user}: "))?,
+            None => prompt::read_password(&format!("Password of {user}: "))?,
         };
         // An old token must not be sent, and its file may be gone.
         target.token_file = None;
         // Who it is says the password, whosever certificate the connection has.
-        target.lent = false;
+        target.foreign_cert = false;
         let client = target.clone().client(&options)?;
         let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
-        let file = keep(&options, &target, members(&client), &user, &login.token)?;
+        let file =
+            save_login(&options, &target, fetch_node_addresses(&client), &user, &login.token)?;
         let reply = json!({"user": user, "expires": login.expires, "file": file});
         session.print(&render(&reply, &session.screen))?;
         Ok(Exit::Ok)
@@ -83,14 +85,14 @@ impl Execute for Logout {
         // Logout is about the token, so any other user, password or certificate is ignored.
         let mut options = Options { user: None, password_file: None, ..session.options.clone() };
         let certificate = options.cert.take().zip(options.key.take());
-        let mut around = Environment::real(&options)?;
-        around.variables.retain(|name, _| name != "USER" && name != "PASSWORD_FILE");
-        let mut target = target::resolve(&options, &around)?;
+        let mut environment = Environment::from_process(&options)?;
+        environment.variables.retain(|name, _| name != "USER" && name != "PASSWORD_FILE");
+        let mut target = connection_target::resolve_target(&options, &environment)?;
         target.certificate = certificate.or(target.certificate);
         let Some(path) = target.token_file.clone() else {
-            return Err(match target.cache_key {
-                Some(cache_key) => Failure::usage_hint(
-                    format!("the kept login is for {cache_key}"),
+            return Err(match target.login_cluster {
+                Some(login_cluster) => Failure::usage_hint(
+                    format!("the kept login is for {login_cluster}"),
                     "name that cluster by --url and --ca",
                 ),
                 None => Failure::usage("there is no token: nobody is logged in"),
@@ -117,22 +119,22 @@ impl Execute for Logout {
 }
 
 /// The addresses of all members: the token is good there, too.
-fn members(client: &blocking::Client) -> Vec<String> {
+fn fetch_node_addresses(client: &blocking::Client) -> Vec<String> {
     let listed = client.run("node_list", json!({}), &StartOptions::volatile());
-    member_cache::addresses(
+    member_cache::node_addresses(
         &listed.ok().and_then(|result| result.result_output).unwrap_or_default(),
     )
 }
 
 /// Writes the client file and the token beside it.
-fn keep(
+fn save_login(
     options: &Options,
     target: &Target,
     members: Vec<String>,
     user: &str,
     token: &Secret,
 ) -> Result<PathBuf, Failure> {
-    let file = target::login_file(options)?.ok_or_else(|| {
+    let file = connection_target::login_file(options)?.ok_or_else(|| {
         Failure::usage_hint(
             "there is no home folder to keep the login in",
             "set HOME, or XDG_CONFIG_HOME to a full path",
@@ -181,22 +183,23 @@ fn keep(
 fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{}", std::process::id()));
-    let next = PathBuf::from(name);
-    let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&next)?;
+    let temp_path = PathBuf::from(name);
+    let mut file =
+        std::fs::File::options().write(true).create_new(true).mode(0o600).open(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    std::fs::rename(&next, path)
+    std::fs::rename(&temp_path, path)
 }
 
 /// `{user, expires, file}` as a sentence.
 pub fn render(reply: &Value, screen: &Screen) -> String {
     if screen.json {
-        return screen.value(reply);
+        return screen.render_value(reply);
     }
-    let text = |key: &str| screen.line(reply[key].as_str().unwrap_or_default()).into_owned();
-    let mut until = screen.time(&text("expires"));
+    let text = |key: &str| screen.safe_line(reply[key].as_str().unwrap_or_default()).into_owned();
+    let mut until = screen.format_time(&text("expires"));
     if screen.terminal {
-        until.push_str(&format!(" {}", screen.zone()));
+        until.push_str(&format!(" {}", screen.time_zone()));
     }
     format!("logged in as {} until {until}, kept in {}\n", text("user"), text("file"))
 }
@@ -207,7 +210,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn what_is_kept_is_readable_by_its_owner_only() {
+    fn saved_token_is_readable_by_owner_only() {
         let path = std::env::temp_dir().join(format!("tiebeam-token-{}", std::process::id()));
         write_private(&path, "one").unwrap();
         write_private(&path, "two").unwrap();

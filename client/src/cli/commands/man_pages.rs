@@ -18,7 +18,7 @@ pub struct ManPages {
 
 impl Execute for ManPages {
     fn run(self, _: &mut Session) -> Result<Exit, Failure> {
-        let written = clap_mangen::generate_to(commands::root_shown(), &self.path);
+        let written = clap_mangen::generate_to(commands::visible_root_command(), &self.path);
         written
             .map_err(|source| Failure::File { what: "write", path: self.path, source })
             .and(Ok(Exit::Ok))

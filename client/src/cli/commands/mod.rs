@@ -34,13 +34,13 @@ use clap::{ArgMatches, Args};
 use execute::Execute;
 
 /// A row of the list.
-pub struct Command {
+pub struct SubcommandEntry {
     clap: fn() -> clap::Command,
     run: fn(&ArgMatches, &mut Session) -> Result<Exit, Failure>,
 }
 
-const fn row<C: Execute>() -> Command {
-    Command { clap: C::command, run: run_matched::<C> }
+const fn entry<C: Execute>() -> SubcommandEntry {
+    SubcommandEntry { clap: C::command, run: run_matched::<C> }
 }
 
 fn run_matched<C: Execute>(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
@@ -49,34 +49,34 @@ fn run_matched<C: Execute>(matches: &ArgMatches, session: &mut Session) -> Resul
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [Command; 23] = [
-    row::<exec::Exec>(),
-    row::<start::Start>(),
-    row::<wait::Wait>(),
-    row::<result::ResultOf>(),
-    row::<follow::Follow>(),
-    row::<cancel::Cancel>(),
-    row::<history::History>(),
-    row::<what_happened::WhatHappened>(),
-    row::<show::Show>(),
-    row::<file::File>(),
-    row::<jobs::Jobs>(),
-    row::<help::Help>(),
-    row::<config::Config>(),
-    row::<status::Status>(),
-    row::<devices::Devices>(),
-    row::<console::Console>(),
-    row::<login::Login>(),
-    row::<login::Logout>(),
-    row::<whoami::Whoami>(),
-    row::<verify::Verify>(),
-    row::<completion::Completion>(),
-    row::<completion::Complete>(),
-    row::<man_pages::ManPages>(),
+pub static COMMANDS: [SubcommandEntry; 23] = [
+    entry::<exec::Exec>(),
+    entry::<start::Start>(),
+    entry::<wait::Wait>(),
+    entry::<result::ResultCommand>(),
+    entry::<follow::Follow>(),
+    entry::<cancel::Cancel>(),
+    entry::<history::History>(),
+    entry::<what_happened::WhatHappened>(),
+    entry::<show::Show>(),
+    entry::<file::File>(),
+    entry::<jobs::Jobs>(),
+    entry::<help::Help>(),
+    entry::<config::Config>(),
+    entry::<status::Status>(),
+    entry::<devices::Devices>(),
+    entry::<console::Console>(),
+    entry::<login::Login>(),
+    entry::<login::Logout>(),
+    entry::<whoami::Whoami>(),
+    entry::<verify::Verify>(),
+    entry::<completion::Completion>(),
+    entry::<completion::Complete>(),
+    entry::<man_pages::ManPages>(),
 ];
 
 const ABOUT: &str = "Runs jobs on a Tiebeam cluster and shows what happened";
-const AFTER: &str = "\
+const AFTER_HELP: &str = "\
 The cluster is found by flags, then TIEBEAM_URL, TIEBEAM_CA, TIEBEAM_USER and \
 TIEBEAM_PASSWORD_FILE, then ~/.config/tiebeam/client.yaml (written by `tiebeam login`), then the \
 unix socket of a local node.\n\n\
@@ -84,21 +84,21 @@ Exit status: 0 ok, 1 job failed, 2 usage or invalid parameter, 3 forbidden or no
 4 unreachable, no master or too busy, 5 unfinished, 6 indeterminate.";
 
 /// The whole program as clap sees it.
-pub fn root() -> clap::Command {
-    with(COMMANDS.iter().map(|command| (command.clap)()))
+pub fn root_command() -> clap::Command {
+    build_root(COMMANDS.iter().map(|command| (command.clap)()))
 }
 
 /// The program without the commands that nobody types.
-pub fn root_shown() -> clap::Command {
+pub fn visible_root_command() -> clap::Command {
     let commands = COMMANDS.iter().map(|command| (command.clap)());
-    with(commands.filter(|command| !command.is_hide_set()))
+    build_root(commands.filter(|command| !command.is_hide_set()))
 }
 
-fn with(commands: impl Iterator<Item = clap::Command>) -> clap::Command {
+fn build_root(commands: impl Iterator<Item = clap::Command>) -> clap::Command {
     let root = Options::augment_args(clap::Command::new("tiebeam"))
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
-        .after_help(AFTER)
+        .after_help(AFTER_HELP)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .disable_help_subcommand(true)
@@ -111,13 +111,13 @@ fn with(commands: impl Iterator<Item = clap::Command>) -> clap::Command {
 /// # Errors
 /// As the command.
 pub fn run(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
-    let (name, below) =
+    let (name, sub_matches) =
         matches.subcommand().ok_or_else(|| Failure::usage("no command is named"))?;
     let command = COMMANDS
         .iter()
         .find(|command| (command.clap)().get_name() == name)
         .ok_or_else(|| Failure::usage(format!("there is no command {name:?}")))?;
-    (command.run)(below, session)
+    (command.run)(sub_matches, session)
 }
 
 #[cfg(test)]
@@ -125,13 +125,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_makes_a_sound_program() {
-        root().debug_assert();
+    fn clap_definition_is_valid() {
+        root_command().debug_assert();
     }
 
     #[test]
-    fn no_command_has_an_option_of_the_name_of_a_global_one() {
-        let mut root = root();
+    fn no_option_shadows_a_global_option() {
+        let mut root = root_command();
         let globals: Vec<_> =
             root.get_arguments().map(|argument| argument.get_id().clone()).collect();
         let mut open: Vec<_> = root.get_subcommands_mut().collect();
@@ -144,8 +144,8 @@ mod tests {
     }
 
     #[test]
-    fn every_command_says_what_it_does() {
-        for command in root().get_subcommands() {
+    fn every_command_has_help_text() {
+        for command in root_command().get_subcommands() {
             assert!(command.get_about().is_some(), "{}", command.get_name());
             for argument in command.get_arguments() {
                 let name = argument.get_id();

@@ -11,7 +11,7 @@ use crate::cli::session::Session;
 /// Exits as `exec` does; 5 while the job runs.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "result", verbatim_doc_comment)]
-pub struct ResultOf {
+pub struct ResultCommand {
     /// The job's id
     #[arg(value_name = "ID")]
     job: String,
@@ -20,13 +20,13 @@ pub struct ResultOf {
     whole: bool,
 }
 
-impl Execute for ResultOf {
+impl Execute for ResultCommand {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let result = session.client()?.result(&self.job)?;
         if !self.whole {
             return job_result::print(&result, session);
         }
-        let exit = Exit::of_result(result.result_code);
+        let exit = Exit::from_result_code(result.result_code);
         session.print_value(&serde_json::json!(result))?;
         Ok(exit)
     }

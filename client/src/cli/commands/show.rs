@@ -35,8 +35,11 @@ impl Execute for Show {
         let info = session.client()?.info(&job)?;
         session.print(&render(&info, &session.screen))?;
         if !session.screen.json && (self.parts || session.screen.terminal) {
-            let parts =
-                crate::cli::output::child_jobs::listed(&info, &session.client()?, &session.screen);
+            let parts = crate::cli::output::child_jobs::render_child_jobs(
+                &info,
+                &session.client()?,
+                &session.screen,
+            );
             // In a pipe the lines are one more value of the YAML.
             let title = if session.screen.terminal {
                 session.screen.bold("parts")
@@ -54,13 +57,13 @@ impl Execute for Show {
 /// The record.
 pub fn render(info: &Value, screen: &Screen) -> String {
     if screen.json || !screen.terminal {
-        return screen.value(info);
+        return screen.render_value(info);
     }
-    let mut text = head(info, screen);
-    block(&mut text, "parameters", &info["parameters"], screen);
-    stages(&mut text, info, screen);
+    let mut text = render_header(info, screen);
+    write_section(&mut text, "parameters", &info["parameters"], screen);
+    write_stages(&mut text, info, screen);
     for command in info["commands"].as_array().into_iter().flatten() {
-        command_lines(&mut text, command, screen);
+        write_command(&mut text, command, screen);
     }
     if info["change"].as_array().is_some_and(|list| !list.is_empty()) {
         let _ = writeln!(text, "{}", screen.bold("change"));
@@ -73,18 +76,18 @@ pub fn render(info: &Value, screen: &Screen) -> String {
         ("output", "result_output"),
         ("plan", "result_plan"),
     ] {
-        block(&mut text, label, &result[key], screen);
+        write_section(&mut text, label, &result[key], screen);
     }
-    block(&mut text, "nodes", &info["nodes"], screen);
-    block(&mut text, "addenda", &info["addenda"], screen);
+    write_section(&mut text, "nodes", &info["nodes"], screen);
+    write_section(&mut text, "addenda", &info["addenda"], screen);
     text
 }
 
-fn head(info: &Value, screen: &Screen) -> String {
-    let text = |key: &str| screen.line(info[key].as_str().unwrap_or_default()).into_owned();
+fn render_header(info: &Value, screen: &Screen) -> String {
+    let text = |key: &str| screen.safe_line(info[key].as_str().unwrap_or_default()).into_owned();
     let word = match info["outcome"].as_str() {
-        Some(outcome) => screen.toned(&screen.line(outcome), tone_of(outcome)),
-        None => job_status::stage(info).map_or("unknown", Stage::name).to_owned(),
+        Some(outcome) => screen.colourize(&screen.safe_line(outcome), tone_of(outcome)),
+        None => job_status::latest_stage(info).map_or("unknown", Stage::name).to_owned(),
     };
     let mut head =
         format!("{} {}  {word}\n", screen.bold(&text("job")), screen.bold(&text("name")));
@@ -97,15 +100,16 @@ fn head(info: &Value, screen: &Screen) -> String {
     line("user", text("user"));
     line("reason", text("reason"));
     let not_before = info["scheduling"]["not_before"].as_str();
-    line("not_before", not_before.map(|time| screen.time(time)).unwrap_or_default());
+    line("not_before", not_before.map(|time| screen.format_time(time)).unwrap_or_default());
     let request = &info["request"];
-    let part = |key: &str| screen.line(request[key].as_str().unwrap_or_default()).into_owned();
-    line("from", [part("peer"), part("protocol")].join(" ").trim().to_owned());
+    let field =
+        |key: &str| screen.safe_line(request[key].as_str().unwrap_or_default()).into_owned();
+    line("from", [field("peer"), field("protocol")].join(" ").trim().to_owned());
     let revision = &info["result"]["result_revision"];
     line("revision", if revision.is_null() { String::new() } else { screen.inline(revision) });
     line(
         "progress",
-        match job_status::state(info).fraction {
+        match job_status::current_status(info).fraction {
             Some(share) => format!("{:.0} %", share * 100.0),
             None => String::new(),
         },
@@ -113,23 +117,31 @@ fn head(info: &Value, screen: &Screen) -> String {
     head
 }
 
-fn stages(text: &mut String, info: &Value, screen: &Screen) {
-    let _ = writeln!(text, "{}", screen.bold(&format!("stages ({})", screen.zone())));
+fn write_stages(text: &mut String, info: &Value, screen: &Screen) {
+    let _ = writeln!(text, "{}", screen.bold(&format!("stages ({})", screen.time_zone())));
     let mut before: Option<Time> = None;
     for stage in Stage::ALL {
         let Some(at) = info["stages"][stage.name()].as_str() else { continue };
         let time = Time::parse(at);
         let after = match (before, time) {
-            (Some(before), Some(now)) => format!("  +{}", span(now.0.saturating_sub(before.0))),
+            (Some(before), Some(now)) => {
+                format!("  +{}", format_micros(now.0.saturating_sub(before.0)))
+            }
             _ => String::new(),
         };
-        let _ = writeln!(text, "  {:<10} {}{}", stage.name(), screen.time(at), screen.dim(&after));
+        let _ = writeln!(
+            text,
+            "  {:<10} {}{}",
+            stage.name(),
+            screen.format_time(at),
+            screen.dim(&after)
+        );
         before = time.or(before);
     }
 }
 
 /// Microseconds for a person.
-fn span(micros: i64) -> String {
+fn format_micros(micros: i64) -> String {
     match micros.max(0) {
         0..1_000 => format!("{micros} µs"),
         1_000..1_000_000 => format!("{:.1} ms", micros as f64 / 1e3),
@@ -138,20 +150,21 @@ fn span(micros: i64) -> String {
     }
 }
 
-fn command_lines(text: &mut String, command: &Value, screen: &Screen) {
-    let part = |key: &str| screen.line(command[key].as_str().unwrap_or_default()).into_owned();
-    let result = part("result");
+fn write_command(text: &mut String, command: &Value, screen: &Screen) {
+    let field =
+        |key: &str| screen.safe_line(command[key].as_str().unwrap_or_default()).into_owned();
+    let result = field("result");
     let _ = writeln!(
         text,
         "{} {} on node {}  {}",
         screen.bold("command"),
-        part("name"),
+        field("name"),
         screen.inline(&command["node"]),
-        screen.toned(&result, tone_of(&result)),
+        screen.colourize(&result, tone_of(&result)),
     );
     for (label, key) in [("started", "started"), ("ended", "ended")] {
         if let Some(at) = command[key].as_str() {
-            let _ = writeln!(text, "  {label:<10} {}", screen.time(at));
+            let _ = writeln!(text, "  {label:<10} {}", screen.format_time(at));
         }
     }
     for key in ["status", "evidence"] {
@@ -159,7 +172,7 @@ fn command_lines(text: &mut String, command: &Value, screen: &Screen) {
             let _ = writeln!(text, "  {key:<10} {}", screen.inline(&command[key]));
         }
     }
-    let output = screen.text(command["output"].as_str().unwrap_or_default());
+    let output = screen.safe_text(command["output"].as_str().unwrap_or_default());
     for line in output.lines().take(OUTPUT_LINES) {
         let _ = writeln!(text, "  {} {line}", screen.dim("│"));
     }
@@ -170,7 +183,7 @@ fn command_lines(text: &mut String, command: &Value, screen: &Screen) {
 }
 
 /// A titled value, unless there is nothing in it.
-fn block(text: &mut String, title: &str, value: &Value, screen: &Screen) {
+fn write_section(text: &mut String, title: &str, value: &Value, screen: &Screen) {
     let empty = match value {
         Value::Null => true,
         Value::Object(map) => map.is_empty(),
@@ -179,7 +192,7 @@ fn block(text: &mut String, title: &str, value: &Value, screen: &Screen) {
     };
     if !empty {
         let _ = writeln!(text, "{}", screen.bold(title));
-        indent(text, &screen.value(value));
+        indent(text, &screen.render_value(value));
     }
 }
 

@@ -1,7 +1,7 @@
 //! `tiebeam start`: start a job and print its id.
 
 use super::execute::Execute;
-use super::invocation::Invocation;
+use super::invocation::JobInvocation;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::failure::Failure;
 use crate::cli::output::screen::Screen;
@@ -18,7 +18,7 @@ use serde_json::json;
 #[command(name = "start", verbatim_doc_comment)]
 pub struct Start {
     #[command(flatten)]
-    invocation: Invocation,
+    invocation: JobInvocation,
 }
 
 impl Execute for Start {
@@ -32,5 +32,5 @@ impl Execute for Start {
 
 /// The id, bare or as a JSON string.
 pub fn render(job: &str, screen: &Screen) -> String {
-    screen.value(&json!(job))
+    screen.render_value(&json!(job))
 }

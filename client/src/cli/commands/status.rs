@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::fmt::Write as _;
 
 /// The retry time in seconds, unless `--retry-for` is shorter. A status is wanted at once.
-const PATIENCE: u64 = 3;
+const RETRY_SECS: u64 = 3;
 /// Columns of the members' table.
 const COLUMNS: [&str; 6] = ["id", "name", "address", "seat", "state", "version"];
 
@@ -24,11 +24,13 @@ pub struct Status {}
 
 impl Execute for Status {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        session.options.retry_for = session.options.retry_for.min(PATIENCE);
+        session.options.retry_for = session.options.retry_for.min(RETRY_SECS);
         let client = session.client()?;
         let health = client.health().into_iter().map(|(address, answer)| match answer {
-            Ok(said) => json!({"address": address, "ready": said.ready, "detail": said.detail}),
-            Err(error) => json!({"address": address, "ready": false, "error": reason(&error)}),
+            Ok(report) => {
+                json!({"address": address, "ready": report.ready, "detail": report.detail})
+            }
+            Err(error) => json!({"address": address, "ready": false, "error": root_cause(&error)}),
         });
         let health: Vec<Value> = health.collect();
         let info = client.run("cluster_info", json!({}), &StartOptions::volatile());
@@ -40,7 +42,7 @@ impl Execute for Status {
         if session.screen.terminal && !session.screen.json && cluster.is_object() {
             let read = |job| client.run(job, json!({}), &StartOptions::volatile()).ok();
             let output = |job| read(job).and_then(|one| one.result_output).unwrap_or_default();
-            members = rows_of(&cluster, &output("node_list"), &output("node_state"));
+            members = node_rows(&cluster, &output("node_list"), &output("node_state"));
         }
         session.print(&render(&cluster, &members, &health, &session.screen))?;
         match failed {
@@ -50,7 +52,7 @@ impl Execute for Status {
     }
 }
 
-fn reason(error: &crate::Error) -> String {
+fn root_cause(error: &crate::Error) -> String {
     let mut deepest: &dyn std::error::Error = error;
     while let Some(below) = deepest.source() {
         deepest = below;
@@ -59,7 +61,7 @@ fn reason(error: &crate::Error) -> String {
 }
 
 /// The members' table: what `cluster_info`, `node_list` and `node_state` say of each.
-pub fn rows_of(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
+pub fn node_rows(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
     let members = cluster["members"].as_object().into_iter().flatten();
     let row = |(id, role): (&String, &Value)| {
         json!({
@@ -77,53 +79,53 @@ pub fn rows_of(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
 /// `cluster_info`'s output (null if it could not be had), the members, and their health.
 pub fn render(cluster: &Value, members: &[Value], health: &[Value], screen: &Screen) -> String {
     if screen.json || !screen.terminal {
-        return screen.value(&json!({"cluster": cluster, "reached": health}));
+        return screen.render_value(&json!({"cluster": cluster, "reached": health}));
     }
     let mut text = String::new();
     if cluster.is_object() {
-        let _ = write!(text, "{}", cluster_text(cluster, members, screen));
+        let _ = write!(text, "{}", render_cluster(cluster, members, screen));
     }
     let _ = writeln!(text, "{}", screen.bold("reached from here"));
     for member in health {
-        let address = screen.line(member["address"].as_str().unwrap_or_default());
+        let address = screen.safe_line(member["address"].as_str().unwrap_or_default());
         let word = match (member["ready"].as_bool(), member["error"].as_str()) {
-            (Some(true), _) => screen.toned("ready", Tone::Good),
-            (_, Some(error)) => screen.toned(&screen.line(error), Tone::Bad),
-            _ => screen.toned("not ready", Tone::Doubtful),
+            (Some(true), _) => screen.colourize("ready", Tone::Good),
+            (_, Some(error)) => screen.colourize(&screen.safe_line(error), Tone::Bad),
+            _ => screen.colourize("not ready", Tone::Warning),
         };
         let _ = writeln!(text, "  {address}  {word}");
     }
     text
 }
 
-fn cluster_text(cluster: &Value, members: &[Value], screen: &Screen) -> String {
+fn render_cluster(cluster: &Value, members: &[Value], screen: &Screen) -> String {
     let mut text = String::new();
-    let name = screen.line(cluster["name"].as_str().unwrap_or_default());
+    let name = screen.safe_line(cluster["name"].as_str().unwrap_or_default());
     let _ = writeln!(text, "{} {name}", screen.bold("cluster"));
     for key in ["master", "term", "revision"] {
         if !cluster[key].is_null() {
             let _ = writeln!(text, "  {key:<9} {}", screen.inline(&cluster[key]));
         }
     }
-    let is_well = cluster["health"]["ok"] == true;
-    let tone = if is_well { Tone::Good } else { Tone::Bad };
-    let word = screen.toned(if is_well { "ok" } else { "not ok" }, tone);
+    let is_healthy = cluster["health"]["ok"] == true;
+    let tone = if is_healthy { Tone::Good } else { Tone::Bad };
+    let word = screen.colourize(if is_healthy { "ok" } else { "not ok" }, tone);
     let _ = writeln!(text, "  {:<9} {word}", "health");
     for problem in cluster["health"]["problems"].as_array().into_iter().flatten() {
         let _ = writeln!(text, "    {}", screen.inline(problem));
     }
     if !members.is_empty() {
         let (word, tone) = match spare_voters(members) {
-            0 => ("no other failure".to_owned(), Tone::Doubtful),
+            0 => ("no other failure".to_owned(), Tone::Warning),
             1 => ("the loss of 1 voter".to_owned(), Tone::Good),
             spare => (format!("the loss of {spare} voters"), Tone::Good),
         };
-        let _ = writeln!(text, "  {:<9} {}", "survives", screen.toned(&word, tone));
+        let _ = writeln!(text, "  {:<9} {}", "survives", screen.colourize(&word, tone));
     }
     let cells = |member: &Value| COLUMNS.map(|column| cell(&member[column], screen)).into();
     let rows: Vec<Vec<_>> = members.iter().map(cells).collect();
     if !rows.is_empty() {
-        text.push_str(&screen.rows(&COLUMNS, &rows));
+        text.push_str(&screen.render_table(&COLUMNS, &rows));
     }
     text
 }

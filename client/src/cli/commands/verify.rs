@@ -64,7 +64,7 @@ pub fn render(report: &FolderReport, screen: &Screen) -> String {
             json!({"record": problem.index, "file": problem.path, "line": problem.line,
                    "what": problem.what})
         });
-        return screen.value(&json!({
+        return screen.render_value(&json!({
             "verified": report.problem_count == 0, "records": report.lines,
             "files": report.files, "pruned": report.pruned, "from": report.from,
             "to": report.to, "head": report.head, "problems": report.problem_count,
@@ -76,7 +76,7 @@ pub fn render(report: &FolderReport, screen: &Screen) -> String {
     let mut text = String::new();
     for problem in &report.problems {
         let line = problem.to_string();
-        let _ = writeln!(text, "{}", screen.toned(&screen.line(&line), Tone::Bad));
+        let _ = writeln!(text, "{}", screen.colourize(&screen.safe_line(&line), Tone::Bad));
     }
     let left = report.problem_count.saturating_sub(report.problems.len() as u64);
     if left > 0 {
@@ -87,11 +87,11 @@ pub fn render(report: &FolderReport, screen: &Screen) -> String {
         "records {} to {}: {} in the chain, {} job files hold, {} pruned",
         report.from, report.to, report.lines, report.files, report.pruned
     );
-    let _ = writeln!(text, "head {}", screen.line(&report.head));
+    let _ = writeln!(text, "head {}", screen.safe_line(&report.head));
     let verdict = match report.problem_count {
-        0 => screen.toned("verified", Tone::Good),
-        1 => screen.toned("1 problem", Tone::Bad),
-        n => screen.toned(&format!("{n} problems"), Tone::Bad),
+        0 => screen.colourize("verified", Tone::Good),
+        1 => screen.colourize("1 problem", Tone::Bad),
+        n => screen.colourize(&format!("{n} problems"), Tone::Bad),
     };
     let _ = writeln!(text, "{verdict}");
     text

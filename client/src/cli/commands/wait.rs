@@ -33,5 +33,5 @@ impl Execute for Wait {
 
 /// `true` or `false`.
 pub fn render(done: bool, screen: &Screen) -> String {
-    screen.value(&json!(done))
+    screen.render_value(&json!(done))
 }

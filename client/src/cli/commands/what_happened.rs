@@ -39,8 +39,9 @@ pub struct WhatHappened {
 
 impl Execute for WhatHappened {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let time =
-            |text: &Option<String>| text.as_deref().map(crate::cli::args::time::read).transpose();
+        let time = |text: &Option<String>| {
+            text.as_deref().map(crate::cli::args::time::parse_time).transpose()
+        };
         let given = [
             ("about", json!(self.about)),
             ("since", json!(time(&self.since)?)),
@@ -48,10 +49,10 @@ impl Execute for WhatHappened {
             ("limit", json!(self.limit)),
         ];
         let given = given.into_iter().filter(|(_, value)| !value.is_null());
-        let asked = given.map(|(name, value)| (name.to_owned(), value)).collect();
+        let params = given.map(|(name, value)| (name.to_owned(), value)).collect();
         let options = StartOptions::default();
-        let result = session.client()?.run("what_happened", Value::Object(asked), &options)?;
-        print_stderr(&job_result::notes(&result, &Screen::of_stderr(false)));
+        let result = session.client()?.run("what_happened", Value::Object(params), &options)?;
+        print_stderr(&job_result::render_notes(&result, &Screen::for_stderr(false)));
         session.print(&render(&result.result_output.unwrap_or_default(), &session.screen))?;
         Ok(Exit::Ok)
     }
@@ -60,18 +61,20 @@ impl Execute for WhatHappened {
 /// The answers, then the rows.
 pub fn render(report: &Value, screen: &Screen) -> String {
     if screen.json {
-        return screen.value(report);
+        return screen.render_value(report);
     }
     let list = |key: &str| report[key].as_array().cloned().unwrap_or_default();
     let mut text = String::new();
     for answer in list("answers") {
-        text.push_str(&screen.line(&with_times(answer.as_str().unwrap_or_default(), screen)));
+        text.push_str(
+            &screen.safe_line(&localize_times(answer.as_str().unwrap_or_default(), screen)),
+        );
         text.push('\n');
     }
     let rows: Vec<Vec<_>> = list("rows").iter().map(|one| row(one, screen)).collect();
     if !rows.is_empty() {
-        let time = format!("time ({})", screen.zone());
-        text.push_str(&screen.rows(&[&time, "who", "what", ""], &rows));
+        let time = format!("time ({})", screen.time_zone());
+        text.push_str(&screen.render_table(&[&time, "who", "what", ""], &rows));
     }
     if let Some(left @ 1..) = report["left_out"].as_u64() {
         text.push_str(&format!("{left} older rows are left out: --limit, --until\n"));
@@ -85,10 +88,10 @@ fn row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     let count = row["count"].as_u64().map(|count| format!(" ({count} times)")).unwrap_or_default();
     let tone = if row["kind"] == "failed" { Tone::Bad } else { Tone::Plain };
     let mut cells = vec![
-        (format!("{mark}{}", screen.time(&cell("time"))), Tone::Plain),
+        (format!("{mark}{}", screen.format_time(&cell("time"))), Tone::Plain),
         (cell("who"), Tone::Plain),
         (cell("what"), Tone::Plain),
-        (format!("{}{count}", with_times(&cell("text"), screen)), tone),
+        (format!("{}{count}", localize_times(&cell("text"), screen)), tone),
     ];
     let more = [cell("job"), cell("reason")];
     match cells.last_mut().filter(|_| screen.terminal) {
@@ -103,11 +106,11 @@ fn row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
 }
 
 /// A text with its times as the screen shows them.
-fn with_times(text: &str, screen: &Screen) -> String {
+fn localize_times(text: &str, screen: &Screen) -> String {
     let word = |word: &str| {
         let time = word.trim_end_matches(['.', ',', ':', ';', ')']);
         match tiebeam_proto::time::Time::parse(time) {
-            Some(_) => format!("{}{}", screen.time(time), &word[time.len()..]),
+            Some(_) => format!("{}{}", screen.format_time(time), &word[time.len()..]),
             None => word.to_owned(),
         }
     };

@@ -13,42 +13,49 @@ const LISTED_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub struct ChildJobLines(BTreeMap<String, (usize, String)>);
 
-fn line(part: &Value, depth: usize, screen: &Screen) -> String {
+fn render_child(child: &Value, depth: usize, screen: &Screen) -> String {
     if screen.json {
         let keys = ["job", "name", "whole", "key", "outcome", "percent", "text"];
         return screen
-            .text(&format!("{}\n", Value::from_iter(keys.map(|key| (key, part[key].clone())))))
+            .safe_text(&format!(
+                "{}\n",
+                Value::from_iter(keys.map(|key| (key, child[key].clone())))
+            ))
             .into_owned();
     }
-    let text = |value: &Value| screen.line(value.as_str().unwrap_or_default()).into_owned();
-    let state = match (text(&part["outcome"]), part["percent"].as_u64()) {
+    let text = |value: &Value| screen.safe_line(value.as_str().unwrap_or_default()).into_owned();
+    let state = match (text(&child["outcome"]), child["percent"].as_u64()) {
         (outcome, Some(percent)) if outcome.is_empty() => {
-            format!("{percent} %: {}", text(&part["text"]))
+            format!("{percent} %: {}", text(&child["text"]))
         }
-        (outcome, None) if outcome.is_empty() => text(&part["key"]),
+        (outcome, None) if outcome.is_empty() => text(&child["key"]),
         (outcome, _) => {
-            let (word, why) =
-                (screen.toned(&outcome, tone_of(&outcome)), text(&part["result"]["result_desc"]));
-            format!("{}: {word} {why}", text(&part["key"]))
+            let (word, why) = (
+                screen.colourize(&outcome, tone_of(&outcome)),
+                text(&child["result"]["result_desc"]),
+            );
+            format!("{}: {word} {why}", text(&child["key"]))
         }
     };
     format!(
         "{}{} {} {}\n",
         "  ".repeat(depth),
-        text(&part["job"]),
-        text(&part["name"]),
+        text(&child["job"]),
+        text(&child["name"]),
         state.trim_end()
     )
 }
 
-fn live(whole: &Value, depth: usize) -> Vec<(usize, &Value)> {
-    let parts = whole["parts"].as_array().into_iter().flatten();
-    parts.flat_map(|part| [(depth, part)].into_iter().chain(live(part, depth + 1))).collect()
+fn live_descendants(parent: &Value, depth: usize) -> Vec<(usize, &Value)> {
+    let children = parent["parts"].as_array().into_iter().flatten();
+    children
+        .flat_map(|part| [(depth, part)].into_iter().chain(live_descendants(part, depth + 1)))
+        .collect()
 }
 
 impl ChildJobLines {
     /// A line for each part that has ended or moved on since the last `job_info`.
-    pub fn news(
+    pub fn render_updates(
         &mut self,
         info: &Value,
         client: &Client,
@@ -56,22 +63,23 @@ impl ChildJobLines {
     ) -> Result<String, Error> {
         let (mut before, mut moved, mut ended) =
             (std::mem::take(&mut self.0), String::new(), String::new());
-        for (depth, part) in live(info, 1) {
-            let (id, now) = (part["job"].as_str().unwrap_or_default(), line(part, depth, screen));
-            if before.remove(id).is_none_or(|(_, said)| said != now) {
+        for (depth, child) in live_descendants(info, 1) {
+            let (id, now) =
+                (child["job"].as_str().unwrap_or_default(), render_child(child, depth, screen));
+            if before.remove(id).is_none_or(|(_, printed)| printed != now) {
                 moved += &now;
             }
             self.0.insert(id.to_owned(), (depth, now));
         }
         for (id, (depth, _)) in before.iter().rev() {
-            ended += &line(&client.info(id)?, *depth, screen);
+            ended += &render_child(&client.info(id)?, *depth, screen);
         }
         Ok(ended + &moved)
     }
 }
 
 /// The lines of `show`: the newest parts that have ended, then the live ones.
-pub fn listed(info: &Value, client: &Client, screen: &Screen) -> String {
+pub fn render_child_jobs(info: &Value, client: &Client, screen: &Screen) -> String {
     let mut filter = Map::from_iter([("whole".to_owned(), info["job"].clone())]);
     filter.insert("limit".to_owned(), json!(1000));
     if !["firmware_", "device_", "node_remove"]
@@ -86,6 +94,6 @@ pub fn listed(info: &Value, client: &Client, screen: &Screen) -> String {
         Vec::from_iter(records.filter(|part| part["outcome"].is_string()).take(LISTED_MAX + 1));
     let more = if ended.len() > LISTED_MAX { "  …\n" } else { "" };
     ended.truncate(LISTED_MAX);
-    let all = ended.iter().rev().map(|part| (1, part)).chain(live(info, 1));
-    more.to_owned() + &String::from_iter(all.map(|(depth, part)| line(part, depth, screen)))
+    let all = ended.iter().rev().map(|part| (1, part)).chain(live_descendants(info, 1));
+    more.to_owned() + &String::from_iter(all.map(|(depth, part)| render_child(part, depth, screen)))
 }

@@ -32,7 +32,7 @@ impl From<Exit> for ExitCode {
 
 impl Exit {
     /// The status of a job's `result_code`.
-    pub fn of_result(code: i64) -> Exit {
+    pub fn from_result_code(code: i64) -> Exit {
         match code {
             0 => Exit::Ok,
             UNFINISHED => Exit::Unfinished,
@@ -42,9 +42,9 @@ impl Exit {
     }
 
     /// The status of a failed call.
-    pub fn of_error(error: &Error) -> Exit {
+    pub fn from_error(error: &Error) -> Exit {
         match error {
-            Error::Job(result) => Exit::of_result(result.result_code),
+            Error::Job(result) => Exit::from_result_code(result.result_code),
             Error::NoAddress
             | Error::NoUser
             | Error::Address { .. }
@@ -59,11 +59,11 @@ impl Exit {
             | Error::AnswerLost { .. }
             | Error::Login { .. }
             | Error::Refused { .. }
-            | Error::Rpc(_) => error.code().map_or(Exit::JobFailed, Exit::of_code),
+            | Error::Rpc(_) => error.code().map_or(Exit::JobFailed, Exit::from_error_code),
         }
     }
 
-    fn of_code(code: ErrorCode) -> Exit {
+    fn from_error_code(code: ErrorCode) -> Exit {
         match code {
             ErrorCode::ParseError
             | ErrorCode::InvalidRequest
@@ -89,9 +89,9 @@ mod tests {
     #[test]
     fn outcomes_have_the_statuses_of_the_table() {
         let statuses: Vec<u8> =
-            Outcome::ALL.iter().map(|o| Exit::of_result(o.code()) as u8).collect();
+            Outcome::ALL.iter().map(|o| Exit::from_result_code(o.code()) as u8).collect();
         assert_eq!(statuses, [0, 1, 1, 1, 1, 1, 6]);
-        assert_eq!(Exit::of_result(UNFINISHED) as u8, 5);
+        assert_eq!(Exit::from_result_code(UNFINISHED) as u8, 5);
     }
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
             (ErrorCode::OutcomeUnknown, 6),
         ] {
             let error = Error::Rpc(RpcError::new(code, "x"));
-            assert_eq!(Exit::of_error(&error) as u8, status, "{code:?}");
+            assert_eq!(Exit::from_error(&error) as u8, status, "{code:?}");
         }
     }
 }

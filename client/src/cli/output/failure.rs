@@ -58,9 +58,9 @@ impl Failure {
     }
 
     /// The exit status.
-    pub fn exit(&self) -> Exit {
+    pub fn exit_status(&self) -> Exit {
         match self {
-            Failure::Call(error) => Exit::of_error(error),
+            Failure::Call(error) => Exit::from_error(error),
             Failure::Usage { .. } | Failure::File { .. } => Exit::Usage,
             Failure::Terminal { .. } => Exit::JobFailed,
         }
@@ -107,7 +107,7 @@ impl Failure {
     }
 
     /// The message with every source below it.
-    fn chain(&self) -> String {
+    fn full_message(&self) -> String {
         // `Call` is transparent in its text, so the chain begins below the call's own error.
         let mut source = match self {
             Failure::Call(error) => std::error::Error::source(error),
@@ -135,23 +135,24 @@ impl Failure {
             };
             let (field, hint) = (self.field(), self.hint());
             let mut error = json!({
-                "name": self.name(), "message": self.chain(), "code": code,
+                "name": self.name(), "message": self.full_message(), "code": code,
                 "field": field, "hint": hint,
             });
             if let Some(key) = self.request_id() {
                 error["request_id"] = json!(key);
             }
-            return screen.value(&json!({"error": error}));
+            return screen.render_value(&json!({"error": error}));
         }
-        let mut text = format!("{} {}\n", screen.bad("error:"), screen.text(&self.chain()));
+        let mut text =
+            format!("{} {}\n", screen.bold_red("error:"), screen.safe_text(&self.full_message()));
         for (label, value) in [
             ("name", Some(self.name())),
             ("field", self.field()),
-            ("hint", self.hint().map(in_commands).as_deref()),
+            ("hint", self.hint().map(cli_hint).as_deref()),
             ("request_id", self.request_id()),
         ] {
             if let Some(value) = value {
-                text.push_str(&format!("  {} {}\n", screen.dim(label), screen.text(value)));
+                text.push_str(&format!("  {} {}\n", screen.dim(label), screen.safe_text(value)));
             }
         }
         text
@@ -159,7 +160,7 @@ impl Failure {
 }
 
 /// A hint of the cluster's, which names calls, with the commands that people have for them.
-fn in_commands(hint: &str) -> String {
+fn cli_hint(hint: &str) -> String {
     [("job_history", "`tiebeam history`"), ("job_list", "`tiebeam jobs`")]
         .iter()
         .fold(hint.to_owned(), |text, (call, command)| text.replace(call, command))
@@ -171,7 +172,7 @@ mod tests {
     use tiebeam_proto::RpcError;
 
     #[test]
-    fn an_error_names_its_field_and_the_way_out() {
+    fn error_shows_field_and_hint() {
         let error = RpcError::new(ErrorCode::InvalidParameter, "`grp` is unknown")
             .field("grp")
             .hint("did you mean `group`?");
@@ -184,15 +185,15 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_names_what_people_type() {
+    fn hint_names_cli_commands() {
         let failure = Failure::Call(Error::Rpc(RpcError::unknown_job_id("foo")));
         let text = failure.render(&Screen::plain());
         assert!(text.ends_with("hint `tiebeam history` lists your jobs\n"), "{text}");
-        assert!(failure.render(&Screen::in_json()).contains("\"job_history lists"));
+        assert!(failure.render(&Screen::json_pipe()).contains("\"job_history lists"));
     }
 
     #[test]
-    fn a_start_whose_answer_was_lost_hands_its_key_over() {
+    fn lost_response_shows_request_id() {
         let failure = Failure::Call(Error::AnswerLost {
             method: "job_start".into(),
             address: "https://n11".into(),
@@ -201,8 +202,8 @@ mod tests {
         });
         let text = failure.render(&Screen::plain());
         assert!(text.ends_with("\n  request_id key-1\n"), "{text}");
-        assert!(failure.render(&Screen::in_json()).contains("\"request_id\": \"key-1\""));
-        assert_eq!(failure.exit(), Exit::Indeterminate);
+        assert!(failure.render(&Screen::json_pipe()).contains("\"request_id\": \"key-1\""));
+        assert_eq!(failure.exit_status(), Exit::Indeterminate);
     }
 
     #[test]
@@ -211,6 +212,6 @@ mod tests {
             address: "https://n11".into(),
             source: "connection refused".into(),
         });
-        assert_eq!(failure.chain(), "cannot reach https://n11: connection refused");
+        assert_eq!(failure.full_message(), "cannot reach https://n11: connection refused");
     }
 }

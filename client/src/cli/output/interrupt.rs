@@ -14,27 +14,27 @@ const ID_WAIT: Duration = Duration::from_secs(2);
 
 /// The state that the Ctrl-C handler needs. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Interrupt(Arc<Mutex<InterruptContext>>);
+pub struct CtrlCHandler(Arc<Mutex<InterruptContext>>);
 
 #[derive(Debug, Default)]
 struct InterruptContext {
     job: Option<String>,
     bar: Option<ProgressBar>,
     /// The job has ended, so Ctrl-C only interrupts the output.
-    over: bool,
+    finished: bool,
 }
 
-impl Interrupt {
+impl CtrlCHandler {
     /// Follows the signal from now on. Without a thread to spare an interrupt ends the program as
     /// ever, only silently.
-    pub fn follow() -> Interrupt {
-        let interrupt = Interrupt::default();
+    pub fn install() -> CtrlCHandler {
+        let interrupt = CtrlCHandler::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         if let Ok(runtime) = runtime {
-            let known = interrupt.clone();
+            let handler = interrupt.clone();
             std::thread::spawn(move || {
                 if runtime.block_on(tokio::signal::ctrl_c()).is_ok() {
-                    known.tell();
+                    handler.print_notice();
                     std::process::exit(INTERRUPTED);
                 }
             });
@@ -42,38 +42,38 @@ impl Interrupt {
         interrupt
     }
 
-    fn known(&self) -> MutexGuard<'_, InterruptContext> {
+    fn context(&self) -> MutexGuard<'_, InterruptContext> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The job has this id.
-    pub fn is_job(&self, id: &str) {
-        self.known().job = Some(id.to_owned());
+    pub fn set_job(&self, id: &str) {
+        self.context().job = Some(id.to_owned());
     }
 
     /// This bar is to go before anything is printed.
-    pub fn has_bar(&self, bar: &ProgressBar) {
-        self.known().bar = Some(bar.clone());
+    pub fn set_bar(&self, bar: &ProgressBar) {
+        self.context().bar = Some(bar.clone());
     }
 
     /// The job has ended.
-    pub fn is_over(&self) {
-        self.known().over = true;
+    pub fn mark_finished(&self) {
+        self.context().finished = true;
     }
 
-    fn tell(&self) {
+    fn print_notice(&self) {
         let until = Instant::now() + ID_WAIT;
-        while self.known().job.is_none() && !self.known().over && Instant::now() < until {
+        while self.context().job.is_none() && !self.context().finished && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(20));
         }
-        let known = self.known();
-        if let Some(bar) = &known.bar {
+        let context = self.context();
+        if let Some(bar) = &context.bar {
             bar.finish_and_clear();
         }
-        if known.over {
+        if context.finished {
             return;
         }
-        crate::cli::output::screen::print_stderr(&match &known.job {
+        crate::cli::output::screen::print_stderr(&match &context.job {
             Some(job) => format!(
                 "job {job} goes on: `tiebeam follow {job}` shows it, `tiebeam cancel {job}` stops \
                  it\n"

@@ -1,6 +1,6 @@
 //! Reduces the response of `job_info` to the status that a person needs.
 //!
-//! Pure. [`state`] is the job now, [`new_facts`] what was added since the last look: stages
+//! Pure. [`current_status`] is the job now, [`new_updates`] what was added since the last look: stages
 //! reached, commands begun and ended; [`new_output`] what the commands that run have printed.
 
 use super::screen::{Screen, Tone, tone_of};
@@ -34,11 +34,11 @@ impl JobUpdate {
     pub fn render(&self, job: &str, screen: &Screen) -> String {
         if screen.json {
             let fact = json!({"job": job, "time": self.time, "kind": self.kind, "text": self.text});
-            return screen.text(&format!("{fact}\n")).into_owned();
+            return screen.safe_text(&format!("{fact}\n")).into_owned();
         }
-        let (time, text) = (screen.time(&self.time), screen.line(&self.text));
+        let (time, text) = (screen.format_time(&self.time), screen.safe_line(&self.text));
         if screen.terminal {
-            format!("{} {}\n", screen.dim(&time), screen.toned(&text, self.tone))
+            format!("{} {}\n", screen.dim(&time), screen.colourize(&text, self.tone))
         } else {
             format!("{time}\t{}\t{text}\n", self.kind)
         }
@@ -46,14 +46,14 @@ impl JobUpdate {
 }
 
 /// The last stage that a record has a time for.
-pub fn stage(info: &Value) -> Option<Stage> {
+pub fn latest_stage(info: &Value) -> Option<Stage> {
     Stage::ALL.into_iter().rev().find(|stage| info["stages"][stage.name()].is_string())
 }
 
 /// The job now.
-pub fn state(info: &Value) -> JobStatus {
+pub fn current_status(info: &Value) -> JobStatus {
     let mut text = info["name"].as_str().unwrap_or_default().to_owned();
-    if let Some(stage) = stage(info) {
+    if let Some(stage) = latest_stage(info) {
         text.push_str(&format!(" · {}", stage.name()));
     }
     let commands = info["commands"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -62,18 +62,18 @@ pub fn state(info: &Value) -> JobStatus {
         text.push_str(&format!(" · {ended} done"));
     }
     let progress = &info["progress"];
-    let said = progress["text"].as_str().or(progress["message"].as_str());
-    if let Some(said) = said.filter(|said| !said.is_empty()) {
-        text.push_str(&format!(" · {said}"));
+    let message = progress["text"].as_str().or(progress["message"].as_str());
+    if let Some(message) = message.filter(|message| !message.is_empty()) {
+        text.push_str(&format!(" · {message}"));
     } else if let Some(open) = commands.iter().find(|command| command["result"] == "open") {
         let name = open["name"].as_str().unwrap_or_default();
         text.push_str(&format!(" · {name} on node {}", open["node"]));
     }
-    JobStatus { fraction: fraction(progress), text }
+    JobStatus { fraction: progress_fraction(progress), text }
 }
 
 /// `{done, total}`, `{percent}`, or a percentage.
-fn fraction(progress: &Value) -> Option<f64> {
+fn progress_fraction(progress: &Value) -> Option<f64> {
     let share = match (progress["done"].as_f64(), progress["total"].as_f64()) {
         (Some(done), Some(total)) if total > 0.0 => done / total,
         _ => progress.as_f64().or(progress["percent"].as_f64())? / 100.0,
@@ -82,8 +82,8 @@ fn fraction(progress: &Value) -> Option<f64> {
 }
 
 /// The updates in `now` that `before` lacks, oldest first.
-pub fn new_facts(before: &Value, now: &Value) -> Vec<JobUpdate> {
-    let mut facts = Vec::new();
+pub fn new_updates(before: &Value, now: &Value) -> Vec<JobUpdate> {
+    let mut updates = Vec::new();
     for stage in Stage::ALL {
         let name = stage.name();
         let time = &now["stages"][name];
@@ -91,25 +91,25 @@ pub fn new_facts(before: &Value, now: &Value) -> Vec<JobUpdate> {
             let outcome = now["outcome"].as_str().filter(|_| stage == Stage::Finished);
             let text = outcome.map_or(name.to_owned(), |outcome| format!("{name}: {outcome}"));
             let tone = outcome.map_or(Tone::Plain, tone_of);
-            facts.push(JobUpdate { time: time.to_owned(), kind: "stage", text, tone });
+            updates.push(JobUpdate { time: time.to_owned(), kind: "stage", text, tone });
         }
     }
     for command in now["commands"].as_array().into_iter().flatten() {
         let same =
             |other: &&Value| other["name"] == command["name"] && other["node"] == command["node"];
         let known = before["commands"].as_array().into_iter().flatten().find(same);
-        facts.extend(command_facts(known.unwrap_or(&Value::Null), command));
+        updates.extend(command_updates(known.unwrap_or(&Value::Null), command));
     }
     // At the same time, a command ends before its job does (finished, committed).
     let last = |fact: &JobUpdate| fact.kind == "stage" && fact.text.starts_with(['f', 'c']);
-    facts.sort_by(|a, b| (&a.time, last(a)).cmp(&(&b.time, last(b))));
-    facts
+    updates.sort_by(|a, b| (&a.time, last(a)).cmp(&(&b.time, last(b))));
+    updates
 }
 
 /// The new output of each running command since the last poll. The daemon sends a bounded tail, so
 /// output can be missing between two polls.
 pub fn new_output(before: &Value, now: &Value) -> Vec<JobUpdate> {
-    let mut facts = Vec::new();
+    let mut updates = Vec::new();
     for (key, live) in now["live"].as_object().into_iter().flatten() {
         let output = live["output"].as_str().unwrap_or_default();
         let bytes = |live: &Value| live["output_bytes"].as_u64().unwrap_or_default();
@@ -119,25 +119,30 @@ pub fn new_output(before: &Value, now: &Value) -> Vec<JobUpdate> {
         let new = output.get(begin..).unwrap_or_default();
         for line in new.lines() {
             let text = format!("node {}: {line}", live["node"]);
-            facts.push(JobUpdate { time: String::new(), kind: "output", text, tone: Tone::Plain });
+            updates.push(JobUpdate {
+                time: String::new(),
+                kind: "output",
+                text,
+                tone: Tone::Plain,
+            });
         }
     }
-    facts
+    updates
 }
 
-fn command_facts(before: &Value, now: &Value) -> Vec<JobUpdate> {
+fn command_updates(before: &Value, now: &Value) -> Vec<JobUpdate> {
     let name = now["name"].as_str().unwrap_or_default();
     let at = format!("{name} on node {}", now["node"]);
-    let mut facts = Vec::new();
+    let mut updates = Vec::new();
     let mut put = |key: &str, text: String, tone: Tone| {
         if let (Some(time), true) = (now[key].as_str(), before[key].is_null()) {
-            facts.push(JobUpdate { time: time.to_owned(), kind: "command", text, tone });
+            updates.push(JobUpdate { time: time.to_owned(), kind: "command", text, tone });
         }
     };
     put("started", format!("{at} started"), Tone::Plain);
     let result = now["result"].as_str().unwrap_or_default();
     put("ended", format!("{at} ended: {result}"), tone_of(result));
-    facts
+    updates
 }
 
 #[cfg(test)]
@@ -153,22 +158,26 @@ mod tests {
             (json!({"text": "soon"}), None),
             (Value::Null, None),
         ] {
-            assert_eq!(state(&json!({"progress": progress})).fraction, share, "{progress}");
+            assert_eq!(
+                current_status(&json!({"progress": progress})).fraction,
+                share,
+                "{progress}"
+            );
         }
     }
 
     #[test]
-    fn what_the_job_says_comes_before_the_commands_that_are_open() {
+    fn progress_message_replaces_open_command() {
         let command = |name, node, result| json!({"name": name, "node": node, "result": result});
         let commands = [command("a", 11, "ok"), command("b", 12, "open")];
         let mut info = json!({"name": "x", "stages": {"executed": "01"}, "commands": commands});
-        assert_eq!(state(&info).text, "x · executed · 1 done · b on node 12");
+        assert_eq!(current_status(&info).text, "x · executed · 1 done · b on node 12");
         info["progress"] = json!({"percent": 50, "text": "nodes 12, 13"});
-        assert_eq!(state(&info).text, "x · executed · 1 done · nodes 12, 13");
+        assert_eq!(current_status(&info).text, "x · executed · 1 done · nodes 12, 13");
     }
 
     #[test]
-    fn output_is_told_once_and_as_it_comes() {
+    fn output_is_reported_once_and_incrementally() {
         let live = |bytes: u64, text: &str| {
             let live = json!({"node": 12, "output_bytes": bytes, "output": text});
             json!({"live": {"run-n12": live}})
@@ -185,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fact_in_json_does_not_control_a_terminal() {
+    fn json_update_escapes_control_characters() {
         let text = "\u{9b}31m".to_owned();
         let fact = JobUpdate { time: String::new(), kind: "output", text, tone: Tone::Plain };
         let screen = Screen { json: true, ..Screen::colourful() };
@@ -193,21 +202,22 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_new_is_told_and_in_order() {
+    fn only_new_updates_are_reported_in_order() {
         let first = json!({"stages": {"submitted": "01"}, "commands": [
             {"name": "a", "node": 11, "started": "02", "result": "open"}]});
         let second = json!({"outcome": "ok",
             "stages": {"submitted": "01", "finished": "09"}, "commands": [
             {"name": "a", "node": 11, "started": "02", "ended": "05", "result": "ok"},
             {"name": "a", "node": 12, "started": "03", "result": "open"}]});
-        assert_eq!(new_facts(&Value::Null, &first).len(), 2);
-        let texts: Vec<_> = new_facts(&first, &second).into_iter().map(|f| f.text).collect();
+        assert_eq!(new_updates(&Value::Null, &first).len(), 2);
+        let texts: Vec<_> = new_updates(&first, &second).into_iter().map(|f| f.text).collect();
         assert_eq!(texts, ["a on node 12 started", "a on node 11 ended: ok", "finished: ok"]);
-        assert!(new_facts(&second, &second).is_empty());
+        assert!(new_updates(&second, &second).is_empty());
         let at_once = json!({"outcome": "ok",
             "stages": {"submitted": "1", "scheduled": "1", "executed": "1", "finished": "1"},
             "commands": [{"name": "a", "node": 1, "started": "1", "ended": "1", "result": "ok"}]});
-        let texts: Vec<_> = new_facts(&Value::Null, &at_once).into_iter().map(|f| f.text).collect();
+        let texts: Vec<_> =
+            new_updates(&Value::Null, &at_once).into_iter().map(|f| f.text).collect();
         assert_eq!(texts[..3], ["submitted", "scheduled", "executed"]);
         assert_eq!(texts[4..], ["a on node 1 ended: ok", "finished: ok"]);
     }

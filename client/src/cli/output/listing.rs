@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use tiebeam_proto::natural;
 
 /// JSON sorts keys by their names, and people read these first.
-const FIRST: [&str; 10] =
+const LEADING: [&str; 10] =
     ["name", "device", "permit", "id", "devices", "target", "result", "runs", "from", "to"];
 /// A wider cell is read better in YAML.
 const CELL_CHARS_MAX: usize = 200;
@@ -14,7 +14,7 @@ const CELL_CHARS_MAX: usize = 200;
 /// The value of `--output`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[expect(missing_docs, reason = "a comment here would be a line in every help text")]
-pub enum Format {
+pub enum ListingFormat {
     Table,
     Yaml,
     Json,
@@ -60,7 +60,7 @@ fn csv_cell(value: &Value) -> String {
 
 impl Listing {
     /// A list, a map of maps, or a map with `rows`.
-    fn of(output: &Value) -> Option<Listing> {
+    fn from_output(output: &Value) -> Option<Listing> {
         let named = |row: &Value| if row.is_object() { row.clone() } else { json!({"name": row}) };
         let mut rest = output.as_object().cloned().unwrap_or_default();
         let rows: Vec<Value> = match rest.remove("rows").as_ref().unwrap_or(output) {
@@ -83,8 +83,9 @@ impl Listing {
         let keys =
             BTreeSet::from_iter(rows.iter().filter_map(Value::as_object).flat_map(Map::keys));
         let mut columns = Vec::from_iter(keys.into_iter().cloned());
-        columns
-            .sort_by_key(|key| FIRST.iter().position(|first| first == key).unwrap_or(FIRST.len()));
+        columns.sort_by_key(|key| {
+            LEADING.iter().position(|first| first == key).unwrap_or(LEADING.len())
+        });
         let cells =
             rows.iter().map(|row| columns.iter().map(|key| cell(&row[key])).collect()).collect();
         Some(Listing { columns, cells, rows, rest })
@@ -98,11 +99,11 @@ impl Listing {
             used.iter().map(|at| (row[*at].clone(), tone_of(&row[*at]))).collect()
         };
         let header = Vec::from_iter(used.iter().map(|at| self.columns[*at].as_str()));
-        let table = screen.rows(&header, &Vec::from_iter(self.cells.iter().map(toned)));
+        let table = screen.render_table(&header, &Vec::from_iter(self.cells.iter().map(toned)));
         let rest = self.rest.iter().filter(|(_, value)| screen.terminal && !cell(value).is_empty());
         table
             + &String::from_iter(rest.map(|(key, value)| {
-                screen.line(&format!("{key}: {}", cell(value))).into_owned() + "\n"
+                screen.safe_line(&format!("{key}: {}", cell(value))).into_owned() + "\n"
             }))
     }
 
@@ -114,7 +115,7 @@ impl Listing {
     }
 
     /// A diff, a command's output and a tree of the configuration are no lists to a reader.
-    fn reads_well(&self) -> bool {
+    fn is_tabular(&self) -> bool {
         let is_short = |cell: &String| cell.len() <= CELL_CHARS_MAX && !cell.contains('\n');
         let is_filled = |at: &usize| self.cells.iter().all(|row| !row[*at].is_empty());
         (0..self.columns.len()).filter(is_filled).count() > 1
@@ -124,20 +125,21 @@ impl Listing {
 }
 
 /// An output in this format; `None` if the output is to be shown as it is.
-pub fn render(output: &Value, format: Option<Format>, screen: &Screen) -> Option<String> {
-    let format_or_usual =
-        format.or(screen.terminal.then_some(Format::Table)).filter(|_| !screen.json)?;
-    let listing = Listing::of(output).filter(|listing| format.is_some() || listing.reads_well())?;
-    match format_or_usual {
-        Format::Yaml | Format::Json => None,
-        Format::Table => Some(listing.table(screen)),
-        Format::Csv => Some(screen.text(&listing.csv()).into_owned()),
-        Format::Name => Some(
+pub fn render(output: &Value, format: Option<ListingFormat>, screen: &Screen) -> Option<String> {
+    let effective_format =
+        format.or(screen.terminal.then_some(ListingFormat::Table)).filter(|_| !screen.json)?;
+    let listing =
+        Listing::from_output(output).filter(|listing| format.is_some() || listing.is_tabular())?;
+    match effective_format {
+        ListingFormat::Yaml | ListingFormat::Json => None,
+        ListingFormat::Table => Some(listing.table(screen)),
+        ListingFormat::Csv => Some(screen.safe_text(&listing.csv()).into_owned()),
+        ListingFormat::Name => Some(
             listing
                 .cells
                 .iter()
                 .filter_map(|row| row.first())
-                .map(|name| screen.line(name).into_owned() + "\n")
+                .map(|name| screen.safe_line(name).into_owned() + "\n")
                 .collect(),
         ),
     }
@@ -148,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_no_formula_and_a_number_stays() {
+    fn csv_escapes_formulas_but_not_numbers() {
         for (value, written) in [
             (json!("=1+2"), "'=1+2"),
             (json!(" @SUM(A1,A2)"), "\"' @SUM(A1,A2)\""),

@@ -4,7 +4,7 @@
 //! terminal that cannot move its cursor, there is none.
 
 use super::failure::Failure;
-use super::interrupt::Interrupt;
+use super::interrupt::CtrlCHandler;
 use super::job_status;
 use super::screen::Screen;
 use crate::blocking::Client;
@@ -19,7 +19,7 @@ use tiebeam_proto::ResultObject;
 /// Time between two looks at the job.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The bar's resolution.
-const PARTS: u64 = 1000;
+const STEPS: u64 = 1000;
 /// Columns of the bar itself: a fifth of the terminal, and not more than this.
 const BAR_MAX: usize = 24;
 /// Below so many columns the text needs them all, and the share is a number only.
@@ -30,7 +30,7 @@ const ELAPSED: usize = 4;
 const PERCENT: usize = 5;
 
 /// Whether a person looks on.
-pub fn wanted() -> bool {
+pub fn is_interactive() -> bool {
     let dumb = std::env::var_os("TERM").is_some_and(|text| text == "dumb");
     std::io::stderr().is_terminal() && !dumb
 }
@@ -39,11 +39,15 @@ pub fn wanted() -> bool {
 ///
 /// # Errors
 /// As the calls.
-pub fn watch(client: &Client, job: &str, interrupt: &Interrupt) -> Result<ResultObject, Error> {
-    let bar = Bar::new();
-    interrupt.has_bar(&bar.bar);
+pub fn wait_with_progress(
+    client: &Client,
+    job: &str,
+    interrupt: &CtrlCHandler,
+) -> Result<ResultObject, Error> {
+    let bar = JobProgressBar::new();
+    interrupt.set_bar(&bar.bar);
     loop {
-        bar.show(job, &client.info(job)?);
+        bar.update(job, &client.info(job)?);
         if client.wait(job, Some(POLL_INTERVAL))? {
             return client.result(job);
         }
@@ -52,33 +56,36 @@ pub fn watch(client: &Client, job: &str, interrupt: &Interrupt) -> Result<Result
 
 /// The bar itself; it goes when it is dropped.
 #[derive(Debug)]
-pub struct Bar {
+pub struct JobProgressBar {
     bar: ProgressBar,
     shown: Once,
 }
 
-impl Bar {
+impl JobProgressBar {
     /// A bar that is not there before there is something to show.
-    pub fn new() -> Bar {
+    pub fn new() -> JobProgressBar {
         let hidden = ProgressDrawTarget::hidden();
-        Bar { bar: ProgressBar::with_draw_target(Some(PARTS), hidden), shown: Once::new() }
+        JobProgressBar {
+            bar: ProgressBar::with_draw_target(Some(STEPS), hidden),
+            shown: Once::new(),
+        }
     }
 
     /// Shows what `job_info` says.
-    pub fn show(&self, job: &str, info: &Value) {
-        let state = job_status::state(info);
+    pub fn update(&self, job: &str, info: &Value) {
+        let state = job_status::current_status(info);
         // Asked each time: the window may have become another one.
-        let screen = Screen::of_stderr(false);
-        let layout = Layout::of(usize::from(screen.width), state.fraction.is_some());
+        let screen = Screen::for_stderr(false);
+        let layout = BarLayout::for_width(usize::from(screen.width), state.fraction.is_some());
         if let Ok(style) = ProgressStyle::with_template(&layout.template) {
             self.bar.set_style(style);
         }
         if let Some(fraction) = state.fraction {
             // In 0..=1 by `state`, so the product fits.
-            self.bar.set_position((fraction * PARTS as f64) as u64);
+            self.bar.set_position((fraction * STEPS as f64) as u64);
         }
         let text = format!("{job} {}", state.text);
-        self.bar.set_message(shortened(&screen.line(&text), layout.text));
+        self.bar.set_message(truncate_text(&screen.safe_line(&text), layout.text));
         self.shown.call_once(|| {
             self.bar.set_draw_target(ProgressDrawTarget::stderr());
             self.bar.enable_steady_tick(Duration::from_millis(200));
@@ -86,55 +93,58 @@ impl Bar {
     }
 
     /// Prints lines above the bar, on standard output.
-    pub fn above(&self, print: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
+    pub fn print_above(&self, print: impl FnOnce() -> Result<(), Failure>) -> Result<(), Failure> {
         self.bar.suspend(print)
     }
 }
 
-impl Drop for Bar {
+impl Drop for JobProgressBar {
     fn drop(&mut self) {
         self.bar.finish_and_clear();
     }
 }
 
-impl Default for Bar {
-    fn default() -> Bar {
-        Bar::new()
+impl Default for JobProgressBar {
+    fn default() -> JobProgressBar {
+        JobProgressBar::new()
     }
 }
 
 /// The widths of the parts of the progress line.
 #[derive(Debug, PartialEq)]
-struct Layout {
+struct BarLayout {
     template: String,
     /// Columns of the text.
     text: usize,
 }
 
-impl Layout {
-    fn of(width: usize, has_share: bool) -> Layout {
+impl BarLayout {
+    fn for_width(width: usize, has_fraction: bool) -> BarLayout {
         // The spinner and its space.
-        let room = width.saturating_sub(2 + ELAPSED);
-        if !has_share {
-            return Layout { template: "{spinner} {wide_msg} {elapsed}".to_owned(), text: room };
+        let available = width.saturating_sub(2 + ELAPSED);
+        if !has_fraction {
+            return BarLayout {
+                template: "{spinner} {wide_msg} {elapsed}".to_owned(),
+                text: available,
+            };
         }
         let bar = (width / 5).min(BAR_MAX);
         let (bar, columns) =
             if bar < BAR_MIN { (String::new(), 0) } else { (format!(" [{{bar:{bar}}}]"), bar + 3) };
-        Layout {
+        BarLayout {
             template: format!("{{spinner}} {{wide_msg}}{bar} {{percent:>3}}% {{elapsed}}"),
-            text: room.saturating_sub(PERCENT + columns),
+            text: available.saturating_sub(PERCENT + columns),
         }
     }
 }
 
 /// The text in so many columns: one that is cut says so.
-fn shortened(text: &str, columns: usize) -> String {
+fn truncate_text(text: &str, columns: usize) -> String {
     if text.chars().count() <= columns {
         return text.to_owned();
     }
-    let kept: String = text.chars().take(columns.saturating_sub(1)).collect();
-    format!("{}…", kept.trim_end())
+    let prefix: String = text.chars().take(columns.saturating_sub(1)).collect();
+    format!("{}…", prefix.trim_end())
 }
 
 #[cfg(test)]
@@ -142,17 +152,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_has_what_the_bar_leaves() {
-        assert_eq!(shortened("11.1 command_run · executed", 27), "11.1 command_run · executed");
-        assert_eq!(shortened("11.1 command_run · executed", 19), "11.1 command_run ·…");
+    fn text_fills_the_remaining_width() {
+        assert_eq!(truncate_text("11.1 command_run · executed", 27), "11.1 command_run · executed");
+        assert_eq!(truncate_text("11.1 command_run · executed", 19), "11.1 command_run ·…");
         for width in [20, 40, 80, 200] {
-            let layout = Layout::of(width, true);
+            let layout = BarLayout::for_width(width, true);
             let bar = layout.template.split("bar:").nth(1).and_then(|rest| rest.split('}').next());
             let bar = bar.map_or(0, |columns| columns.parse::<usize>().unwrap() + 3);
             assert_eq!(2 + layout.text + bar + PERCENT + ELAPSED, width, "{layout:?}");
             assert!(bar <= width / 3, "{layout:?}");
         }
-        assert_eq!(Layout::of(40, false).text, 34);
-        assert_eq!(Layout::of(3, true).text, 0);
+        assert_eq!(BarLayout::for_width(40, false).text, 34);
+        assert_eq!(BarLayout::for_width(3, true).text, 0);
     }
 }

@@ -11,7 +11,7 @@ use std::io::{BufRead, BufReader, IsTerminal, Write};
 ///
 /// # Errors
 /// There is no terminal.
-pub fn password(question: &str) -> Result<Secret, Failure> {
+pub fn read_password(question: &str) -> Result<Secret, Failure> {
     let failed = |source: std::io::Error| Failure::Terminal { what: "ask for a password", source };
     let terminal = File::options().read(true).write(true).open("/dev/tty").map_err(failed)?;
     write!(&terminal, "{question}").map_err(failed)?;

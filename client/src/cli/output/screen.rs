@@ -2,7 +2,7 @@
 //!
 //! Owns the rules that hold for every command: text of the network never controls the terminal,
 //! colours appear on a terminal only (and not with `NO_COLOR`), a table is aligned on a terminal
-//! and tab-separated in a pipe. It reads the environment in `of_stdout` and `of_stderr` only.
+//! and tab-separated in a pipe. It reads the environment in `for_stdout` and `for_stderr` only.
 
 use super::times;
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Table, presets};
@@ -42,26 +42,26 @@ pub enum Tone {
     /// Not well.
     Bad,
     /// To be looked at.
-    Doubtful,
+    Warning,
 }
 
 impl Screen {
     /// Standard output's.
-    pub fn of_stdout(json: bool) -> Screen {
-        Screen::of(std::io::stdout().is_terminal(), json)
+    pub fn for_stdout(json: bool) -> Screen {
+        Screen::detect(std::io::stdout().is_terminal(), json)
     }
 
     /// Standard error's.
-    pub fn of_stderr(json: bool) -> Screen {
-        Screen::of(std::io::stderr().is_terminal(), json)
+    pub fn for_stderr(json: bool) -> Screen {
+        Screen::detect(std::io::stderr().is_terminal(), json)
     }
 
-    fn of(terminal: bool, json: bool) -> Screen {
-        let quiet = std::env::var_os("NO_COLOR").is_some_and(|text| !text.is_empty());
+    fn detect(terminal: bool, json: bool) -> Screen {
+        let no_colour = std::env::var_os("NO_COLOR").is_some_and(|text| !text.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|text| text == "dumb");
         let size = rustix::termios::tcgetwinsize(std::io::stderr()).ok();
         let width = size.map(|size| size.ws_col).filter(|columns| *columns > 0).unwrap_or(WIDTH);
-        Screen { json, terminal, colour: terminal && !quiet && !dumb, width, local: terminal }
+        Screen { json, terminal, colour: terminal && !no_colour && !dumb, width, local: terminal }
     }
 
     /// A pipe.
@@ -75,30 +75,30 @@ impl Screen {
     }
 
     /// A pipe with `-j`.
-    pub fn in_json() -> Screen {
+    pub fn json_pipe() -> Screen {
         Screen { json: true, ..Screen::plain() }
     }
 
     /// Text from the network: as it is in a pipe, harmless on a terminal. Line ends and tabs stay.
-    pub fn text<'a>(&self, text: &'a str) -> Cow<'a, str> {
-        if self.terminal { neutral(text, true) } else { Cow::Borrowed(text) }
+    pub fn safe_text<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        if self.terminal { escape_controls(text, true) } else { Cow::Borrowed(text) }
     }
 
     /// One line of text from the network: also in a pipe without line ends, tabs, controls.
-    pub fn line<'a>(&self, text: &'a str) -> Cow<'a, str> {
-        neutral(text, false)
+    pub fn safe_line<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        escape_controls(text, false)
     }
 
     /// A value as output: JSON with `-j`; else a bare string, or YAML.
-    pub fn value(&self, value: &Value) -> String {
+    pub fn render_value(&self, value: &Value) -> String {
         let mut text = if self.json {
             let text = serde_json::to_string_pretty(value).unwrap_or_default();
             // JSON escapes only what is below 0x20; C1 and direction marks are left.
-            if self.terminal { neutral(&text, true).into_owned() } else { text }
+            if self.terminal { escape_controls(&text, true).into_owned() } else { text }
         } else {
             match value {
-                Value::String(text) => self.text(text).into_owned(),
-                other => self.text(&jobfile::yaml(other)).into_owned(),
+                Value::String(text) => self.safe_text(text).into_owned(),
+                other => self.safe_text(&jobfile::yaml(other)).into_owned(),
             }
         };
         if !text.is_empty() && !text.ends_with('\n') {
@@ -110,17 +110,17 @@ impl Screen {
     /// A value on one line, as YAML would write it within a line.
     pub fn inline(&self, value: &Value) -> String {
         match value {
-            Value::String(text) => self.line(text).into_owned(),
-            other => self.line(&other.to_string()).into_owned(),
+            Value::String(text) => self.safe_line(text).into_owned(),
+            other => self.safe_line(&other.to_string()).into_owned(),
         }
     }
 
     /// Rows under a header on a terminal; tab-separated rows without a header in a pipe.
-    pub fn rows(&self, header: &[&str], rows: &[Vec<(String, Tone)>]) -> String {
+    pub fn render_table(&self, header: &[&str], rows: &[Vec<(String, Tone)>]) -> String {
         if !self.terminal {
             let mut text = String::new();
             for row in rows {
-                let cells: Vec<_> = row.iter().map(|(cell, _)| self.line(cell)).collect();
+                let cells: Vec<_> = row.iter().map(|(cell, _)| self.safe_line(cell)).collect();
                 let _ = writeln!(text, "{}", cells.join("\t"));
             }
             return text;
@@ -134,19 +134,19 @@ impl Screen {
         table.set_header(header.iter().map(|name| Cell::new(name.to_uppercase())));
         for row in rows {
             table.add_row(row.iter().map(|(cell, tone)| {
-                let cell = Cell::new(self.line(cell));
+                let cell = Cell::new(self.safe_line(cell));
                 match tone {
                     Tone::Plain => cell,
                     Tone::Good => cell.fg(Color::Green),
                     Tone::Bad => cell.fg(Color::Red),
-                    Tone::Doubtful => cell.fg(Color::Yellow),
+                    Tone::Warning => cell.fg(Color::Yellow),
                 }
             }));
         }
-        let broken = second_text(&table.column_max_content_widths(), self.width);
+        let wrapped = column_to_wrap(&table.column_max_content_widths(), self.width);
         // The last column, which is for texts, is always broken into lines.
         let columns = table.column_iter_mut().take(header.len().saturating_sub(1)).enumerate();
-        for (_, column) in columns.filter(|(at, _)| Some(*at) != broken) {
+        for (_, column) in columns.filter(|(at, _)| Some(*at) != wrapped) {
             column.set_constraint(ColumnConstraint::ContentWidth);
         }
         let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
@@ -154,31 +154,31 @@ impl Screen {
     }
 
     /// Text in a tone. The text must be harmless already.
-    pub fn toned(&self, text: &str, tone: Tone) -> String {
+    pub fn colourize(&self, text: &str, tone: Tone) -> String {
         match tone {
             Tone::Plain => text.to_owned(),
-            Tone::Good => self.painted(text, "32"),
-            Tone::Bad => self.painted(text, "31"),
-            Tone::Doubtful => self.painted(text, "33"),
+            Tone::Good => self.ansi_style(text, "32"),
+            Tone::Bad => self.ansi_style(text, "31"),
+            Tone::Warning => self.ansi_style(text, "33"),
         }
     }
 
     /// An error's word.
-    pub fn bad(&self, text: &str) -> String {
-        self.painted(text, "1;31")
+    pub fn bold_red(&self, text: &str) -> String {
+        self.ansi_style(text, "1;31")
     }
 
     /// A label.
     pub fn dim(&self, text: &str) -> String {
-        self.painted(text, "2")
+        self.ansi_style(text, "2")
     }
 
     /// A heading.
     pub fn bold(&self, text: &str) -> String {
-        self.painted(text, "1")
+        self.ansi_style(text, "1")
     }
 
-    fn painted(&self, text: &str, code: &str) -> String {
+    fn ansi_style(&self, text: &str, code: &str) -> String {
         if self.colour && !text.is_empty() {
             format!("\u{1b}[{code}m{text}\u{1b}[0m")
         } else {
@@ -187,16 +187,16 @@ impl Screen {
     }
 
     /// The time zone of the times on a terminal, for the heading above them.
-    pub fn zone(&self) -> String {
-        if self.local { times::zone() } else { "UTC".to_owned() }
+    pub fn time_zone(&self) -> String {
+        if self.local { times::zone_name() } else { "UTC".to_owned() }
     }
 
     /// A wire time: to the second on a terminal, and as its clock has it; whole in a pipe.
-    pub fn time(&self, text: &str) -> String {
-        if let Some(local) = Some(text).filter(|_| self.local).and_then(times::local) {
+    pub fn format_time(&self, text: &str) -> String {
+        if let Some(local) = Some(text).filter(|_| self.local).and_then(times::format_local) {
             return local;
         }
-        let text = self.line(text);
+        let text = self.safe_line(text);
         match (self.terminal, text.get(..19), text.ends_with('Z')) {
             (true, Some(start), true) => start.replace('T', " "),
             _ => text.into_owned(),
@@ -209,13 +209,13 @@ pub fn tone_of(word: &str) -> Tone {
     match word.to_ascii_lowercase().as_str() {
         "ok" | "success" | "online" | "ready" => Tone::Good,
         "failed" | "declined" | "timeout" | "conflict" | "offline" => Tone::Bad,
-        "indeterminate" | "cancelled" | "suspended" | "joining" | "lagging" => Tone::Doubtful,
+        "indeterminate" | "cancelled" | "suspended" | "joining" | "lagging" => Tone::Warning,
         _ => Tone::Plain,
     }
 }
 
 /// The widest of the columns before the last one, if they leave too little for the last one.
-fn second_text(widths: &[u16], width: u16) -> Option<usize> {
+fn column_to_wrap(widths: &[u16], width: u16) -> Option<usize> {
     let (last, before) = widths.split_last()?;
     let taken: usize = before.iter().map(|width| usize::from(*width) + 2).sum();
     let widest = (0..before.len()).max_by_key(|at| before[*at]);
@@ -225,26 +225,26 @@ fn second_text(widths: &[u16], width: u16) -> Option<usize> {
 
 /// Shows every character that could control a terminal, or turn the reading direction, as its
 /// number: `\u{1b}`.
-fn neutral(text: &str, lines: bool) -> Cow<'_, str> {
-    let harmless = |c: char| (lines && matches!(c, '\n' | '\t')) || !controls(c);
+fn escape_controls(text: &str, multiline: bool) -> Cow<'_, str> {
+    let harmless = |c: char| (multiline && matches!(c, '\n' | '\t')) || !is_unsafe_char(c);
     if text.chars().all(harmless) {
         return Cow::Borrowed(text);
     }
-    let mut shown = String::with_capacity(text.len() + 16);
+    let mut escaped = String::with_capacity(text.len() + 16);
     for c in text.chars() {
         match c {
-            c if harmless(c) => shown.push(c),
-            '\n' => shown.push_str("\\n"),
-            '\t' => shown.push_str("\\t"),
+            c if harmless(c) => escaped.push(c),
+            '\n' => escaped.push_str("\\n"),
+            '\t' => escaped.push_str("\\t"),
             c => {
-                let _ = write!(shown, "\\u{{{:x}}}", u32::from(c));
+                let _ = write!(escaped, "\\u{{{:x}}}", u32::from(c));
             }
         }
     }
-    Cow::Owned(shown)
+    Cow::Owned(escaped)
 }
 
-fn controls(c: char) -> bool {
+fn is_unsafe_char(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -256,7 +256,7 @@ pub fn print_stderr(text: &str) {
 
 /// One warning, with its line end.
 pub fn warning_line(warning: &str, screen: &Screen) -> String {
-    format!("{} {}\n", screen.toned("warning:", Tone::Doubtful), screen.text(warning))
+    format!("{} {}\n", screen.colourize("warning:", Tone::Warning), screen.safe_text(warning))
 }
 
 #[cfg(test)]
@@ -267,12 +267,13 @@ mod tests {
     #[test]
     fn nothing_from_the_network_controls_a_terminal() {
         let hostile = "a\u{1b}]0;title\u{7}\u{9b}31m\u{202e}b\nc\td";
-        let shown = Screen::colourful().text(hostile);
-        assert!(!shown.chars().any(|c| controls(c) && !matches!(c, '\n' | '\t')), "{shown}");
+        let shown = Screen::colourful().safe_text(hostile);
+        assert!(!shown.chars().any(|c| is_unsafe_char(c) && !matches!(c, '\n' | '\t')), "{shown}");
         assert!(shown.contains("\\u{1b}]0;title"));
-        assert_eq!(Screen::plain().text(hostile), hostile);
-        assert!(!Screen::plain().line(hostile).contains(['\n', '\t', '\u{1b}']));
-        let json = Screen { json: true, ..Screen::colourful() }.value(&json!({"a": hostile}));
+        assert_eq!(Screen::plain().safe_text(hostile), hostile);
+        assert!(!Screen::plain().safe_line(hostile).contains(['\n', '\t', '\u{1b}']));
+        let json =
+            Screen { json: true, ..Screen::colourful() }.render_value(&json!({"a": hostile}));
         assert!(!json.contains(['\u{9b}', '\u{202e}', '\u{1b}']));
     }
 
@@ -280,7 +281,7 @@ mod tests {
     fn a_long_column_leaves_room_for_the_last_one() {
         let cell = |text: &str| (text.to_owned(), Tone::Plain);
         let row = vec![cell("4"), cell(&"a reason ".repeat(9)), cell("what was changed in it")];
-        let shown = Screen::colourful().rows(&["revision", "reason", "summary"], &[row]);
+        let shown = Screen::colourful().render_table(&["revision", "reason", "summary"], &[row]);
         assert!(shown.lines().all(|line| line.chars().count() <= usize::from(WIDTH)), "{shown}");
         assert!(shown.contains("changed"), "{shown}");
     }
@@ -288,9 +289,9 @@ mod tests {
     #[test]
     fn a_string_is_bare_and_everything_else_is_yaml() {
         let plain = Screen::plain();
-        assert_eq!(plain.value(&json!("running")), "running\n");
-        assert_eq!(plain.value(&json!(["a", "b"])), "- a\n- b\n");
-        assert_eq!(plain.value(&json!(18)), "18\n");
-        assert_eq!(Screen::in_json().value(&json!("running")), "\"running\"\n");
+        assert_eq!(plain.render_value(&json!("running")), "running\n");
+        assert_eq!(plain.render_value(&json!(["a", "b"])), "- a\n- b\n");
+        assert_eq!(plain.render_value(&json!(18)), "18\n");
+        assert_eq!(Screen::json_pipe().render_value(&json!("running")), "\"running\"\n");
     }
 }

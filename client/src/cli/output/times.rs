@@ -6,12 +6,12 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 
 /// A wire time to the second, as this machine's clock shows it.
-pub fn local(text: &str) -> Option<String> {
+pub fn format_local(text: &str) -> Option<String> {
     let time: Timestamp = text.parse().ok()?;
     Some(time.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S").to_string())
 }
 
 /// The short name of this machine's time zone now: `UTC`, `CET`.
-pub fn zone() -> String {
+pub fn zone_name() -> String {
     Zoned::now().strftime("%Z").to_string()
 }

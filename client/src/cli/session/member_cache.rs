@@ -6,7 +6,7 @@
 //! Members are verified by the same CA, wherever their address comes from. A failure to write the
 //! cache is ignored.
 
-use super::target::{Target, home};
+use super::connection_target::{Target, home};
 use crate::{StartOptions, blocking};
 use serde_json::{Value, json};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -25,7 +25,7 @@ pub struct MemberCache(PathBuf);
 
 impl MemberCache {
     /// The list for a target; none for a socket, or without a home folder.
-    pub fn of(target: &Target) -> Option<MemberCache> {
+    pub fn for_target(target: &Target) -> Option<MemberCache> {
         let (first, ca) = (target.urls.first()?, std::fs::read(target.ca.as_ref()?).ok()?);
         let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
         let cache =
@@ -47,14 +47,14 @@ impl MemberCache {
     }
 
     /// Asks the cluster for its members and keeps them, unless it was asked just before.
-    pub fn renew(&self, client: &blocking::Client) {
+    pub fn refresh(&self, client: &blocking::Client) {
         // Asked for nothing, a call is one too many in each run.
         if self.is_fresh() || !self.is_writable() {
             return;
         }
         let listed = client.run("node_list", json!({}), &StartOptions::volatile());
         let addresses =
-            addresses(&listed.ok().and_then(|one| one.result_output).unwrap_or_default());
+            node_addresses(&listed.ok().and_then(|one| one.result_output).unwrap_or_default());
         if !addresses.is_empty() {
             let _ = self.write(&addresses.join("\n"));
         }
@@ -67,16 +67,17 @@ impl MemberCache {
     }
 
     fn write(&self, text: &str) -> std::io::Result<()> {
-        let next = self.0.with_extension(std::process::id().to_string());
+        let temp_path = self.0.with_extension(std::process::id().to_string());
         let mut options = std::fs::File::options();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        let mut file =
+            options.write(true).create(true).truncate(true).mode(0o600).open(&temp_path)?;
         std::io::Write::write_all(&mut file, text.as_bytes())?;
-        std::fs::rename(&next, &self.0)
+        std::fs::rename(&temp_path, &self.0)
     }
 }
 
 /// The addresses in the output of `node_list`.
-pub fn addresses(nodes: &Value) -> Vec<String> {
+pub fn node_addresses(nodes: &Value) -> Vec<String> {
     let addresses = nodes.as_object().into_iter().flatten().map(|(_, node)| &node["address"]);
     addresses.filter_map(|address| address.as_str().map(str::to_owned)).collect()
 }

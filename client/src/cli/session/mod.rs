@@ -1,7 +1,7 @@
 //! The context of a running command: options, screen, and a client that connects on first use.
 
+pub mod connection_target;
 pub mod member_cache;
-pub mod target;
 
 use super::args::options::Options;
 use super::output::failure::Failure;
@@ -21,14 +21,14 @@ pub struct Session {
     /// Standard output.
     pub screen: Screen,
     client: Option<blocking::Client>,
-    cache_key: Option<String>,
+    login_cluster: Option<String>,
     members: Option<MemberCache>,
 }
 
 impl Session {
     /// A session without a connection.
     pub fn new(options: Options, screen: Screen) -> Session {
-        Session { options, screen, client: None, cache_key: None, members: None }
+        Session { options, screen, client: None, login_cluster: None, members: None }
     }
 
     /// The client, made at first use from flags, environment and client file.
@@ -37,11 +37,11 @@ impl Session {
     /// No target, or one that cannot be used.
     pub fn client(&mut self) -> Result<blocking::Client, Failure> {
         if self.client.is_none() {
-            let around = target::Environment::real(&self.options)?;
-            let mut target = target::resolve(&self.options, &around)?;
+            let environment = connection_target::Environment::from_process(&self.options)?;
+            let mut target = connection_target::resolve_target(&self.options, &environment)?;
             // At a socket nobody can log in.
-            self.cache_key = target.cache_key.clone().filter(|_| target.socket.is_none());
-            self.members = MemberCache::of(&target);
+            self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
+            self.members = MemberCache::for_target(&target);
             target.urls.extend(self.members.iter().flat_map(MemberCache::addresses));
             self.client = Some(target.client(&self.options)?);
         }
@@ -49,18 +49,18 @@ impl Session {
     }
 
     /// Keeps the addresses of the members for the next run, in which this one may be down.
-    pub fn remember_members(&self) {
+    pub fn refresh_member_cache(&self) {
         if let (Some(members), Some(client)) = (&self.members, &self.client) {
-            members.renew(client);
+            members.refresh(client);
         }
     }
 
     /// A command's failure; one for the lack of a login says where the login is that is kept.
-    pub fn explained(&self, failure: Failure) -> Failure {
-        let Some(cache_key) = &self.cache_key else { return failure };
+    pub fn add_login_hint(&self, failure: Failure) -> Failure {
+        let Some(login_cluster) = &self.login_cluster else { return failure };
         match failure {
             Failure::Call(Error::Login { address }) => {
-                target::logged_in_elsewhere(&address, cache_key)
+                connection_target::wrong_cluster_error(&address, login_cluster)
             }
             failure => failure,
         }
@@ -89,7 +89,7 @@ impl Session {
     ///
     /// # Errors
     /// Standard output cannot be written.
-    pub fn print_end(&self, text: &str) -> Result<(), Failure> {
+    pub fn print_result(&self, text: &str) -> Result<(), Failure> {
         match self.print(text) {
             Err(failure) if failure.is_broken_pipe() => Ok(()),
             printed => printed,
@@ -101,18 +101,18 @@ impl Session {
     /// # Errors
     /// As [`print`](Self::print).
     pub fn print_value(&self, value: &Value) -> Result<(), Failure> {
-        self.print(&self.screen.value(value))
+        self.print(&self.screen.render_value(value))
     }
 
     /// Prints a line on standard error.
     pub fn note(&self, text: &str) {
-        let screen = Screen::of_stderr(false);
-        print_stderr(&format!("{}\n", screen.text(text)));
+        let screen = Screen::for_stderr(false);
+        print_stderr(&format!("{}\n", screen.safe_text(text)));
     }
 
     /// Prints warnings on standard error.
     pub fn warn(&self, warnings: Vec<String>) {
-        let screen = Screen::of_stderr(false);
+        let screen = Screen::for_stderr(false);
         for warning in warnings {
             print_stderr(&crate::cli::output::screen::warning_line(&warning, &screen));
         }

@@ -2,11 +2,11 @@
 //! device's last actions.
 
 use super::ApplyContext;
-use crate::act::{ADVICE_KEY, EXPIRED, KEPT_MAX, PastAct};
+use crate::act::{ADVICE_KEY, EXPIRED, PAST_ACTS_MAX, PastAct};
 use crate::effect::ApplyResult;
 use crate::job::Job;
-use crate::proposal::{Acquire, Expire};
-use crate::state::{AccessRule, Denied, State};
+use crate::proposal::{AcquireLock, ExpireRequest};
+use crate::state::{AccessDenied, AccessRule, State};
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
@@ -14,9 +14,9 @@ use tiebeam_proto::time::Time;
 impl State {
     /// Checks the rights once more before a job's first request, because a drain may have taken
     /// days, and counts the use of a permit.
-    pub(super) fn begin_act(&mut self, sequence: u64) -> Result<(), Denied> {
+    pub(super) fn begin_act(&mut self, sequence: u64) -> Result<(), AccessDenied> {
         let job = self.jobs[&sequence].clone();
-        let rule = self.may_go_on(&job)?;
+        let rule = self.reauthorize(&job)?;
         if let AccessRule::Permit(id) = rule
             && job.needs.scope.as_ref().is_none_or(|scope| scope.paid.is_none())
         {
@@ -30,12 +30,12 @@ impl State {
     pub(super) fn apply_expire(
         &mut self,
         entry: &mut ApplyContext,
-        expire: &Expire,
+        expire: &ExpireRequest,
     ) -> ApplyResult {
         let clock_us = self.clock_us;
         let Some(job) = self.running_job(expire.job) else { return ApplyResult::Done };
         let due = job
-            .unsettled_requests()
+            .unresolved_requests()
             .find(|(_, command)| command.key == expire.key && command.expiry_us() <= clock_us);
         let Some((at, node)) = due.map(|(at, command)| (at, command.node)) else {
             return ApplyResult::Done;
@@ -44,32 +44,33 @@ impl State {
         let record = Arc::make_mut(&mut job.record_mut().commands[at]);
         record.result = EXPIRED.to_owned();
         record.evidence.get_or_insert_with(|| "its node did not say in time how it ended".into());
-        record.log = entry.with_this_index(&record.log);
+        record.log = entry.log_with_index(&record.log);
         entry.emit_command(job, &expire.key, node, EXPIRED);
-        entry.due();
+        entry.wake_loops();
         ApplyResult::Done
     }
 
-    pub(super) fn apply_acquire(&mut self, Acquire { job, lock }: &Acquire) -> ApplyResult {
+    pub(super) fn apply_acquire(&mut self, AcquireLock { job, lock }: &AcquireLock) -> ApplyResult {
         let wanted = std::slice::from_ref(lock);
         if !self.locks_held.conflicts(wanted)
             && let Some(job) = self.running_job(*job)
         {
             job.locks = job.locks.iter().chain(wanted).cloned().collect();
             job.record_mut().scheduling.locks = job.locks.iter().map(ToString::to_string).collect();
-            self.locks_held.take(wanted);
+            self.locks_held.acquire(wanted);
         }
         ApplyResult::Done
     }
 
     /// Notes a job that has sent something among the last acts of its device.
-    pub(super) fn note_act(&mut self, job: &Job, outcome: Outcome, time: Time) {
-        let Some(aim) = job.aim().filter(|_| job.has_acted()) else { return };
+    pub(super) fn record_past_act(&mut self, job: &Job, outcome: Outcome, time: Time) {
+        let Some(aim) = job.act_target().filter(|_| job.has_acted()) else { return };
         let mut acts = self.acts_on(&aim.device).to_vec();
-        if acts.len() >= KEPT_MAX {
+        if acts.len() >= PAST_ACTS_MAX {
             // Other acts must not push out those that a rule still counts.
-            let weight =
-                |act: &PastAct| (act.endangers(self.clock_us), act.counts_today(self.clock_us));
+            let weight = |act: &PastAct| {
+                (act.member_at_risk(self.clock_us), act.is_recent_restart(self.clock_us))
+            };
             acts.remove((0..acts.len()).min_by_key(|at| weight(&acts[*at])).unwrap_or(0));
         }
         acts.push(PastAct {
@@ -85,7 +86,7 @@ impl State {
     }
 
     /// Drops the acts of devices that are not registered any more.
-    pub(super) fn forget_acts(&mut self) {
+    pub(super) fn prune_past_acts(&mut self) {
         let gone = self.acts.keys().filter(|name| self.config.at(&["devices", name]).is_none());
         for name in gone.cloned().collect::<Vec<_>>() {
             self.acts.remove(&name);
@@ -97,12 +98,12 @@ impl State {
 mod tests {
     use super::*;
     use crate::act::{self, ActTarget, DeviceScope, RequestPolicy};
-    use crate::fixture::{self, apply, archived, command_ended};
+    use crate::fixture::{self, apply, archived_records, command_ended};
     use crate::permit::Permit;
     use crate::proposal::{Body, Finish, Intent, Plan, RequiredRights, Schedule, Submission};
 
     /// A State in which only a permit with so many uses allows acts.
-    fn permitted(uses: u64) -> State {
+    fn state_with_permit(uses: u64) -> State {
         let mut state = fixture::state();
         let to = fixture::submission(&state).user.to_string();
         let permit = Permit { to, by: "root".into(), uses: Some(uses), ..Permit::default() };
@@ -110,7 +111,7 @@ mod tests {
         state
     }
 
-    fn begin(state: &mut State, device: &str, restarts: bool) -> u64 {
+    fn start_act(state: &mut State, device: &str, restarts: bool) -> u64 {
         let aim = Some(ActTarget { device: device.into(), restarts, ..ActTarget::default() });
         let scope = Some(Box::new(DeviceScope { permits: vec![1], aim, paid: None }));
         let needs = Arc::new(RequiredRights { scope, ..RequiredRights::default() });
@@ -122,14 +123,14 @@ mod tests {
         job
     }
 
-    fn is_sent(state: &mut State, job: u64, node: u32) -> bool {
+    fn try_send_intent(state: &mut State, job: u64, node: u32) -> bool {
         let Body::Intent(usual) = fixture::intent(node) else { unreachable!() };
         let terms = RequestPolicy { expires: true, counts: true, restores: false };
         matches!(apply(state, Body::Intent(Intent { job, terms, ..usual })).0, ApplyResult::Done)
     }
 
     fn fail(state: &mut State, job: u64) {
-        let plan = Plan::ended(state.revision, Outcome::Failed, "no rung worked");
+        let plan = Plan::unsuccessful(state.revision, Outcome::Failed, "no rung worked");
         apply(
             state,
             Body::Finish(Box::new(Finish { job, plan, executed: None, finished: Time(0) })),
@@ -137,40 +138,43 @@ mod tests {
     }
 
     #[test]
-    fn of_two_admitted_jobs_one_gets_the_last_use_and_keeps_it() {
-        let state = &mut permitted(1);
-        let (first, second) = (begin(state, "n1", true), begin(state, "n2", true));
-        assert!(is_sent(state, second, 11));
-        assert!(!is_sent(state, first, 11));
-        assert!(is_sent(state, second, 12), "its next rung");
+    fn last_permit_use_goes_to_one_job_only() {
+        let state = &mut state_with_permit(1);
+        let (first, second) = (start_act(state, "n1", true), start_act(state, "n2", true));
+        assert!(try_send_intent(state, second, 11));
+        assert!(!try_send_intent(state, first, 11));
+        assert!(try_send_intent(state, second, 12), "its next rung");
     }
 
     #[test]
-    fn a_request_expires_only_after_its_time_and_late_news_is_an_addendum() {
-        let state = &mut permitted(1);
-        let job = begin(state, "n1", true);
-        is_sent(state, job, 11);
+    fn request_expires_on_time_and_late_result_is_an_addendum() {
+        let state = &mut state_with_permit(1);
+        let job = start_act(state, "n1", true);
+        try_send_intent(state, job, 11);
         for (waited_us, result) in [(crate::act::EXPIRY_MARGIN_US - 9, "open"), (9, EXPIRED)] {
             state.clock_us += waited_us;
-            apply(state, Body::Expire(Expire { job, key: "run-n11".into() }));
+            apply(state, Body::Expire(ExpireRequest { job, key: "run-n11".into() }));
             assert_eq!(state.jobs[&job].record.commands[0].result, result);
         }
         fail(state, job);
-        assert_eq!((state.taken("n1"), state.acts_on("n1")[0].outcome), (None, Outcome::Failed));
-        assert_eq!(archived(apply(state, command_ended("ok")).1).len(), 1);
+        assert_eq!(
+            (state.busy_reason("n1"), state.acts_on("n1")[0].outcome),
+            (None, Outcome::Failed)
+        );
+        assert_eq!(archived_records(apply(state, command_ended("ok")).1).len(), 1);
         assert!(state.doubts.is_empty());
     }
 
     #[test]
-    fn other_acts_do_not_make_a_restart_forgotten() {
-        let state = &mut permitted(99);
-        for nth in 0..2 * KEPT_MAX {
-            let job = begin(state, "n1", nth == 0);
+    fn other_acts_do_not_evict_a_restart() {
+        let state = &mut state_with_permit(99);
+        for nth in 0..2 * PAST_ACTS_MAX {
+            let job = start_act(state, "n1", nth == 0);
             // Node 12 is no member, so the request has ended at once.
-            is_sent(state, job, 12);
+            try_send_intent(state, job, 12);
             fail(state, job);
         }
-        assert_eq!(state.acts_on("n1").len(), KEPT_MAX);
-        assert!(state.acts_on("n1")[0].counts_today(state.clock_us));
+        assert_eq!(state.acts_on("n1").len(), PAST_ACTS_MAX);
+        assert!(state.acts_on("n1")[0].is_recent_restart(state.clock_us));
     }
 }

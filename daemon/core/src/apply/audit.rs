@@ -2,7 +2,7 @@
 
 use super::ApplyContext;
 use crate::effect::ApplyResult;
-use crate::proposal::{REVOKED_MAX, Rehash, Revoke};
+use crate::proposal::{REVOKED_MAX, Rehash, RevokeToken};
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::record::AuditRecord;
@@ -22,10 +22,10 @@ impl State {
     pub(super) fn apply_revoke(
         &mut self,
         entry: &mut ApplyContext,
-        revoke: &Revoke,
+        revoke: &RevokeToken,
     ) -> ApplyResult {
         // Sockets that were opened with the token end now, not with the next change.
-        entry.due();
+        entry.wake_loops();
         if self.revoked.len() < REVOKED_MAX {
             self.revoked.insert(Arc::from(revoke.token.as_str()), revoke.expires_us);
         }

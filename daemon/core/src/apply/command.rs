@@ -2,7 +2,7 @@
 //! values.
 
 use super::ApplyContext;
-use super::finish::nodes_of;
+use super::finish::command_nodes;
 use crate::effect::ApplyResult;
 use crate::job::{Command, Job};
 use crate::proposal::{CommandEnded, Intent, RecordedValue};
@@ -13,7 +13,7 @@ use tiebeam_proto::record::{AddendumRecord, CommandRecord, FORMAT};
 use tiebeam_proto::{ErrorCode, RpcError, Stage};
 
 /// Bytes of output that all commands of a job may keep in its record.
-const OUTPUT_BYTES_OF_JOB: usize = 1 << 20;
+const JOB_OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 impl State {
     pub(super) fn running_job(&mut self, sequence: u64) -> Option<&mut Job> {
@@ -49,15 +49,15 @@ impl State {
         entry: &mut ApplyContext,
         intent: &Intent,
     ) -> ApplyResult {
-        if let Some(answer) = self.admit_intent(intent) {
-            return answer;
+        if let Some(result) = self.admit_intent(intent) {
+            return result;
         }
         let (clock, epoch) = (self.clock_us, entry.term);
         let is_member = self.members.contains_key(&intent.node);
         let job = self.running_job(intent.job).expect("the intent was admitted");
         if job.stage == Stage::Scheduled {
             job.advance(Move::Begin, intent.time).expect("a scheduled job begins");
-            entry.stage(&job.record, Stage::Executed, intent.time);
+            entry.emit_stage(&job.record, Stage::Executed, intent.time);
         }
         job.commands.push(Command {
             key: intent.key.clone(),
@@ -78,11 +78,11 @@ impl State {
             node: intent.node,
             result: result.to_owned(),
             evidence: (!is_member).then_some(evidence),
-            log: entry.with_this_index(&[]),
+            log: entry.log_with_index(&[]),
             ..CommandRecord::default()
         }));
         entry.emit_command(job, &intent.key, intent.node, result);
-        entry.due();
+        entry.wake_loops();
         ApplyResult::Done
     }
 
@@ -92,41 +92,42 @@ impl State {
         ended: &CommandEnded,
     ) -> ApplyResult {
         if self.doubts.contains_key(&ended.job) {
-            return self.late_evidence(entry, ended);
+            return self.apply_late_result(entry, ended);
         }
         let Some(job) = self.running_job(ended.job) else { return ApplyResult::Done };
         let Some(at) = job.commands.iter().position(|c| c.key == ended.key && !c.ended) else {
             return ApplyResult::Done;
         };
         job.commands[at].ended = true;
-        let kept: usize = job.record.commands.iter().map(|c| c.output.len()).sum();
-        let log = entry.with_this_index(&job.record.commands[at].log);
+        let stored_bytes: usize = job.record.commands.iter().map(|c| c.output.len()).sum();
+        let log = entry.log_with_index(&job.record.commands[at].log);
         let mut record = CommandRecord { log, ..ended.record.clone() };
-        if kept + record.output.len() > OUTPUT_BYTES_OF_JOB {
+        if stored_bytes + record.output.len() > JOB_OUTPUT_BYTES_MAX {
             record.output = "… (the job's room for output is used up)".to_owned();
             record.truncated = true;
         }
         entry.emit_command(job, &ended.key, record.node, &record.result);
         job.record_mut().commands[at] = Arc::new(record);
-        entry.due();
+        entry.wake_loops();
         ApplyResult::Done
     }
 
     /// A command of a job in doubt ended after all: an addendum, and its locks go with the last.
     /// A report that it is still not known how the command ended says nothing new, so it leaves
     /// the doubt as it is and no record.
-    fn late_evidence(&mut self, entry: &mut ApplyContext, ended: &CommandEnded) -> ApplyResult {
+    fn apply_late_result(&mut self, entry: &mut ApplyContext, ended: &CommandEnded) -> ApplyResult {
         if !ended.record.is_definite() {
             return ApplyResult::Done;
         }
         let mut doubt = self.doubts.get(&ended.job).cloned().expect("the caller looked");
-        let known = |(key, node): &(String, u32)| *key == ended.key && *node == ended.record.node;
+        let is_reported =
+            |(key, node): &(String, u32)| *key == ended.key && *node == ended.record.node;
         // A node of the same id that joined since has no journal of it.
         let lost = doubt.gone.contains(&ended.record.node);
-        if lost || !doubt.commands.iter().any(known) {
+        if lost || !doubt.commands.iter().any(is_reported) {
             return ApplyResult::Done;
         }
-        doubt.commands.retain(|command| !known(command));
+        doubt.commands.retain(|command| !is_reported(command));
         let addendum = AddendumRecord {
             format: FORMAT,
             addendum: doubt.job.clone(),
@@ -139,11 +140,11 @@ impl State {
         if doubt.commands.is_empty() {
             self.doubts.remove(&ended.job);
         } else {
-            doubt.locks = self.locks_of_doubt(&doubt.locks, &nodes_of(&doubt.commands));
-            self.locks_held.take(&doubt.locks);
+            doubt.locks = self.locks_kept_in_doubt(&doubt.locks, &command_nodes(&doubt.commands));
+            self.locks_held.acquire(&doubt.locks);
             self.doubts.insert(ended.job, doubt);
         }
-        entry.due();
+        entry.wake_loops();
         ApplyResult::Done
     }
 
@@ -163,19 +164,19 @@ fn refused(code: ErrorCode, text: &str) -> ApplyResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{apply, archived, command_ended, intent, state, submission};
+    use crate::fixture::{apply, archived_records, command_ended, intent, state, submission};
     use crate::lock::Lock;
     use crate::proposal::{Body, Cancel, Finish, Plan, Schedule};
     use tiebeam_proto::Outcome;
     use tiebeam_proto::record::Archived;
     use tiebeam_proto::time::Time;
 
-    fn ended(state: &mut State, result: &str) -> Vec<Archived> {
-        archived(apply(state, command_ended(result)).1)
+    fn end_command(state: &mut State, result: &str) -> Vec<Archived> {
+        archived_records(apply(state, command_ended(result)).1)
     }
 
     /// A job that holds `locks` and runs a command on `node`.
-    fn runs_on(node: u32, locks: Vec<Lock>) -> State {
+    fn state_with_command(node: u32, locks: Vec<Lock>) -> State {
         let mut state = state();
         let mut call = submission(&state);
         (call.locks, call.inputs) = (locks.into(), Some("sealed".into()));
@@ -186,9 +187,9 @@ mod tests {
     }
 
     /// A job that holds `locks` and ended without knowing of its command.
-    fn in_doubt(locks: Vec<Lock>) -> State {
-        let mut state = runs_on(11, locks);
-        let plan = Plan::ended(state.revision, Outcome::Indeterminate, "nobody knows");
+    fn state_in_doubt(locks: Vec<Lock>) -> State {
+        let mut state = state_with_command(11, locks);
+        let plan = Plan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
         let plan = Plan { open: vec!["run-n11".into()], ..plan };
         let finish = Finish { job: 1, plan, executed: None, finished: Time(3) };
         apply(&mut state, Body::Finish(Box::new(finish)));
@@ -197,15 +198,15 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_nobody_cancelled_is_not_said_to_be() {
+    fn outcome_is_cancelled_only_after_a_cancel() {
         let ends_as = |cancels: bool| {
-            let mut state = runs_on(11, Vec::new());
+            let mut state = state_with_command(11, Vec::new());
             if cancels {
                 let cancel = Cancel { job: 1, user: "admin".into(), time: Time(3), late: false };
                 apply(&mut state, Body::Cancel(cancel));
             }
-            ended(&mut state, "cancelled");
-            let plan = Plan::ended(state.revision, Outcome::Cancelled, "run-n11: cancelled");
+            end_command(&mut state, "cancelled");
+            let plan = Plan::unsuccessful(state.revision, Outcome::Cancelled, "run-n11: cancelled");
             let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
             let (answer, _) = apply(&mut state, Body::Finish(Box::new(finish)));
             let ApplyResult::Job { record: Some(record), .. } = answer else { panic!("it ended") };
@@ -216,8 +217,8 @@ mod tests {
     }
 
     /// How a job without a cancel, whose only command ended well, ends if its plan says `outcome`.
-    fn finished(state: &mut State, outcome: Outcome) -> (Option<Outcome>, String) {
-        let plan = Plan::ended(state.revision, outcome, "node 13: its job was cancelled");
+    fn finish_as(state: &mut State, outcome: Outcome) -> (Option<Outcome>, String) {
+        let plan = Plan::unsuccessful(state.revision, outcome, "node 13: its job was cancelled");
         let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
         let (answer, _) = apply(state, Body::Finish(Box::new(finish)));
         let ApplyResult::Job { record: Some(record), .. } = answer else { panic!("it ended") };
@@ -225,32 +226,32 @@ mod tests {
     }
 
     #[test]
-    fn only_the_clock_says_that_a_job_is_late() {
-        let mut early = runs_on(11, Vec::new());
-        ended(&mut early, "ok");
+    fn timeout_requires_a_passed_deadline() {
+        let mut early = state_with_command(11, Vec::new());
+        end_command(&mut early, "ok");
         let mut late = early.clone();
         late.clock_us = late.jobs[&1].deadline_us;
-        let (outcome, why) = finished(&mut early, Outcome::Cancelled);
+        let (outcome, why) = finish_as(&mut early, Outcome::Cancelled);
         assert_eq!(outcome, Some(Outcome::Failed), "nobody cancelled it, and it has time left");
         assert!(why.ends_with("node 13: its job was cancelled"), "{why}");
-        assert_eq!(finished(&mut late, Outcome::Cancelled).0, Some(Outcome::Timeout));
+        assert_eq!(finish_as(&mut late, Outcome::Cancelled).0, Some(Outcome::Timeout));
     }
 
     #[test]
-    fn no_outcome_but_ok_hides_a_command_of_which_the_end_is_not_known() {
+    fn unknown_command_result_makes_failure_indeterminate() {
         use Outcome::{Cancelled, Conflict, Declined, Failed, Timeout};
         for outcome in [Timeout, Failed, Cancelled, Conflict, Declined] {
             for unknown in ["open", "indeterminate"] {
-                let mut state = runs_on(11, vec![Lock::write("services/web")]);
+                let mut state = state_with_command(11, vec![Lock::write("services/web")]);
                 if unknown == "indeterminate" {
-                    ended(&mut state, unknown);
+                    end_command(&mut state, unknown);
                 }
-                let (ends, why) = finished(&mut state, outcome);
+                let (ends, why) = finish_as(&mut state, outcome);
                 assert_eq!(ends, Some(Outcome::Indeterminate), "{outcome:?} with one {unknown}");
                 assert!(why.ends_with("a command's end is not known"), "{why}");
                 assert!(state.locks_held.conflicts(&[Lock::read("services/web")]));
                 assert_eq!(state.locks_in_doubt().count(), 1, "{outcome:?} with one {unknown}");
-                assert_eq!(ended(&mut state, "ok").len(), 1, "late evidence");
+                assert_eq!(end_command(&mut state, "ok").len(), 1, "late evidence");
                 assert!(state.locks_held.is_empty() && state.doubts.is_empty());
             }
         }
@@ -258,7 +259,7 @@ mod tests {
 
     #[test]
     fn no_command_begins_after_its_job_s_deadline_or_end() {
-        let mut state = runs_on(11, Vec::new());
+        let mut state = state_with_command(11, Vec::new());
         state.clock_us = state.jobs[&1].deadline_us;
         assert_eq!(apply(&mut state, intent(11)).0, ApplyResult::Done, "it has its intent already");
         let other = |state: &mut State| match intent(12) {
@@ -268,20 +269,21 @@ mod tests {
         let ApplyResult::Refused(why) = other(&mut state) else { panic!("the deadline passed") };
         assert!(why.message.contains("deadline"), "{why:?}");
         assert_eq!(state.jobs[&1].commands.len(), 1);
-        ended(&mut state, "ok");
-        finished(&mut state, Outcome::Failed);
+        end_command(&mut state, "ok");
+        finish_as(&mut state, Outcome::Failed);
         assert!(matches!(other(&mut state), ApplyResult::Refused(_)), "the job has ended");
     }
 
     #[test]
-    fn a_stale_job_is_planned_again_on_a_base_that_every_master_knows() {
-        let mut state = runs_on(11, Vec::new());
-        ended(&mut state, "ok");
+    fn stale_job_moves_to_the_newest_base() {
+        let mut state = state_with_command(11, Vec::new());
+        end_command(&mut state, "ok");
         let set = crate::proposal::Write::Set { path: "app/a".into(), value: 1.into() };
         let tried = state.try_writes(&[set]).expect("it may be set");
         state.commit_writes(&tried);
-        let read = crate::proposal::Read { path: "app/a".into(), seen: None };
-        let plan = Plan { reads: vec![read], error: None, ..Plan::ended(1, Outcome::Ok, "") };
+        let read = crate::proposal::PlanRead { path: "app/a".into(), seen: None };
+        let plan =
+            Plan { reads: vec![read], error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
         let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };
         assert_eq!(state.jobs[&1].record.scheduling.base_revision, 1);
         let stale = apply(&mut state, Body::Finish(Box::new(finish.clone()))).0;
@@ -296,64 +298,69 @@ mod tests {
 
     #[test]
     fn a_command_on_a_node_that_is_no_member_never_begins() {
-        let state = runs_on(12, Vec::new());
+        let state = state_with_command(12, Vec::new());
         let job = &state.jobs[&1];
         assert_eq!(job.open_commands().count(), 0, "nobody would end it");
-        let told = &job.record.commands[0];
-        assert_eq!((told.result.as_str(), told.is_definite()), ("refused", true));
-        assert!(told.evidence.is_some());
-        assert_eq!(runs_on(11, Vec::new()).jobs[&1].open_commands().count(), 1);
+        let record = &job.record.commands[0];
+        assert_eq!((record.result.as_str(), record.is_definite()), ("refused", true));
+        assert!(record.evidence.is_some());
+        assert_eq!(state_with_command(11, Vec::new()).jobs[&1].open_commands().count(), 1);
     }
 
     #[test]
     fn a_doubt_ends_with_a_definite_report_only() {
-        let mut state = in_doubt(vec![Lock::write("services/web")]);
+        let mut state = state_in_doubt(vec![Lock::write("services/web")]);
         let before = state.clone();
         for nothing_new in ["indeterminate", "open"] {
-            assert_eq!(ended(&mut state, nothing_new), [], "{nothing_new}");
+            assert_eq!(end_command(&mut state, nothing_new), [], "{nothing_new}");
             assert_eq!(state.doubts, before.doubts, "{nothing_new}");
             assert_eq!((&state.locks_held, state.chain), (&before.locks_held, before.chain));
         }
-        let records = ended(&mut state, "failed");
+        let records = end_command(&mut state, "failed");
         let addendum: AddendumRecord = serde_json::from_slice(&records[0].canonical).unwrap();
         assert_eq!((addendum.addendum.as_str(), records.len()), ("11.1", 1));
         assert!(state.doubts.is_empty() && state.locks_held.is_empty());
-        assert_eq!(ended(&mut state, "failed"), [], "once");
+        assert_eq!(end_command(&mut state, "failed"), [], "once");
     }
 
     #[test]
     fn a_doubt_without_locks_holds_none() {
-        let mut state = in_doubt(Vec::new());
+        let mut state = state_in_doubt(Vec::new());
         assert_eq!((state.doubts.len(), state.locks_in_doubt().count()), (1, 0));
-        assert_eq!(ended(&mut state, "ok").len(), 1, "its late evidence is kept all the same");
-        let held = in_doubt(vec![Lock::write("a")]);
+        assert_eq!(
+            end_command(&mut state, "ok").len(),
+            1,
+            "its late evidence is kept all the same"
+        );
+        let held = state_in_doubt(vec![Lock::write("a")]);
         assert_eq!(held.locks_in_doubt().count(), 1);
     }
 
     #[test]
-    fn an_end_in_doubt_that_meets_the_last_commands_end_is_decided_again() {
+    fn indeterminate_finish_is_stale_after_last_result() {
         let finish = |open: &[&str]| {
-            let plan = Plan::ended(1, Outcome::Indeterminate, "a command's end is not known");
+            let plan =
+                Plan::unsuccessful(1, Outcome::Indeterminate, "a command's end is not known");
             let open = open.iter().map(|key| (*key).to_owned()).collect();
             let plan = Plan { open, ..plan };
             Body::Finish(Box::new(Finish { job: 1, plan, executed: None, finished: Time(9) }))
         };
-        let mut state = runs_on(11, vec![Lock::write("services/web")]);
-        ended(&mut state, "ok");
+        let mut state = state_with_command(11, vec![Lock::write("services/web")]);
+        end_command(&mut state, "ok");
         let answer = apply(&mut state.clone(), finish(&["run-n11"])).0;
         assert_eq!(answer, ApplyResult::Stale, "the master did not know of the end");
         let mut other = state.clone();
         apply(&mut other, finish(&[]));
         assert!(other.jobs.is_empty() && other.doubts.is_empty(), "it rests on something else");
-        let mut unknown = runs_on(11, vec![Lock::write("services/web")]);
-        ended(&mut unknown, "indeterminate");
+        let mut unknown = state_with_command(11, vec![Lock::write("services/web")]);
+        end_command(&mut unknown, "indeterminate");
         apply(&mut unknown, finish(&["run-n11"]));
         assert_eq!(unknown.doubts.len(), 1, "that end says nothing");
     }
 
     #[test]
-    fn doubts_without_locks_go_with_their_records_or_when_there_are_too_many() {
-        let mut state = in_doubt(Vec::new());
+    fn lockless_doubts_are_pruned_by_floor_and_count() {
+        let mut state = state_in_doubt(Vec::new());
         let without = state.doubts[&1].clone();
         let from = without.record_from;
         assert!(from > 0, "its place in the history is known");
@@ -376,7 +383,7 @@ mod tests {
             state.doubts.insert(sequence, without.clone());
         }
         state.chain.floor_index = 0;
-        state.forget_doubts();
+        state.prune_doubts();
         assert_eq!((state.doubts.len(), state.doubts.keys().nth(1)), (1_001, Some(&20)));
     }
 }

@@ -15,7 +15,7 @@ use tiebeam_proto::{Outcome, Stage};
 const UNLOCKED_DOUBTS_MAX: usize = 1_000;
 
 /// The nodes of commands, each once.
-pub(super) fn nodes_of(commands: &[(String, u32)]) -> Vec<u32> {
+pub(super) fn command_nodes(commands: &[(String, u32)]) -> Vec<u32> {
     let nodes: BTreeSet<u32> = commands.iter().map(|(_, node)| *node).collect();
     nodes.into_iter().collect()
 }
@@ -29,31 +29,31 @@ impl State {
         if !self.running.contains(&finish.job) {
             return ApplyResult::Done;
         }
-        if finish.plan.outcome == Outcome::Ok && !self.reads_hold(&finish.plan.reads) {
-            self.move_base(finish.job);
+        if finish.plan.outcome == Outcome::Ok && !self.reads_are_current(&finish.plan.reads) {
+            self.rebase_job(finish.job);
             return ApplyResult::Stale;
         }
-        if self.doubt_is_settled(finish) {
+        if self.is_doubt_outdated(finish) {
             return ApplyResult::Stale;
         }
-        let (mut plan, tried) = match self.try_plan(&finish.plan) {
-            Ok(tried) => (finish.plan.clone(), tried),
+        let (mut plan, pending) = match self.try_plan(&finish.plan) {
+            Ok(pending) => (finish.plan.clone(), pending),
             Err(why) => {
                 let base = finish.plan.base_revision;
-                (Plan::ended(base, Outcome::Declined, why), None)
+                (Plan::unsuccessful(base, Outcome::Declined, why), None)
             }
         };
         let mut job = self.take_running(finish.job);
-        self.put_right(&job, &mut plan);
+        self.correct_outcome(&job, &mut plan);
         if job.stage == Stage::Scheduled {
             let began = finish.executed.unwrap_or(finish.finished);
             job.advance(Move::Begin, began).expect("a scheduled job begins");
-            entry.stage(&job.record, Stage::Executed, began);
+            entry.emit_stage(&job.record, Stage::Executed, began);
         }
-        self.settle_locks(&mut job, finish);
-        self.note_act(&job, plan.outcome, finish.finished);
-        entry.due();
-        self.end_job(entry, job, &plan, tried, finish.finished)
+        self.release_or_retain_locks(&mut job, finish);
+        self.record_past_act(&job, plan.outcome, finish.finished);
+        entry.wake_loops();
+        self.end_job(entry, job, &plan, pending, finish.finished)
     }
 
     fn take_running(&mut self, sequence: u64) -> Job {
@@ -68,7 +68,7 @@ impl State {
     /// cancelled is not said to be: it is late if the clock says so, here or on a node that stopped
     /// a command of it for that. And none but one that ended well has a known end while the end of
     /// a command is not known.
-    fn put_right(&self, job: &Job, plan: &mut Plan) {
+    fn correct_outcome(&self, job: &Job, plan: &mut Plan) {
         if plan.outcome == Outcome::Cancelled && job.cancel.is_none() {
             let late = job.was_stopped() || self.clock_us >= job.deadline_us;
             let why = plan.error.take().unwrap_or_default();
@@ -86,7 +86,7 @@ impl State {
     }
 
     /// Gives a job's locks back, or keeps them in doubt while the end of a command is not known.
-    fn settle_locks(&mut self, job: &mut Job, finish: &Finish) {
+    fn release_or_retain_locks(&mut self, job: &mut Job, finish: &Finish) {
         let open: Vec<_> = job.open_commands().map(|c| (c.key.clone(), c.node)).collect();
         let unknown = job
             .record
@@ -110,12 +110,12 @@ impl State {
                 job.record.commands.iter().filter(|one| one.result == crate::act::EXPIRED);
             commands.extend(expired.map(|command| (command.name.clone(), command.node)));
         } else {
-            locks = self.locks_of_doubt(&job.locks, &nodes_of(&commands));
+            locks = self.locks_kept_in_doubt(&job.locks, &command_nodes(&commands));
         }
         if commands.is_empty() {
             return;
         }
-        self.locks_held.take(&locks);
+        self.locks_held.acquire(&locks);
         let doubt = InDoubtLocks {
             job: job.record.job.to_string(),
             locks,
@@ -125,13 +125,13 @@ impl State {
             record_from: self.chain.index + 1,
         };
         self.doubts.insert(job.sequence, doubt);
-        self.forget_doubts();
+        self.prune_doubts();
     }
 
     /// Ends doubts that hold no locks and whose late evidence can matter to nobody any more: the
     /// job's record is given up, or there are too many of them; then the oldest go. Doubts that
     /// hold locks end by evidence or by `lock_release` only.
-    pub(super) fn forget_doubts(&mut self) {
+    pub(super) fn prune_doubts(&mut self) {
         let floor = self.chain.floor_index;
         let unlocked = self.doubts.iter().filter(|(_, doubt)| doubt.locks.is_empty());
         let unlocked: Vec<(u64, u64)> =
@@ -146,7 +146,7 @@ impl State {
 
     /// Whether a job ends in doubt although State now has all its commands' results. Its master
     /// missed the last one, and must decide again.
-    fn doubt_is_settled(&self, finish: &Finish) -> bool {
+    fn is_doubt_outdated(&self, finish: &Finish) -> bool {
         let Some(job) = self.jobs.get(&finish.job).filter(|_| !finish.plan.open.is_empty()) else {
             return false;
         };
@@ -179,7 +179,7 @@ impl State {
                     .map(|(node, why)| (node.to_string(), why.clone()))
                     .collect(),
             });
-            entry.stage(&record, Stage::Committed, committed.time);
+            entry.emit_stage(&record, Stage::Committed, committed.time);
             let record = self.archive_job(entry, record);
             self.archive_full_tree(entry, &record, committed.time);
         }

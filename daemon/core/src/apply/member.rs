@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
 /// The change of membership that a proposal is about.
-fn wanted(body: &Body) -> Option<&MemberChange> {
+fn member_change(body: &Body) -> Option<&MemberChange> {
     match body {
         Body::Finish(finish) => finish.plan.member.as_ref(),
         Body::Member(MemberStep::Seated { change }) => Some(change),
@@ -23,50 +23,51 @@ impl State {
     /// Applies raft's change of membership at `index`; `change` is what raft is about to do, and
     /// `proposal` the context of its entry. The flag says whether raft is to do it: all nodes say
     /// the same. Panics if the entry is not the next one.
-    pub fn apply_conf(
+    pub fn apply_conf_change(
         &mut self,
         index: u64,
         term: u64,
         change: (u64, MemberRole),
         proposal: Option<&Proposal>,
     ) -> (ApplyResult, Vec<Effect>, bool) {
-        let fits = proposal.and_then(|proposal| wanted(&proposal.body)).cloned();
-        let fits = fits.filter(|wanted| wanted.role() == change && self.can_change(wanted));
-        let (Some(proposal), Some(wanted)) = (proposal, fits) else {
+        let requested = proposal.and_then(|proposal| member_change(&proposal.body)).cloned();
+        let valid =
+            requested.filter(|wanted| wanted.role() == change && self.can_change_member(wanted));
+        let (Some(proposal), Some(wanted)) = (proposal, valid) else {
             // The plan was made for other members: it is to be made again.
             let (_, effects) = self.apply(index, term, None);
             if let Some(Body::Finish(finish)) = proposal.map(|proposal| &proposal.body) {
-                self.move_base(finish.job);
+                self.rebase_job(finish.job);
             }
             return (ApplyResult::Stale, effects, false);
         };
-        let mut entry = self.begin(index, term, proposal.header);
-        let answer = match &proposal.body {
+        let mut entry = self.begin_entry(index, term, proposal.header);
+        let result = match &proposal.body {
             Body::Member(_) => ApplyResult::Done,
             body => self.apply_body(&mut entry, body),
         };
-        let accepted = match &answer {
+        let accepted = match &result {
             ApplyResult::Job { record: Some(record), .. } => record.outcome == Some(Outcome::Ok),
             _ => matches!(proposal.body, Body::Member(_)),
         };
         if accepted {
             self.change_member(&wanted, index);
             if let MemberChange::Remove { node, .. } = wanted {
-                self.lose_commands(&mut entry, node);
+                self.mark_commands_lost(&mut entry, node);
             }
             let (node, what) = wanted.describe();
-            entry.event(EventBody::of_node(node, what, None));
-            entry.due();
+            entry.emit_event(EventBody::node_event(node, what, None));
+            entry.wake_loops();
         }
         self.archive_events(&mut entry);
-        self.let_go_of_what_expired();
-        (answer, entry.effects, accepted)
+        self.prune_expired();
+        (result, entry.effects, accepted)
     }
 
     /// A node that goes takes along what it knows of its commands: those that are open end without
     /// a known end, and doubts about it stay until somebody lets go of them. A doubt that only
     /// comes when the job ends counts, too: a later member of this id knows nothing.
-    pub(super) fn lose_commands(&mut self, entry: &mut ApplyContext, node: u32) {
+    pub(super) fn mark_commands_lost(&mut self, entry: &mut ApplyContext, node: u32) {
         let of_node = |job: &Job| job.commands.iter().any(|command| command.node == node);
         let jobs =
             self.running.iter().filter(|job| self.jobs.get(*job).is_some_and(|j| of_node(j)));
@@ -105,7 +106,7 @@ impl State {
         let (node, raft_id) = match step {
             MemberStep::Joined { node, raft_id } => (node, raft_id),
             MemberStep::Supports { raft_id, level } => {
-                return self.apply_supports(*raft_id, *level);
+                return self.apply_supported_level(*raft_id, *level);
             }
             MemberStep::Seated { .. } => {
                 let text = "a change of membership needs an entry of raft's own";
@@ -117,8 +118,8 @@ impl State {
             && let Some(member) = self.members.get_mut(node)
         {
             member.joining = false;
-            entry.event(EventBody::of_node(*node, "joined", None));
-            entry.due();
+            entry.emit_event(EventBody::node_event(*node, "joined", None));
+            entry.wake_loops();
         }
         ApplyResult::Done
     }
@@ -132,41 +133,46 @@ mod tests {
     use crate::proposal::{CommandEnded, Finish, Header, Plan, Schedule};
     use tiebeam_proto::time::Time;
 
-    fn step(state: &mut State, change: MemberChange) -> (ApplyResult, bool) {
+    fn apply_change(state: &mut State, change: MemberChange) -> (ApplyResult, bool) {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let role = change.role();
         let body = Body::Member(MemberStep::Seated { change });
         let proposal = Proposal { header, body };
-        let (answer, _, accepted) = state.apply_conf(state.applied + 1, 1, role, Some(&proposal));
+        let (answer, _, accepted) =
+            state.apply_conf_change(state.applied + 1, 1, role, Some(&proposal));
         (answer, accepted)
     }
 
     #[test]
-    fn members_come_and_go_and_an_incarnation_never_comes_back() {
+    fn membership_changes_never_reuse_a_raft_id() {
         let mut state = state();
         let raft_id = state.next_raft_id(12);
         assert_eq!(raft_id, 12 << 16 | 1);
         let add = MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
-        assert!(step(&mut state, add.clone()).1);
+        assert!(apply_change(&mut state, add.clone()).1);
         assert!(state.members[&12].joining && !state.members[&12].voter);
-        assert_eq!(step(&mut state, add), (ApplyResult::Stale, false), "it is there already");
-        assert!(step(&mut state, MemberChange::Promote { node: 12, raft_id }).1);
+        assert_eq!(
+            apply_change(&mut state, add),
+            (ApplyResult::Stale, false),
+            "it is there already"
+        );
+        assert!(apply_change(&mut state, MemberChange::Promote { node: 12, raft_id }).1);
         assert!(state.members[&12].voter && !state.members[&12].joining);
-        assert!(step(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
+        assert!(apply_change(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
         assert_eq!(state.next_raft_id(12), 12 << 16 | 2);
         let again = MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
-        assert!(!step(&mut state, again).1, "its raft id was used up");
+        assert!(!apply_change(&mut state, again).1, "its raft id was used up");
         let last = state.members[&11].raft_id;
-        assert!(!step(&mut state, MemberChange::Remove { node: 11, raft_id: last }).1);
-        assert!(!step(&mut state, MemberChange::Demote { node: 11, raft_id: last }).1);
+        assert!(!apply_change(&mut state, MemberChange::Remove { node: 11, raft_id: last }).1);
+        assert!(!apply_change(&mut state, MemberChange::Demote { node: 11, raft_id: last }).1);
     }
 
     #[test]
-    fn a_removed_node_takes_what_it_knew_of_its_commands_along() {
+    fn rejoined_node_cannot_resolve_an_old_doubt() {
         let mut state = state();
         let raft_id = state.next_raft_id(12);
         let add = |raft_id| MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
-        assert!(step(&mut state, add(raft_id)).1);
+        assert!(apply_change(&mut state, add(raft_id)).1);
         let doubt = crate::state::InDoubtLocks {
             job: "11.1".into(),
             locks: Vec::new(),
@@ -176,9 +182,9 @@ mod tests {
             gone: Vec::new(),
         };
         state.doubts.insert(1, doubt);
-        assert!(step(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
+        assert!(apply_change(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
         let next = state.next_raft_id(12);
-        assert!(step(&mut state, add(next)).1, "it joins again, without a disk");
+        assert!(apply_change(&mut state, add(next)).1, "it joins again, without a disk");
         assert_eq!(state.doubts[&1].gone, [12]);
         let record = tiebeam_proto::record::CommandRecord {
             name: "run-n12".into(),
@@ -194,11 +200,11 @@ mod tests {
     }
 
     #[test]
-    fn a_doubt_that_comes_after_its_node_went_is_not_ended_by_a_new_node_of_its_id() {
+    fn rejoined_node_cannot_resolve_a_later_doubt() {
         let mut state = state();
         let raft_id = state.next_raft_id(12);
         let add = |raft_id| MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
-        assert!(step(&mut state, add(raft_id)).1);
+        assert!(apply_change(&mut state, add(raft_id)).1);
         let mut call = submission(&state);
         (call.locks, call.inputs) = (Arc::new([Lock::write("a")]), Some("sealed".into()));
         apply(&mut state, Body::Submit(Box::new(call)));
@@ -215,19 +221,19 @@ mod tests {
             Body::CommandEnded(Box::new(ended))
         };
         apply(&mut state, ended("indeterminate"));
-        assert!(step(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
-        let plan = Plan::ended(state.revision, Outcome::Indeterminate, "nobody knows");
+        assert!(apply_change(&mut state, MemberChange::Remove { node: 12, raft_id }).1);
+        let plan = Plan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
         let finish = Finish { job: 1, plan, executed: None, finished: Time(3) };
         apply(&mut state, Body::Finish(Box::new(finish)));
         let next = state.next_raft_id(12);
-        assert!(step(&mut state, add(next)).1);
+        assert!(apply_change(&mut state, add(next)).1);
         apply(&mut state, ended("refused"));
         assert_eq!(state.doubts[&1].commands.len(), 1, "the new node cannot say that it never ran");
         assert_eq!(state.locks_in_doubt().count(), 1);
     }
 
     #[test]
-    fn a_change_that_raft_and_its_context_see_differently_is_none() {
+    fn conf_change_must_match_its_context() {
         let mut state = state();
         let raft_id = state.next_raft_id(12);
         let change = MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
@@ -235,10 +241,10 @@ mod tests {
         let body = Body::Member(MemberStep::Seated { change });
         let proposal = Proposal { header, body };
         let (_, _, accepted) =
-            state.apply_conf(2, 1, (raft_id, MemberRole::Voter), Some(&proposal));
+            state.apply_conf_change(2, 1, (raft_id, MemberRole::Voter), Some(&proposal));
         assert!(!accepted);
         assert_eq!((state.applied, state.members.len()), (2, 1));
-        let (_, _, accepted) = state.apply_conf(3, 1, (raft_id, MemberRole::Learner), None);
+        let (_, _, accepted) = state.apply_conf_change(3, 1, (raft_id, MemberRole::Learner), None);
         assert!(!accepted);
     }
 }

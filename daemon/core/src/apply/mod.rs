@@ -6,17 +6,17 @@
 
 mod act;
 mod audit;
-mod change;
 mod command;
-mod evidence;
+mod config_change;
+mod feature_level;
 mod finish;
-pub mod incarnate;
-mod level;
+pub mod incarnation;
 mod member;
-mod notice;
+mod node_notice;
 mod observation;
 mod queue;
 pub mod read_retention;
+mod record_evidence;
 pub mod retention;
 mod run_once;
 
@@ -36,20 +36,20 @@ pub(crate) struct ApplyContext {
     pub term: u64,
     pub header: Header,
     /// Whether records say which entries they come from.
-    is_noted: bool,
+    records_index: bool,
     effects: Vec<Effect>,
     events: u32,
 }
 
 impl ApplyContext {
-    fn event(&mut self, what: EventBody) {
-        self.effects.push(Effect::Event(Event { cursor: (self.index, self.events), what }));
+    fn emit_event(&mut self, what: EventBody) {
+        self.effects.push(Effect::Event(Event { cursor: (self.index, self.events), body: what }));
         self.events += 1;
     }
 
     /// Emits the event that a job reached `stage` at `time`.
-    pub(crate) fn stage(&mut self, record: &JobRecord, stage: Stage, time: Time) {
-        self.event(EventBody::Stage {
+    pub(crate) fn emit_stage(&mut self, record: &JobRecord, stage: Stage, time: Time) {
+        self.emit_event(EventBody::Stage {
             job: record.job.clone(),
             name: record.name.clone(),
             user: record.user.clone(),
@@ -61,7 +61,7 @@ impl ApplyContext {
 
     /// Emits the event that a command began or ended.
     pub(crate) fn emit_command(&mut self, job: &Job, key: &str, node: u32, result: &str) {
-        self.event(EventBody::Command {
+        self.emit_event(EventBody::Command {
             job: job.record.job.clone(),
             user: job.record.user.clone(),
             command: Arc::from(key),
@@ -73,7 +73,7 @@ impl ApplyContext {
     /// Emits the event of a new revision.
     pub(crate) fn emit_revision(&mut self, revision: u64, record: &JobRecord) {
         self.effects.push(Effect::Revision(revision));
-        self.event(EventBody::Config {
+        self.emit_event(EventBody::Config {
             revision,
             job: record.job.clone(),
             user: record.user.clone(),
@@ -81,7 +81,7 @@ impl ApplyContext {
     }
 
     /// Wakes the scheduler and the agent.
-    pub(crate) fn due(&mut self) {
+    pub(crate) fn wake_loops(&mut self) {
         self.effects.push(Effect::Due);
     }
 }
@@ -96,30 +96,37 @@ impl State {
         proposal: Option<&Proposal>,
     ) -> (ApplyResult, Vec<Effect>) {
         let Some(proposal) = proposal else {
-            self.step_to(index, term);
+            self.advance_applied(index, term);
             return (ApplyResult::Done, vec![Effect::Due]);
         };
-        let mut entry = self.begin(index, term, proposal.header);
-        let answer = self.apply_body(&mut entry, &proposal.body);
+        let mut entry = self.begin_entry(index, term, proposal.header);
+        let result = self.apply_body(&mut entry, &proposal.body);
         self.archive_events(&mut entry);
-        self.let_go_of_what_expired();
-        self.mark_reads();
-        (answer, entry.effects)
+        self.prune_expired();
+        self.add_read_mark();
+        (result, entry.effects)
     }
 
-    fn step_to(&mut self, index: u64, term: u64) {
+    fn advance_applied(&mut self, index: u64, term: u64) {
         assert_eq!(index, self.applied + 1, "entries are applied in order");
         assert!(term >= self.term, "terms never go down");
         self.applied = index;
         self.term = term;
     }
 
-    fn begin(&mut self, index: u64, term: u64, header: Header) -> ApplyContext {
-        self.step_to(index, term);
+    fn begin_entry(&mut self, index: u64, term: u64, header: Header) -> ApplyContext {
+        self.advance_applied(index, term);
         self.clock_us = self.clock_us.saturating_add(header.elapsed_us);
         self.wall = header.wall;
-        let is_noted = self.records_all();
-        ApplyContext { index, term, header, is_noted, effects: Vec::new(), events: 0 }
+        let is_noted = self.records_evidence();
+        ApplyContext {
+            index,
+            term,
+            header,
+            records_index: is_noted,
+            effects: Vec::new(),
+            events: 0,
+        }
     }
 
     fn apply_body(&mut self, entry: &mut ApplyContext, body: &Body) -> ApplyResult {
@@ -135,12 +142,12 @@ impl State {
             Body::Audit(facts) => self.apply_audit(entry, facts),
             Body::Revoke(revoke) => self.apply_revoke(entry, revoke),
             Body::Rehash(rehash) => self.apply_rehash(rehash),
-            Body::Cut(cut) => self.apply_cut(cut),
+            Body::Cut(cut) => self.apply_truncate(cut),
             Body::Recorded(recorded) => self.apply_recorded(recorded),
             Body::Member(step) => self.apply_member(entry, step),
             Body::Skipped(skipped) => self.apply_skipped(entry, skipped),
-            Body::Raise(raise) => self.apply_raise(entry, raise),
-            Body::Key(step) => self.apply_key(entry, step),
+            Body::Raise(raise) => self.apply_raise_level(entry, raise),
+            Body::Key(step) => self.apply_key_rotation(entry, step),
             Body::Notice(notice) => self.apply_notice(entry, notice),
             Body::Told(told) => self.apply_observations(entry, told),
             Body::Expire(expire) => self.apply_expire(entry, expire),
@@ -162,7 +169,7 @@ impl State {
         let this = chain::hash(&previous, &canonical);
         self.chain.index += 1;
         self.chain.head = this;
-        self.prove(&previous, &canonical);
+        self.extend_proof(&previous, &canonical);
         let link = ChainLink {
             index: self.chain.index,
             previous: chain::to_text(&previous),
@@ -191,7 +198,7 @@ impl State {
     }
 
     /// Lets go of token ends and derived secrets whose cluster time has come; a few per entry.
-    fn let_go_of_what_expired(&mut self) {
+    fn prune_expired(&mut self) {
         let clock = self.clock_us;
         let ended = self.revoked.iter().take(4).filter(|(_, end)| **end < clock);
         for token in ended.map(|(token, _)| token.clone()).collect::<Vec<_>>() {

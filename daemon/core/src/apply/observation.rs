@@ -12,31 +12,31 @@ impl State {
     pub(super) fn apply_observations(
         &mut self,
         entry: &mut ApplyContext,
-        told: &ObservationBatch,
+        batch: &ObservationBatch,
     ) -> ApplyResult {
-        if !self.records_all() || !self.members.contains_key(&told.node) {
+        if !self.records_evidence() || !self.members.contains_key(&batch.node) {
             return ApplyResult::Done;
         }
-        let known = self.told.get(&told.node).filter(|mark| mark.file == told.file);
-        let mut number = known.map_or(0, |mark| mark.number);
-        for row in &told.rows {
+        let cursor = self.told.get(&batch.node).filter(|mark| mark.file == batch.file);
+        let mut number = cursor.map_or(0, |cursor| cursor.number);
+        for row in &batch.rows {
             if row.number > number {
                 number = row.number;
-                self.archive_row(entry, told, row);
+                self.archive_observation(entry, batch, row);
             }
         }
-        self.told.insert(told.node, ObservationCursor { file: told.file.clone(), number });
+        self.told.insert(batch.node, ObservationCursor { file: batch.file.clone(), number });
         ApplyResult::Done
     }
 
-    fn archive_row(
+    fn archive_observation(
         &mut self,
         entry: &mut ApplyContext,
-        told: &ObservationBatch,
+        batch: &ObservationBatch,
         row: &ObservationRow,
     ) {
-        let (by, after) = (told.node, Some(row.after));
-        let ahead_us = told.sent.0.saturating_sub(entry.header.wall.0);
+        let (by, after) = (batch.node, Some(row.after));
+        let ahead_us = batch.sent.0.saturating_sub(entry.header.wall.0);
         let clock_offset_us = Some(ahead_us).filter(|us| us.saturating_abs() > CLOCK_SLACK_US);
         match &row.fact {
             Observation::Access(fact) => {
@@ -74,7 +74,7 @@ mod tests {
     use crate::proposal::Body;
     use serde_json::Value;
 
-    fn told(file: &str, numbers: &[u64]) -> Body {
+    fn batch(file: &str, numbers: &[u64]) -> Body {
         let row = |number: &u64| ObservationRow {
             number: *number,
             after: 0,
@@ -88,21 +88,21 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_comes_again_counts_once_and_another_file_begins_anew() {
+    fn duplicate_rows_are_dropped_per_spool_file() {
         let mut state = fixture::state();
         let mut events = |body| -> Vec<String> {
-            let records = fixture::archived(fixture::apply(&mut state, body).1);
+            let records = fixture::archived_records(fixture::apply(&mut state, body).1);
             let read = |record: &tiebeam_proto::record::Archived| -> Value {
                 serde_json::from_slice(&record.canonical).unwrap()
             };
             records.iter().map(|one| read(one)["event"].as_str().unwrap().to_owned()).collect()
         };
         let none: Vec<String> = Vec::new();
-        assert_eq!(events(told("a", &[1, 2])), ["e1", "e2"]);
-        assert_eq!(events(told("a", &[1, 2, 3])), ["e3"]);
-        assert_eq!(events(told("a", &[3])), none);
-        assert_eq!(events(told("b", &[1])), ["e1"]);
-        let Body::Told(stranger) = told("a", &[9]) else { unreachable!() };
+        assert_eq!(events(batch("a", &[1, 2])), ["e1", "e2"]);
+        assert_eq!(events(batch("a", &[1, 2, 3])), ["e3"]);
+        assert_eq!(events(batch("a", &[3])), none);
+        assert_eq!(events(batch("b", &[1])), ["e1"]);
+        let Body::Told(stranger) = batch("a", &[9]) else { unreachable!() };
         assert_eq!(events(Body::Told(ObservationBatch { node: 99, ..stranger })), none);
     }
 }

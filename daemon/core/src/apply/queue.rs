@@ -17,47 +17,48 @@ impl State {
         entry: &mut ApplyContext,
         submission: &Submission,
     ) -> ApplyResult {
-        if let Some(answer) = self.admit_again(submission) {
-            return answer;
+        if let Some(result) = self.check_admission(submission) {
+            return result;
         }
         let mut job = self.new_job(submission);
-        entry.note_in(&mut job);
-        match self.may_submit(submission) {
+        entry.add_log_index(&mut job);
+        match self.authorize_submission(submission) {
             Ok(right) => job.record_mut().right = right,
             Err(denied) => return self.decline(entry, job, denied, entry.header.wall),
         }
         let is_deferred = job.start.is_some_and(|start| start.not_before.is_some());
-        if !is_deferred && let Some(why) = self.in_the_way(&job) {
+        if !is_deferred && let Some(why) = self.device_conflict(&job) {
             return self.decline(entry, job, why, entry.header.wall);
         }
         let id = job.record.job.to_string();
-        entry.stage(&job.record, Stage::Submitted, submission.submitted);
+        entry.emit_stage(&job.record, Stage::Submitted, submission.submitted);
         if is_deferred {
             self.deferred.insert(job.sequence);
             self.jobs.insert(job.sequence, Arc::new(job));
         } else {
-            self.queue(entry, job, 0);
+            self.add_to_queue(entry, job, 0);
         }
         ApplyResult::Job { id, record: None }
     }
 
     /// The reason to decline an action on a device, where any other job would wait for the lock.
-    fn in_the_way(&self, job: &Job) -> Option<String> {
-        let aim =
-            job.aim().filter(|_| !job.deadline_starts_at_run() && self.has_conflict(&job.locks))?;
+    fn device_conflict(&self, job: &Job) -> Option<String> {
+        let aim = job
+            .act_target()
+            .filter(|_| !job.deadline_starts_at_run() && self.has_lock_conflict(&job.locks))?;
         let has_firmware = self.feature_level >= crate::level::FIRMWARE;
         let neighbour = has_firmware.then(|| "a firmware update has its BMC".to_owned());
-        Some(format!("{}: {}", aim.device, self.taken(&aim.device).or(neighbour)?))
+        Some(format!("{}: {}", aim.device, self.busy_reason(&aim.device).or(neighbour)?))
     }
 
-    fn queue(&mut self, entry: &mut ApplyContext, mut job: Job, late_us: u64) {
+    fn add_to_queue(&mut self, entry: &mut ApplyContext, mut job: Job, late_us: u64) {
         if let Some(start) = job.start {
             job.deadline_us = self.clock_us.saturating_add(start.within_us.saturating_sub(late_us));
         }
         self.waiting.insert(job.sequence);
-        self.locks_waiting.take(&job.locks);
+        self.locks_waiting.acquire(&job.locks);
         self.jobs.insert(job.sequence, Arc::new(job));
-        entry.due();
+        entry.wake_loops();
     }
 
     pub(super) fn apply_enqueue(
@@ -70,23 +71,24 @@ impl State {
             return ApplyResult::Done;
         }
         if self.jobs[&job].start.is_some_and(|start| late_us > start.within_us) {
-            return self.end_late(entry, job, time);
+            return self.time_out_waiting(entry, job, time);
         }
         let job = self.take_waiting(job);
-        let (user, then) =
+        let (user, submitted_revision) =
             (&job.record.user, job.start.and_then(|start| start.credential_revision));
-        let is_changed = then.is_some() && then != self.credential_revision(user);
+        let is_changed =
+            submitted_revision.is_some() && submitted_revision != self.credential_revision(user);
         let changed =
             is_changed.then(|| format!("the user {user} has changed since the call; call again"));
-        if let Some(why) = changed.or_else(|| self.in_the_way(&job)) {
+        if let Some(why) = changed.or_else(|| self.device_conflict(&job)) {
             return self.decline(entry, job, why, time);
         }
-        self.queue(entry, job, late_us);
+        self.add_to_queue(entry, job, late_us);
         ApplyResult::Done
     }
 
     /// Ends a job that has missed its time to start.
-    fn end_late(&mut self, entry: &mut ApplyContext, job: u64, time: Time) -> ApplyResult {
+    fn time_out_waiting(&mut self, entry: &mut ApplyContext, job: u64, time: Time) -> ApplyResult {
         self.apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true })
     }
 
@@ -100,14 +102,14 @@ impl State {
         }
         let job = &self.jobs[&schedule.job];
         if job.start.is_some() && job.deadline_us < self.clock_us {
-            return self.end_late(entry, schedule.job, schedule.time);
+            return self.time_out_waiting(entry, schedule.job, schedule.time);
         }
         let mut job = self.take_waiting(schedule.job);
-        let allowed = self.may_go_on(&job).map(|rule| self.right(rule));
+        let allowed = self.reauthorize(&job).map(|rule| self.recorded_rule(rule));
         let right = match allowed {
             Ok(right) => right,
             Err(denied) => {
-                entry.due();
+                entry.wake_loops();
                 return self.decline(entry, job, denied.to_string(), schedule.time);
             }
         };
@@ -118,12 +120,12 @@ impl State {
         job.advance(Move::Accept, schedule.time).expect("a waiting job can be accepted");
         job.record_mut().scheduling.base_revision = self.revision;
         job.record_mut().scheduling.waited_us = self.clock_us.saturating_sub(job.submitted_us);
-        entry.stage(&job.record, Stage::Scheduled, schedule.time);
-        self.hold_base(self.revision);
-        self.locks_held.take(&job.locks);
+        entry.emit_stage(&job.record, Stage::Scheduled, schedule.time);
+        self.retain_base(self.revision);
+        self.locks_held.acquire(&job.locks);
         self.running.insert(job.sequence);
         self.jobs.insert(job.sequence, Arc::new(job));
-        entry.due();
+        entry.wake_loops();
         ApplyResult::Done
     }
 
@@ -156,10 +158,10 @@ impl State {
                 }
             };
             job.end(outcome, Some(why));
-            entry.note_in(&mut job);
-            entry.stage(&job.record, Stage::Finished, cancel.time);
+            entry.add_log_index(&mut job);
+            entry.emit_stage(&job.record, Stage::Finished, cancel.time);
             self.archive_job(entry, job.record);
-            entry.due();
+            entry.wake_loops();
             return ApplyResult::Cancel(if cancel.late { "too_late" } else { "cancelled" });
         }
         // A job that has started meanwhile is stopped at its deadline by its own driver.
@@ -168,24 +170,24 @@ impl State {
         }
         let job = self.jobs.get_mut(&cancel.job).expect("a running job is live");
         Arc::make_mut(job).cancel.get_or_insert_with(|| cancel.user.clone());
-        entry.due();
+        entry.wake_loops();
         ApplyResult::Cancel("stopping")
     }
 
     /// A plan of this running job was stale: the job leaves the configuration that it was scheduled
     /// on, and on whichever master it is planned again, it is on the newest one.
-    pub(super) fn move_base(&mut self, sequence: u64) {
+    pub(super) fn rebase_job(&mut self, sequence: u64) {
         let newest = self.revision;
         let running = self.running.contains(&sequence);
         let Some(job) = self.jobs.get_mut(&sequence).filter(|_| running) else { return };
         let scheduling = &mut Arc::make_mut(job).record_mut().scheduling;
         let before = std::mem::replace(&mut scheduling.base_revision, newest);
-        self.hold_base(newest);
+        self.retain_base(newest);
         self.release_base(before);
     }
 
     /// Keeps the configuration of `revision` for a job that was scheduled on it.
-    pub(super) fn hold_base(&mut self, revision: u64) {
+    pub(super) fn retain_base(&mut self, revision: u64) {
         let (count, tree) =
             self.bases.get(&revision).cloned().unwrap_or_else(|| (0, self.config.clone()));
         self.bases.insert(revision, (count + 1, tree));
@@ -205,14 +207,14 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::{apply, archived, state, submission};
+    use crate::fixture::{apply, archived_records, state, submission};
     use crate::proposal::Body;
     use crate::schedule::SCANNED_MAX;
     use tiebeam_proto::record::JobRecord;
     use tiebeam_proto::time::Time;
 
     #[test]
-    fn who_waits_beyond_its_deadline_ends_as_late_wherever_it_stands() {
+    fn overdue_job_times_out_at_any_queue_position() {
         let mut state = state();
         let last = SCANNED_MAX as u64 + 1;
         for job in 1..=last {
@@ -220,13 +222,13 @@ mod tests {
             let call = Submission { deadline_us, ..submission(&state) };
             apply(&mut state, Body::Submit(Box::new(call)));
         }
-        assert!(state.overdue(0).is_empty());
+        assert!(state.overdue_jobs(0).is_empty());
         let late_us = state.jobs[&last].deadline_us + 1;
-        assert_eq!(state.overdue(late_us), [last]);
+        assert_eq!(state.overdue_jobs(late_us), [last]);
         let late = Cancel { job: last, user: String::new(), time: Time(9), late: true };
         let (answer, effects) = apply(&mut state, Body::Cancel(late.clone()));
         assert_eq!(answer, ApplyResult::Cancel("too_late"), "nobody cancelled it");
-        let record = archived(effects).remove(0);
+        let record = archived_records(effects).remove(0);
         let record: JobRecord = serde_json::from_slice(&record.canonical).unwrap();
         assert_eq!(record.outcome, Some(Outcome::Timeout), "{record:?}");
         // One that has begun is stopped by who runs it, and says itself how it ended.

@@ -25,21 +25,21 @@ fn has_full_tree(revision: u64) -> bool {
 impl State {
     /// Raises the floor. The entry carries the hash before it: where a chain that is verified
     /// from its floor begins is the same on all nodes, and State cannot compute it.
-    pub(super) fn apply_cut(&mut self, cut: &TruncateHistory) -> ApplyResult {
+    pub(super) fn apply_truncate(&mut self, cut: &TruncateHistory) -> ApplyResult {
         if cut.floor_index > self.chain.floor_index && cut.floor_index <= self.chain.index {
             self.chain.floor_index = cut.floor_index;
             self.chain.floor_previous = cut.floor_previous;
-            self.chain.cut_proof(cut.floor_index, cut.floor_proof);
-            self.forget_doubts();
+            self.chain.truncate_proof(cut.floor_index, cut.floor_proof);
+            self.prune_doubts();
         }
         self.prune_reads(cut.reads_below);
         ApplyResult::Done
     }
 
     /// Holds the newest configuration until its job is archived, if it is to have a full tree.
-    pub(super) fn keep_full_tree(&mut self, revision: u64) {
+    pub(super) fn retain_full_tree(&mut self, revision: u64) {
         if has_full_tree(revision) {
-            self.hold_base(revision);
+            self.retain_base(revision);
         }
     }
 
@@ -72,7 +72,7 @@ mod tests {
     use tiebeam_proto::record::{Archived, Stages};
 
     fn apply(state: &mut State, body: Body) -> Vec<Archived> {
-        fixture::archived(fixture::apply(state, body).1)
+        fixture::archived_records(fixture::apply(state, body).1)
     }
 
     /// A job that writes the next revision's number to `app/n`.
@@ -80,7 +80,7 @@ mod tests {
         let submission = fixture::submission(state);
         let value = json!(state.revision + 1);
         let write = Write::Set { path: "app/n".into(), value };
-        let ended = Plan::ended(state.revision, Outcome::Ok, "");
+        let ended = Plan::unsuccessful(state.revision, Outcome::Ok, "");
         let plan = Plan { error: None, writes: vec![write], ..ended };
         Body::RunOnce(Box::new(RunOnce { submission, plan, times: Stages::default() }))
     }
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn every_thousandth_revision_is_followed_by_its_full_tree() {
         let mut one = state();
-        let secret = crate::tree::sealed("sealed text", "sha256:ab");
+        let secret = crate::tree::sealed_value("sealed text", "sha256:ab");
         one.config = one.config.set(&path(&["app", "key"]), &secret, 1).unwrap();
         one.revision = 2 * TREE_EVERY - 2;
         let mut two = one.clone();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_floor_only_rises_and_takes_its_hash_along() {
+    fn floor_only_rises_and_updates_its_hash() {
         let mut state = state();
         let made = change(&state);
         apply(&mut state, made);
@@ -130,14 +130,15 @@ mod tests {
                 ..TruncateHistory::default()
             })
         };
-        for (floor, nth, kept) in [(2, 1, (0, [0; 32])), (1, 2, (1, [2; 32])), (1, 3, (1, [2; 32]))]
+        for (floor, nth, expected) in
+            [(2, 1, (0, [0; 32])), (1, 2, (1, [2; 32])), (1, 3, (1, [2; 32]))]
         {
             apply(&mut state, cut(floor, nth));
             let chain = state.chain;
-            assert_eq!((chain.floor_index, chain.floor_previous), kept, "floor {floor}");
+            assert_eq!((chain.floor_index, chain.floor_previous), expected, "floor {floor}");
         }
         assert_eq!(records.len(), 1);
-        let old = Proposal::decode(&older_cut()).unwrap();
+        let old = Proposal::decode(&legacy_truncate_entry()).unwrap();
         assert_eq!(
             old.body,
             Body::Cut(TruncateHistory { floor_index: 9, ..TruncateHistory::default() })
@@ -145,7 +146,7 @@ mod tests {
     }
 
     /// An entry of before the hash was in it.
-    fn older_cut() -> Vec<u8> {
+    fn legacy_truncate_entry() -> Vec<u8> {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let body = Body::Cut(TruncateHistory { floor_index: 9, ..TruncateHistory::default() });
         let mut bytes = Proposal { header, body }.encode();

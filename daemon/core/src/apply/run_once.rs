@@ -1,11 +1,11 @@
 //! Applies a job that needs only one log entry. The outcome is done, queued, declined or stale.
 
 use super::ApplyContext;
-use super::change::PendingWrites;
+use super::config_change::PendingWrites;
 use crate::effect::ApplyResult;
 use crate::job::{DERIVED_US, Job, job_id};
 use crate::proposal::{Plan, RunOnce, Submission};
-use crate::request_ids::Lookup;
+use crate::request_ids::RequestIdLookup;
 use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -19,10 +19,10 @@ impl State {
         run: &RunOnce,
     ) -> ApplyResult {
         let submission = &run.submission;
-        if let Some(answer) = self.admit_again(submission) {
-            return answer;
+        if let Some(result) = self.check_admission(submission) {
+            return result;
         }
-        if self.has_conflict(&submission.locks) {
+        if self.has_lock_conflict(&submission.locks) {
             // The entry lacks the parameters that a queued job needs. The master still has them,
             // and submits the job again.
             if submission.inputs.is_none() {
@@ -30,19 +30,19 @@ impl State {
             }
             return self.apply_submit(entry, submission);
         }
-        if !self.reads_hold(&run.plan.reads) {
+        if !self.reads_are_current(&run.plan.reads) {
             return ApplyResult::Stale;
         }
         let mut job = self.new_job(submission);
-        entry.note_in(&mut job);
-        match self.may_submit(submission) {
+        entry.add_log_index(&mut job);
+        match self.authorize_submission(submission) {
             Ok(right) => job.record_mut().right = right,
             Err(denied) => {
                 return self.decline(entry, job, denied, run.times.scheduled.unwrap_or(self.wall));
             }
         }
-        let tried = match self.try_plan(&run.plan) {
-            Ok(tried) => tried,
+        let pending = match self.try_plan(&run.plan) {
+            Ok(pending) => pending,
             Err(why) => {
                 return self.decline(entry, job, why, run.times.scheduled.unwrap_or(self.wall));
             }
@@ -52,9 +52,9 @@ impl State {
         job.advance(Move::Accept, at(run.times.scheduled)).expect("submitted accepts");
         job.advance(Move::Begin, at(run.times.executed)).expect("scheduled begins");
         for stage in [Stage::Submitted, Stage::Scheduled, Stage::Executed] {
-            entry.stage(&job.record, stage, at(run.times.executed));
+            entry.emit_stage(&job.record, stage, at(run.times.executed));
         }
-        self.end_job(entry, job, &run.plan, tried, at(run.times.finished))
+        self.end_job(entry, job, &run.plan, pending, at(run.times.finished))
     }
 
     /// Evaluates a plan's writes. A plan that did not succeed has none.
@@ -66,15 +66,19 @@ impl State {
     }
 
     /// The answer for a call that must not make a job: made before, or no room.
-    pub(super) fn admit_again(&self, submission: &Submission) -> Option<ApplyResult> {
+    pub(super) fn check_admission(&self, submission: &Submission) -> Option<ApplyResult> {
         if let Some(key) = &submission.request_key {
             match self.requests.look_up(&submission.user, key) {
-                Lookup::New if self.requests.is_expired(&key.key, self.clock_us, self.wall) => {
-                    return Some(ApplyResult::Refused(request_expired(&key.key)));
+                RequestIdLookup::New
+                    if self.requests.is_expired(&key.key, self.clock_us, self.wall) =>
+                {
+                    return Some(ApplyResult::Refused(expired_request_error(&key.key)));
                 }
-                Lookup::New => {}
-                Lookup::Same(id) => return Some(ApplyResult::Existing { id }),
-                Lookup::Other => return Some(ApplyResult::Refused(request_used(&key.key))),
+                RequestIdLookup::New => {}
+                RequestIdLookup::Same(id) => return Some(ApplyResult::Existing { id }),
+                RequestIdLookup::Other => {
+                    return Some(ApplyResult::Refused(reused_request_error(&key.key)));
+                }
             }
         }
         (self.jobs.len() >= limits::LIVE_JOBS_MAX).then(|| {
@@ -90,20 +94,25 @@ impl State {
         if let Some(key) = &submission.request_key {
             let id = job_id(submission.master, sequence);
             let (clock, wall) = (self.clock_us, self.wall);
-            self.requests.note(&submission.user, key, id, clock, wall);
+            self.requests.insert(&submission.user, key, id, clock, wall);
         }
         Job::submitted(submission, sequence, self.clock_us)
     }
 
     /// Rights for the truth (the quick check was at submission): which one allows it.
-    pub(super) fn may_submit(&self, submission: &Submission) -> Result<Option<String>, String> {
+    pub(super) fn authorize_submission(
+        &self,
+        submission: &Submission,
+    ) -> Result<Option<String>, String> {
         let rule = self.authorize(&submission.user, &submission.needs);
         let rule = rule.map_err(|denied| denied.to_string())?;
-        let seen = submission.credential_revision;
-        if self.credential_revision(&submission.user) != Some(seen) {
-            return Err(crate::state::Denied::Changed(submission.user.to_string()).to_string());
+        let revision = submission.credential_revision;
+        if self.credential_revision(&submission.user) != Some(revision) {
+            return Err(
+                crate::state::AccessDenied::Changed(submission.user.to_string()).to_string()
+            );
         }
-        Ok(self.right(rule))
+        Ok(self.recorded_rule(rule))
     }
 
     /// Ends a job that the scheduler or apply refuses.
@@ -118,8 +127,8 @@ impl State {
         job.record_mut().stages.scheduled.get_or_insert(time);
         job.advance(Move::Refuse, time).expect("a job that did not begin can be refused");
         job.end(Outcome::Declined, Some(why));
-        entry.note_in(&mut job);
-        entry.stage(&job.record, Stage::Finished, time);
+        entry.add_log_index(&mut job);
+        entry.emit_stage(&job.record, Stage::Finished, time);
         let record = self.archive_job(entry, job.record);
         ApplyResult::Job { id, record: Some(record) }
     }
@@ -130,12 +139,12 @@ impl State {
         entry: &mut ApplyContext,
         mut job: Job,
         plan: &Plan,
-        tried: Option<PendingWrites>,
+        pending: Option<PendingWrites>,
         time: Time,
     ) -> ApplyResult {
-        let revision = tried.as_ref().and_then(|tried| self.commit_writes(tried));
+        let revision = pending.as_ref().and_then(|tried| self.commit_writes(tried));
         job.end(plan.outcome, plan.error.clone());
-        entry.note_in(&mut job);
+        entry.add_log_index(&mut job);
         let result = &mut job.record_mut().result;
         result.result_output = plan.output.clone();
         result.result_warnings = plan.warnings.clone();
@@ -146,28 +155,28 @@ impl State {
             self.derived.insert(job.sequence, (until, plan.derived.clone()));
         }
         job.advance(Move::End { revision: revision.is_some() }, time).expect("it began");
-        entry.stage(&job.record, Stage::Finished, time);
+        entry.emit_stage(&job.record, Stage::Finished, time);
         let id = job.record.job.to_string();
         let Some(revision) = revision else {
             let record = self.archive_job(entry, job.record);
             return ApplyResult::Job { id, record: Some(record) };
         };
-        job.record_mut().change = tried.map(|tried| tried.changes.into()).unwrap_or_default();
-        let section = config_change(&job, time);
+        job.record_mut().change = pending.map(|tried| tried.changes.into()).unwrap_or_default();
+        let section = config_change_record(&job, time);
         job.record_mut().commands.push(Arc::new(section));
-        self.keep_full_tree(revision);
+        self.retain_full_tree(revision);
         job.change_index = Some(entry.index);
         entry.emit_revision(revision, &job.record);
         let record = job.record.clone();
         self.uncommitted.insert(job.sequence);
         self.jobs.insert(job.sequence, Arc::new(job));
-        entry.due();
+        entry.wake_loops();
         ApplyResult::Job { id, record: Some(record) }
     }
 }
 
 /// The section of a record that stands for the change of the configuration itself.
-fn config_change(job: &Job, time: Time) -> CommandRecord {
+fn config_change_record(job: &Job, time: Time) -> CommandRecord {
     CommandRecord {
         name: "config_change".to_owned(),
         node: job.record.scheduling.master,
@@ -179,7 +188,7 @@ fn config_change(job: &Job, time: Time) -> CommandRecord {
 }
 
 /// The refusal of a key that was used for another call.
-pub fn request_used(key: &str) -> RpcError {
+pub fn reused_request_error(key: &str) -> RpcError {
     RpcError {
         request_id: Some(key.to_owned()),
         ..RpcError::new(ErrorCode::Conflict, "request_id was used for another call")
@@ -188,7 +197,7 @@ pub fn request_used(key: &str) -> RpcError {
     }
 }
 
-fn request_expired(key: &str) -> RpcError {
+fn expired_request_error(key: &str) -> RpcError {
     RpcError {
         request_id: Some(key.to_owned()),
         ..RpcError::new(ErrorCode::Conflict, "request_id expired")
@@ -211,12 +220,12 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_finds_its_lock_taken_is_queued_only_with_its_parameters() {
+    fn locked_out_plan_is_queued_only_with_its_parameters() {
         let mut state = state();
         let first = with_lock(&state, Some("sealed"));
         assert!(matches!(apply(&mut state, Body::Submit(first.into())).0, ApplyResult::Job { .. }));
         for (inputs, jobs) in [(None, 1), (Some("sealed"), 2)] {
-            let plan = Plan { error: None, ..Plan::ended(1, Outcome::Ok, "") };
+            let plan = Plan { error: None, ..Plan::unsuccessful(1, Outcome::Ok, "") };
             let submission = with_lock(&state, inputs);
             let run = RunOnce { submission, plan, times: Stages::default() };
             let answer = apply(&mut state, Body::RunOnce(Box::new(run))).0;

@@ -11,7 +11,7 @@ impl Serialize for RedactedNode<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match self.0 {
             Node::Leaf(leaf) if sealed_digest(&leaf.value).is_none() => leaf.value.serialize(out),
-            Node::Leaf(leaf) => shown(&leaf.value).serialize(out),
+            Node::Leaf(leaf) => redact(&leaf.value).serialize(out),
             Node::Map(map) => {
                 out.collect_map(map.iter().map(|(name, node)| (&**name, RedactedNode(node))))
             }
@@ -20,6 +20,6 @@ impl Serialize for RedactedNode<'_> {
 }
 
 /// A leaf's value as users see it: a sealed secret as its digest.
-pub(super) fn shown(value: &Value) -> Value {
+pub(super) fn redact(value: &Value) -> Value {
     sealed_digest(value).map_or_else(|| value.clone(), |digest| json!({"secret": digest}))
 }

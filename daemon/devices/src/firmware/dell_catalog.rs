@@ -21,7 +21,7 @@ const CATEGORIES: [(Component, &[&str]); 5] = [
 
 /// An XML element without its namespace.
 #[derive(Clone, Debug, Default)]
-pub struct Element {
+pub struct XmlElement {
     /// The local name.
     pub name: String,
     /// Values by local name.
@@ -29,17 +29,17 @@ pub struct Element {
     /// The character data directly in the element.
     pub text: String,
     /// The elements directly in the element.
-    pub children: Vec<Element>,
+    pub children: Vec<XmlElement>,
 }
 
-impl Element {
+impl XmlElement {
     /// An attribute's value; empty if there is none.
     pub fn attribute(&self, name: &str) -> &str {
         self.attributes.get(name).map_or("", |value| value.trim())
     }
 
     /// The elements at a path such as `SupportedSystems/Brand/Model`.
-    fn all(&self, path: &str) -> Vec<&Element> {
+    fn find_all(&self, path: &str) -> Vec<&XmlElement> {
         path.split('/').fold(vec![self], |parents, name| {
             let children = parents.into_iter().flat_map(|parent| &parent.children);
             children.filter(|child| child.name == name).collect()
@@ -47,8 +47,8 @@ impl Element {
     }
 
     /// The attribute `value` of a child.
-    fn value_of(&self, child: &str) -> &str {
-        self.all(child).first().map_or("", |child| child.attribute("value"))
+    fn child_value(&self, child: &str) -> &str {
+        self.find_all(child).first().map_or("", |child| child.attribute("value"))
     }
 }
 
@@ -63,7 +63,7 @@ pub enum Checksum {
 
 /// A package that an iDRAC takes.
 #[derive(Clone, Debug)]
-pub struct Package {
+pub struct DellPackage {
     /// The name of its image.
     pub name: String,
     /// The file, from the catalog's folder.
@@ -81,25 +81,25 @@ pub struct Package {
 }
 
 /// The package of a component; `None` for drivers and for packages that only Linux installs.
-pub fn package(component: &Element) -> Option<Package> {
+pub fn parse_package(component: &XmlElement) -> Option<DellPackage> {
     let package_type = component.attribute("packageType");
-    let kind = component.value_of("ComponentType");
+    let kind = component.child_value("ComponentType");
     if !["LW64", "LWXP"].contains(&package_type) || !["BIOS", "FRMW", "APAC"].contains(&kind) {
         return None;
     }
-    Some(Package {
+    Some(DellPackage {
         name: format!("dell-{}", component.attribute("packageID").to_lowercase()),
         path: component.attribute("path").replace('\\', "/"),
         bytes: component.attribute("size").parse().ok(),
         checksums: checksums(component),
         is_32_bit: package_type == "LWXP",
         is_tool: kind == "APAC",
-        fields: fields(component),
+        fields: image_fields(component),
     })
 }
 
-fn checksums(component: &Element) -> Vec<Checksum> {
-    let nested = component.all("Cryptography/Hash");
+fn checksums(component: &XmlElement) -> Vec<Checksum> {
+    let nested = component.find_all("Cryptography/Hash");
     let nested = nested.iter().map(|hash| (hash.attribute("algorithm"), hash.text.trim()));
     let given = nested.chain([
         (component.attribute("hashAlgorithm"), component.attribute("hash")),
@@ -117,21 +117,22 @@ fn checksums(component: &Element) -> Vec<Checksum> {
     checksums
 }
 
-fn fields(component: &Element) -> Value {
-    let devices = component.all("SupportedDevices/Device");
+fn image_fields(component: &XmlElement) -> Value {
+    let devices = component.find_all("SupportedDevices/Device");
     let ids = devices.iter().map(|device| device.attribute("componentID"));
     let ids: BTreeSet<&str> = ids.filter(|id| !["", "0"].contains(id)).collect();
-    let kind = component_of(component, &ids);
+    let kind = classify_component(component, &ids);
     let is_bmc = kind == Component::Bmc;
     let needs_restart = component.attribute("rebootRequired").eq_ignore_ascii_case("true");
-    let has_rollback = !component.all("SupportedDevices/Device/RollbackInformation").is_empty();
+    let has_rollback =
+        !component.find_all("SupportedDevices/Device/RollbackInformation").is_empty();
     let keeps_previous = has_rollback || !matches!(kind, Component::Cpld | Component::Other);
     let released = Time::parse(component.attribute("dateTime"));
     let fields = json!({
         "component": kind,
         "version": component.attribute("vendorVersion"),
         "released": released.map(|time| time.to_string()),
-        "fits": fits(component, ids),
+        "fits": fits_field(component, ids),
         "restart": (!is_bmc).then_some("host"),
         "restart_if_staged": (!is_bmc && !needs_restart).then_some(true),
         "evacuate": is_bmc.then_some(false),
@@ -140,15 +141,15 @@ fn fields(component: &Element) -> Value {
     merge_patch(None, &fields)
 }
 
-fn fits(component: &Element, ids: BTreeSet<&str>) -> Value {
-    let models = component.all("SupportedSystems/Brand/Model");
-    let number = |model: &&Element| u32::from_str_radix(model.attribute("systemID"), 16).ok();
+fn fits_field(component: &XmlElement, ids: BTreeSet<&str>) -> Value {
+    let models = component.find_all("SupportedSystems/Brand/Model");
+    let number = |model: &&XmlElement| u32::from_str_radix(model.attribute("systemID"), 16).ok();
     let systems = models.iter().filter_map(number).map(|id| format!("{id:04X}"));
     // One entry may name several models: "R320/NX400".
-    let displays = models.iter().flat_map(|model| model.all("Display"));
+    let displays = models.iter().flat_map(|model| model.find_all("Display"));
     let names = displays.flat_map(|display| display.text.split('/')).map(str::trim);
     let names = names.filter(|name| !name.is_empty()).map(|name| format!("* {name}"));
-    let pci = component.all("SupportedDevices/Device/PCIInfo");
+    let pci = component.find_all("SupportedDevices/Device/PCIInfo");
     let pci = pci.iter().filter(|info| !info.attribute("deviceID").is_empty()).map(|info| {
         let pattern = |key| Some(info.attribute(key)).filter(|id| !id.is_empty());
         PCI_KEYS.map(|key| pattern(key).map_or("*".to_owned(), |id| format!("{id:0>4}"))).join(":")
@@ -163,8 +164,8 @@ fn fits(component: &Element, ids: BTreeSet<&str>) -> Value {
     })
 }
 
-fn component_of(component: &Element, ids: &BTreeSet<&str>) -> Component {
-    if component.value_of("ComponentType") == "BIOS" {
+fn classify_component(component: &XmlElement, ids: &BTreeSet<&str>) -> Component {
+    if component.child_value("ComponentType") == "BIOS" {
         return Component::Bios;
     }
     if ids.contains(IDRAC_ID) {
@@ -174,8 +175,10 @@ fn component_of(component: &Element, ids: &BTreeSet<&str>) -> Component {
         return Component::Cpld;
     }
     let mut words = String::new();
-    for category in ["LUCategory", "Category"].into_iter().flat_map(|name| component.all(name)) {
-        let displays = category.all("Display").into_iter().map(|display| display.text.as_str());
+    for category in ["LUCategory", "Category"].into_iter().flat_map(|name| component.find_all(name))
+    {
+        let displays =
+            category.find_all("Display").into_iter().map(|display| display.text.as_str());
         displays.chain([category.attribute("value")]).for_each(|text| words.extend([text, " "]));
     }
     let words = words.to_lowercase();

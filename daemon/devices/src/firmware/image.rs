@@ -1,9 +1,9 @@
 //! One firmware file and what it fits. `daemon/docs/firmware.md` has the table of fields.
 
-use super::fits::Fits;
+use super::compatibility::Compatibility;
 use super::version::VersionKey;
-use crate::entry::read_fields;
-use crate::registry::entries;
+use crate::device_config::read_fields;
+use crate::registry::parse_entries;
 use crate::select;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -27,11 +27,11 @@ pub type Images = BTreeMap<String, Image>;
 pub struct Image {
     pub bmc_keeps_previous: bool,
     pub catalog: Option<String>,
-    compare: Comparison,
+    compare: VersionComparison,
     pub component: Component,
     pub evacuate: Option<bool>,
     pub file: ImageFile,
-    pub fits: Fits,
+    pub fits: Compatibility,
     pub needs: ImageRequirements,
     order: Option<String>,
     released: Option<String>,
@@ -59,7 +59,7 @@ pub const CATALOG_FIELDS: [&str; 9] = [
 /// The parts of a device's and an image's version that must be equal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Comparison {
+enum VersionComparison {
     /// The whole strings.
     #[default]
     Text,
@@ -111,7 +111,7 @@ pub struct ImageFile {
 
 impl ImageFile {
     /// The name as it can stand in a URL or a header.
-    pub fn plain_name(&self) -> String {
+    pub fn url_safe_name(&self) -> String {
         self.name.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_")
     }
 }
@@ -127,13 +127,13 @@ pub struct ImageRequirements {
 
 /// The stored images.
 pub fn images(config: &Tree) -> Images {
-    entries(config, &["firmware", "images"])
+    parse_entries(config, &["firmware", "images"])
 }
 
 /// Whether one of the patterns fits, case and outer blanks aside.
-pub fn is_matched(patterns: &[String], text: &str) -> bool {
+pub fn matches_any(patterns: &[String], text: &str) -> bool {
     let plain = |text: &str| text.trim().to_lowercase();
-    patterns.iter().any(|pattern| select::fits(&plain(pattern), &plain(text)))
+    patterns.iter().any(|pattern| select::glob_matches(&plain(pattern), &plain(text)))
 }
 
 impl Image {
@@ -141,7 +141,7 @@ impl Image {
     ///
     /// # Errors
     /// Names the field.
-    pub fn read(fields: &Value) -> Result<Image, RpcError> {
+    pub fn parse(fields: &Value) -> Result<Image, RpcError> {
         let is_number = |at: &&str| fields.pointer(&format!("/{at}")).is_some_and(Value::is_number);
         if let Some(field) = ["version", "order", "needs/from"].into_iter().find(is_number) {
             return Err(RpcError::invalid(field, "put it in quotes: as a number, 1.10 is 1.1"));
@@ -149,7 +149,7 @@ impl Image {
         let image: Image = read_fields(fields)?;
         let needs = &image.needs;
         let is_ordered =
-            |text: &Option<String>| text.iter().all(|text| VersionKey::of(text).is_some());
+            |text: &Option<String>| text.iter().all(|text| VersionKey::parse(text).is_some());
         let rules = [
             (!image.version.trim_matches([' ', '*']).is_empty(), "version", "it is missing"),
             (image.fits.is_specific(), "fits", "give `ids`, or `targets` and `models`"),
@@ -167,10 +167,10 @@ impl Image {
     }
 
     /// Whether a device that says this text runs the image.
-    pub fn is_run_by(&self, text: &str) -> bool {
+    pub fn matches_version(&self, text: &str) -> bool {
         let (version, text) = (self.version.trim(), text.trim());
-        if self.compare == Comparison::Number
-            && let Some((own, theirs)) = VersionKey::of(version).zip(VersionKey::of(text))
+        if self.compare == VersionComparison::Number
+            && let Some((own, theirs)) = VersionKey::parse(version).zip(VersionKey::parse(text))
         {
             return own == theirs;
         }
@@ -178,8 +178,8 @@ impl Image {
     }
 
     /// The key by which images are ordered.
-    pub fn order(&self) -> Option<VersionKey> {
-        VersionKey::of(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
+    pub fn version_key(&self) -> Option<VersionKey> {
+        VersionKey::parse(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
     }
 
     /// When the maker released the image. This orders versions that are no dotted numbers.
@@ -188,7 +188,7 @@ impl Image {
     }
 
     /// Whether the machine has to leave Slurm and vCenter for this image.
-    pub fn evacuates(&self) -> bool {
+    pub fn needs_evacuation(&self) -> bool {
         self.evacuate != Some(false) || self.restarts_host()
     }
 
@@ -212,11 +212,11 @@ impl Image {
     }
 
     /// Whether both images are one release for the same things, whatever their files.
-    pub fn is_twin(&self, other: &Image) -> bool {
+    pub fn is_same_release(&self, other: &Image) -> bool {
         // Builds often differ behind the number, so only a given order proves equality.
         let is_release = self.version == other.version
             || self.order.as_ref().or(other.order.as_ref()).is_some()
-                && self.order() == other.order();
+                && self.version_key() == other.version_key();
         is_release
             && self.component == other.component
             && self.tags().any(|tag| other.tags().any(|theirs| tag == theirs))

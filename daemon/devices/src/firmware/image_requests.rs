@@ -2,9 +2,9 @@
 //! each with a default.
 
 use super::image::ImageFile;
-use super::inventory::Item;
+use super::inventory::FirmwareItem;
 use crate::address::Address;
-use crate::probe_protocol::{DeviceCredentials, System};
+use crate::probe_protocol::{BmcSystem, DeviceCredentials};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -29,14 +29,14 @@ pub enum ImageRequest {
     /// The answer is the `IP:PORT` at which this BMC reaches the member.
     Locate(Address),
     /// The answer is [`TransferState`] so far.
-    Count(Attempt),
+    Count(TransferAttempt),
     /// The same, and that answer stays true.
-    Close(Attempt),
+    Close(TransferAttempt),
 }
 
 /// One attempt of one job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempt {
+pub struct TransferAttempt {
     /// The job's sequence number.
     pub job: u64,
     /// From 1.
@@ -67,7 +67,7 @@ pub struct ImageOffer {
     pub file: ImageFile,
 }
 
-impl Attempt {
+impl TransferAttempt {
     /// The key of the [`ImageOffer`].
     pub fn offer_key(self) -> String {
         format!("offer-{}", self.nth)
@@ -81,17 +81,17 @@ impl Attempt {
     /// The URL for the BMC. A name that is too long keeps its end.
     pub fn url(self, ImageOffer { address, code, file, .. }: &ImageOffer) -> String {
         let start = format!("http://{address}/i/{}/{}/{code}/", self.job, self.nth);
-        let name = file.plain_name();
+        let name = file.url_safe_name();
         let cut = (start.len() + name.len()).saturating_sub(URL_BYTES_MAX);
         start + name.get(cut..).unwrap_or_default()
     }
 
     /// The attempt and the code in the path of such a URL.
-    pub fn parse(path: &str) -> Option<(Attempt, &str)> {
+    pub fn parse(path: &str) -> Option<(TransferAttempt, &str)> {
         let ["", "i", job, nth, code, _] = path.split('/').collect::<Vec<_>>()[..] else {
             return None;
         };
-        Some((Attempt { job: job.parse().ok()?, nth: nth.parse().ok()? }, code))
+        Some((TransferAttempt { job: job.parse().ok()?, nth: nth.parse().ok()? }, code))
     }
 }
 
@@ -131,7 +131,7 @@ pub struct ImportRequest {
     /// The SHA-256 that the file `from` must have.
     pub sha256: Option<String>,
     /// The wanted part of a catalog. Without this, a load only says that it has found one.
-    pub selection: Option<Selection>,
+    pub selection: Option<CatalogSelection>,
     /// Catalogs that were loaded before, in which a bare package is looked up.
     pub known_catalogs: Vec<String>,
 }
@@ -139,9 +139,9 @@ pub struct ImportRequest {
 /// The options that choose and fetch the packages of a catalog.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Selection {
+pub struct CatalogSelection {
     /// Each model among the registered machines, with the parts that any of them has.
-    pub machines: Vec<(System, Vec<Item>)>,
+    pub machines: Vec<(BmcSystem, Vec<FirmwareItem>)>,
     /// Patterns of further models, for which every package is wanted.
     pub models: Vec<String>,
     /// Whether every package is wanted.
@@ -168,12 +168,12 @@ pub struct ImportResult {
     pub skipped: Option<u64>,
     /// The packages of a catalog that a dry run would load.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub listed: Vec<Listed>,
+    pub listed: Vec<ListedPackage>,
 }
 
 /// A file in the output of a dry run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Listed {
+pub struct ListedPackage {
     /// The name of its image.
     pub image: String,
     /// The file's name.

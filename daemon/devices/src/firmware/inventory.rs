@@ -1,9 +1,9 @@
 //! A BMC's firmware inventory and tasks. Jobs record these types, so they are a stored format.
 
-use super::image::{Component, is_matched};
-use super::makers::Profile;
-use super::update_task::Task;
-use crate::cell::text;
+use super::image::{Component, matches_any};
+use super::makers::VendorProfile;
+use super::update_task::BmcTask;
+use crate::check_result::sanitized_string;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -12,17 +12,17 @@ use serde_json::Value;
 #[serde(default)]
 pub struct Inventory {
     /// The installed firmware. A poll that finds its task running reads no items.
-    pub items: Vec<Item>,
+    pub items: Vec<FirmwareItem>,
     /// The newest tasks that are about firmware, the newest first.
-    pub tasks: Vec<Task>,
+    pub tasks: Vec<BmcTask>,
     /// The reason why the BMC cannot take an image from a node.
     pub obstacle: Option<String>,
-    /// Whether the BMC takes uploads, and does not fetch; only in a [`Depth::Full`] look.
+    /// Whether the BMC takes uploads, and does not fetch; only in a [`PollDepth::Full`] look.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_upload: bool,
-    /// A hardware fault. Only a [`Depth::Full`] poll reads it.
+    /// A hardware fault. Only a [`PollDepth::Full`] poll reads it.
     pub defect: Option<String>,
-    /// By how many seconds the BMC's clock is ahead; only in a [`Depth::Full`] look.
+    /// By how many seconds the BMC's clock is ahead; only in a [`PollDepth::Full`] look.
     pub clock_ahead_s: i64,
     /// Names a resource that could not be read, although the versions could.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -41,7 +41,7 @@ pub struct Inventory {
 /// The extent of a poll. A BMC needs about a second for each resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Depth {
+pub enum PollDepth {
     /// Items, tasks, power supplies and clock.
     Full,
     /// Items and tasks, among them the one at this path.
@@ -51,7 +51,7 @@ pub enum Depth {
 /// One thing that has firmware.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Item {
+pub struct FirmwareItem {
     /// The name that stays through updates.
     pub target: String,
     /// Redfish's id, which may hold the version.
@@ -82,13 +82,13 @@ pub struct Item {
 }
 
 /// The last part of a path.
-pub fn id_of(path: &str) -> &str {
+pub fn resource_id(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
 }
 
 impl Inventory {
     /// The item of a target.
-    pub fn item(&self, target: &str) -> Option<&Item> {
+    pub fn item(&self, target: &str) -> Option<&FirmwareItem> {
         self.items.iter().find(|item| item.target == target)
     }
 
@@ -100,13 +100,13 @@ impl Inventory {
 
     /// The task that blocks an update, with the way out.
     pub fn blocking_task(&self) -> Option<String> {
-        let way_out =
+        let hint =
             if self.can_clear_queue { "; firmware_queue_clear deletes a stuck one" } else { "" };
-        self.busy_reason().map(|why| format!("{why}{way_out}"))
+        self.busy_reason().map(|why| format!("{why}{hint}"))
     }
 }
 
-impl Item {
+impl FirmwareItem {
     /// The ids by which images name the item. BMCs give 0 to parts that have no id.
     pub fn ids(&self) -> impl Iterator<Item = &String> {
         self.software_id.iter().chain(&self.other_ids).filter(|id| *id != "0")
@@ -114,30 +114,30 @@ impl Item {
 
     /// Whether one of the patterns fits the target, the id or the name.
     pub fn is_named_by(&self, patterns: &[String]) -> bool {
-        [&self.target, &self.id, &self.name].iter().any(|text| is_matched(patterns, text))
+        [&self.target, &self.id, &self.name].iter().any(|text| matches_any(patterns, text))
     }
 
     /// The installed items among a BMC's resources, without those of its other `systems`.
-    pub fn all(
-        profile: &dyn Profile,
+    pub fn from_resources(
+        profile: &dyn VendorProfile,
         resources: &[(String, Value)],
         own: &str,
         systems: &[String],
-    ) -> Vec<Item> {
+    ) -> Vec<FirmwareItem> {
         let mut items = Vec::from_iter(resources.iter().filter_map(|(path, resource)| {
-            let mut item = Item::of(path, resource);
+            let mut item = FirmwareItem::from_resource(path, resource);
             profile.describe_item(resource, &mut item);
             let links = || resource["RelatedItem"].as_array().into_iter().flatten();
             let owns = |system: &&String| {
                 let below = |path: &str| format!("{}/", path.trim_end_matches('/'));
                 let mut paths = links().filter_map(|link| link["@odata.id"].as_str());
-                item.id.starts_with(&format!("{}.", id_of(system)))
+                item.id.starts_with(&format!("{}.", resource_id(system)))
                     || paths.any(|path| below(path).starts_with(&below(system)))
             };
-            let owners = Vec::from_iter(systems.iter().filter(owns).map(|path| id_of(path)));
+            let owners = Vec::from_iter(systems.iter().filter(owns).map(|path| resource_id(path)));
             let is_shared = systems.len() > 1 && owners.len() != 1;
-            (owners.is_empty() || owners.contains(&id_of(own)))
-                .then_some(Item { is_shared, ..item })
+            (owners.is_empty() || owners.contains(&resource_id(own)))
+                .then_some(FirmwareItem { is_shared, ..item })
         }));
         items.sort_by_key(|item| (item.target.clone(), item.is_repeated));
         items.dedup_by(|twin, first| twin.target == first.target && twin.is_repeated);
@@ -147,26 +147,26 @@ impl Item {
         items
     }
 
-    fn of(path: &str, resource: &Value) -> Item {
-        let id = text(&resource["Id"]).unwrap_or_else(|| id_of(path).to_owned());
-        let name = text(&resource["Name"]).unwrap_or_default();
-        let telling =
+    fn from_resource(path: &str, resource: &Value) -> FirmwareItem {
+        let id = sanitized_string(&resource["Id"]).unwrap_or_else(|| resource_id(path).to_owned());
+        let name = sanitized_string(&resource["Name"]).unwrap_or_default();
+        let useful_name =
             Some(name.clone()).filter(|name| !["", "Software Inventory"].contains(&&**name));
         let is_hash = id.len() >= 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let target = if is_hash {
-            telling.or(text(&resource["Description"]))
+            useful_name.or(sanitized_string(&resource["Description"]))
         } else {
-            telling.filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()))
+            useful_name.filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()))
         };
-        Item {
+        FirmwareItem {
             target: target.unwrap_or_else(|| id.clone()),
             id,
             name,
             path: path.to_owned(),
-            software_id: text(&resource["SoftwareId"]),
-            version: text(&resource["Version"]).unwrap_or_default(),
+            software_id: sanitized_string(&resource["SoftwareId"]),
+            version: sanitized_string(&resource["Version"]).unwrap_or_default(),
             is_fixed: resource["Updateable"] == false,
-            ..Item::default()
+            ..FirmwareItem::default()
         }
     }
 }

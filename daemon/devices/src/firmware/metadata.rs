@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tiebeam_core::tree::merge_patch;
 use tiebeam_proto::yaml::{self, Content, Node};
 
-const LISTS: [&str; 9] = [
+const LIST_FIELDS: [&str; 9] = [
     "fits/classes",
     "fits/ids",
     "fits/makers",
@@ -20,12 +20,12 @@ const LISTS: [&str; 9] = [
 
 /// An image in a package, before its file is read.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Description {
+pub struct ImageDescription {
     /// The image's name, if the description gives one.
     pub name: Option<String>,
     /// The file, from the description's folder.
     pub file: String,
-    /// Checked by [`Image::read`].
+    /// Checked by [`Image::parse_descriptions`].
     pub fields: Value,
 }
 
@@ -33,7 +33,7 @@ pub struct Description {
 ///
 /// # Errors
 /// Says what is wrong with the first bad one.
-pub fn read(bytes: &[u8]) -> Result<Vec<Description>, String> {
+pub fn parse_descriptions(bytes: &[u8]) -> Result<Vec<ImageDescription>, String> {
     let text = tiebeam_proto::pem::text(bytes);
     let mut all = yaml::read_json(&text).map_err(|why| format!("no JSON: {why}"))?;
     if let Content::Map(members) = &mut all.content
@@ -47,13 +47,13 @@ pub fn read(bytes: &[u8]) -> Result<Vec<Description>, String> {
     };
     let read_one = |mut node: Node| {
         node.keep_strings(&["/fits", "/models", "/tags"]);
-        one(node.to_value().map_err(|why| why.to_string())?)
+        parse_description(node.to_value().map_err(|why| why.to_string())?)
     };
     nodes.into_iter().map(read_one).collect()
 }
 
-fn one(given: Value) -> Result<Description, String> {
-    let own = if given["firmwareVersion"].is_null() { given } else { translate(&given) };
+fn parse_description(given: Value) -> Result<ImageDescription, String> {
+    let own = if given["firmwareVersion"].is_null() { given } else { convert_hpe_format(&given) };
     let mut fields = merge_patch(None, &own);
     let map = fields.as_object_mut().filter(|map| map.contains_key("version"));
     let map = map.ok_or("`version` is missing")?;
@@ -62,19 +62,19 @@ fn one(given: Value) -> Result<Description, String> {
     if let Some(Err(why)) = name.as_deref().map(tiebeam_inventory::name::check) {
         return Err(format!("`name` of the description: {why}"));
     }
-    normalise(&mut fields);
-    Image::read(&fields).map_err(|error| error.message)?;
-    Ok(Description { name, file, fields })
+    normalise_lists(&mut fields);
+    Image::parse(&fields).map_err(|error| error.message)?;
+    Ok(ImageDescription { name, file, fields })
 }
 
 /// Takes `ids: 159` for `["159"]`, and `power: [on]`, which YAML reads as true, for `["on"]`.
-pub fn normalise(fields: &mut Value) {
-    for place in LISTS {
-        let Some(list) = fields.pointer_mut(&format!("/{place}")) else { continue };
+pub fn normalise_lists(fields: &mut Value) {
+    for field in LIST_FIELDS {
+        let Some(list) = fields.pointer_mut(&format!("/{field}")) else { continue };
         let text = |item: Value| match item {
             Value::Bool(is_on) => json!(if is_on { "on" } else { "off" }),
             Value::Number(number) => json!(number.to_string()),
-            Value::String(word) if place == "needs/power" => json!(word.to_lowercase()),
+            Value::String(word) if field == "needs/power" => json!(word.to_lowercase()),
             other => other,
         };
         *list = match list.take() {
@@ -85,7 +85,7 @@ pub fn normalise(fields: &mut Value) {
     }
 }
 
-fn translate(given: &Value) -> Value {
+fn convert_hpe_format(given: &Value) -> Value {
     let filled = |key: &str| given[key].as_str().filter(|text| !text.is_empty());
     let first = |keys: &[&str]| keys.iter().find_map(|key| given.get(key)).unwrap_or(&Value::Null);
     let targets = first(&["targets", "target"]);

@@ -4,8 +4,8 @@
 //! A package's [`metadata`] describes an image, and its [`version`] orders it. [`image_requests`]
 //! reach the files on the nodes.
 
+pub mod compatibility;
 pub mod dell_catalog;
-pub mod fits;
 pub mod fwpkg;
 pub mod image;
 pub mod image_requests;

@@ -1,10 +1,10 @@
 //! Selects the image for a component, or names the rule that prevents an update.
 
-use super::fits::Mismatch;
+use super::compatibility::ImageMismatch;
 use super::image::{DEFAULT_TAG, Image, Images};
-use super::inventory::Item;
-use super::version::{VersionKey, is_absent};
-use crate::probe_protocol::System;
+use super::inventory::FirmwareItem;
+use super::version::{VersionKey, is_not_installed};
+use crate::probe_protocol::BmcSystem;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
@@ -23,7 +23,7 @@ pub struct SelectionOptions {
 /// An image beside the version that runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Compared {
+pub enum VersionOrder {
     Newer,
     Same,
     Older,
@@ -36,27 +36,27 @@ pub type NamedImage<'a> = (&'a String, &'a Image);
 
 /// One item of one machine, before the stored images.
 #[derive(Clone, Copy)]
-pub struct Choice<'a> {
+pub struct ImageSelector<'a> {
     /// All images.
     pub images: &'a Images,
     /// The machine.
-    pub system: &'a System,
+    pub system: &'a BmcSystem,
     /// The item.
-    pub item: &'a Item,
+    pub item: &'a FirmwareItem,
 }
 
-impl<'a> Choice<'a> {
-    fn way_back(self) -> Option<NamedImage<'a>> {
-        self.image_of(&self.item.version)
+impl<'a> ImageSelector<'a> {
+    fn rollback_image(self) -> Option<NamedImage<'a>> {
+        self.image_for_version(&self.item.version)
     }
 
     /// The item's image of a version, whatever its tag.
-    pub fn image_of(self, version: &str) -> Option<NamedImage<'a>> {
-        let mut running = self.images.iter().filter(|(_, one)| one.is_run_by(version));
-        running.find(|(_, image)| self.fits(image))
+    pub fn image_for_version(self, version: &str) -> Option<NamedImage<'a>> {
+        let mut running = self.images.iter().filter(|(_, one)| one.matches_version(version));
+        running.find(|(_, image)| self.is_compatible(image))
     }
 
-    fn fits(self, image: &Image) -> bool {
+    fn is_compatible(self, image: &Image) -> bool {
         image.fits.mismatch(self.system, self.item).is_none()
     }
 
@@ -64,111 +64,121 @@ impl<'a> Choice<'a> {
     /// has no date, or if both versions are dotted numbers.
     fn compare_dates(self, image: &Image) -> Option<Ordering> {
         let released = image.released()?;
-        if VersionKey::of_number(&image.version)
-            .and(VersionKey::of_number(&self.item.version))
+        if VersionKey::parse_strict(&image.version)
+            .and(VersionKey::parse_strict(&self.item.version))
             .is_some()
         {
             return None;
         }
-        if let Some(running) = self.way_back().and_then(|(_, running)| running.released()) {
+        if let Some(running) = self.rollback_image().and_then(|(_, running)| running.released()) {
             return Some(released.cmp(&running));
         }
         // Only the catalog's newest image is taken to be newer than an unknown version.
-        let is_newer = |other: &Image| other.released() > Some(released) && self.fits(other);
+        let is_newer =
+            |other: &Image| other.released() > Some(released) && self.is_compatible(other);
         Some(if self.images.values().any(is_newer) { Ordering::Equal } else { Ordering::Greater })
     }
 
-    fn order(self) -> Option<VersionKey> {
-        self.way_back()
-            .map_or_else(|| VersionKey::of(&self.item.version), |(_, image)| image.order())
+    fn running_version_key(self) -> Option<VersionKey> {
+        self.rollback_image()
+            .map_or_else(|| VersionKey::parse(&self.item.version), |(_, image)| image.version_key())
     }
 
     /// Compares an image with the installed version.
-    pub fn compare(self, image: &Image) -> Compared {
-        let by_number = || image.order().zip(self.order()).map(|(theirs, own)| theirs.cmp(&own));
+    pub fn compare(self, image: &Image) -> VersionOrder {
+        let by_number = || {
+            image
+                .version_key()
+                .zip(self.running_version_key())
+                .map(|(theirs, own)| theirs.cmp(&own))
+        };
         match self.compare_dates(image).or_else(by_number) {
-            _ if image.is_run_by(&self.item.version) => Compared::Same,
-            Some(Ordering::Greater) => Compared::Newer,
-            Some(Ordering::Less) => Compared::Older,
-            Some(Ordering::Equal) | None => Compared::NoOrder,
+            _ if image.matches_version(&self.item.version) => VersionOrder::Same,
+            Some(Ordering::Greater) => VersionOrder::Newer,
+            Some(Ordering::Less) => VersionOrder::Older,
+            Some(Ordering::Equal) | None => VersionOrder::NoOrder,
         }
     }
 
     /// The reason why an image is not selected, and how nearly it fits.
-    fn objection(
+    fn exclusion(
         self,
         (name, image): NamedImage<'_>,
         request: &SelectionOptions,
-    ) -> Option<(Objection, String)> {
+    ) -> Option<(ExclusionRule, String)> {
         let (to, tag) = (request.to.as_deref(), request.tag.as_deref().unwrap_or(DEFAULT_TAG));
         let is_named = to == Some(name);
-        let counts =
-            |rule: &Mismatch| !(is_named && request.any_device) || *rule == Mismatch::Target;
+        let counts = |rule: &ImageMismatch| {
+            !(is_named && request.any_device) || *rule == ImageMismatch::Target
+        };
         if let Some(rule) = image.fits.mismatch(self.system, self.item).filter(counts) {
             return Some((
-                Objection::Fit(rule),
+                ExclusionRule::Fit(rule),
                 image.fits.explain(rule, &self.system.is, self.item),
             ));
         }
         let is_other = |to: &&str| {
-            !image.is_run_by(to)
-                && VersionKey::of_number(to).is_none_or(|o| Some(o) != image.order())
+            !image.matches_version(to)
+                && VersionKey::parse_strict(to).is_none_or(|o| Some(o) != image.version_key())
         };
         let version = to.filter(|to| !is_named && !["newest", "oldest"].contains(to));
         if let Some(to) = version.filter(is_other) {
             return Some((
-                Objection::Version,
+                ExclusionRule::Version,
                 format!("has the version {}, not {to}", image.version),
             ));
         }
         if !is_named && !image.tags().any(|own| own == tag) {
-            return Some((Objection::Tag, format!("lacks the tag {tag}")));
+            return Some((ExclusionRule::Tag, format!("lacks the tag {tag}")));
         }
-        let from = image.needs.from.as_ref().filter(|_| !image.is_run_by(&self.item.version))?;
-        (self.order() < VersionKey::of(from))
-            .then(|| (Objection::Step, format!("needs {from} to run first (needs.from)")))
+        let from =
+            image.needs.from.as_ref().filter(|_| !image.matches_version(&self.item.version))?;
+        (self.running_version_key() < VersionKey::parse(from)).then(|| {
+            (ExclusionRule::MinimumVersion, format!("needs {from} to run first (needs.from)"))
+        })
     }
 
     /// The image for the options, and a note if a newer one takes a second step.
     ///
     /// # Errors
     /// Names the nearest image and the rule that left it out.
-    pub fn pick(
+    pub fn select_image(
         self,
         request: &SelectionOptions,
     ) -> Result<(NamedImage<'a>, Option<String>), String> {
-        if is_absent(&self.item.version) {
+        if is_not_installed(&self.item.version) {
             return Err("nothing is installed there".to_owned());
         }
         let named = request.to.as_ref().filter(|to| self.images.contains_key(*to));
         let (mut fitting, mut objections) = (Vec::new(), Vec::new());
         for one in self.images.iter().filter(|(name, _)| named.is_none_or(|to| to == *name)) {
-            match self.objection(one, request) {
+            match self.exclusion(one, request) {
                 None => fitting.push(one),
                 Some((rule, why)) => {
-                    objections.push((rule, one.1.order(), format!("{} {why}", one.0)))
+                    objections.push((rule, one.1.version_key(), format!("{} {why}", one.0)))
                 }
             }
         }
-        let is_meant = |image: &Image| request.to.as_ref().is_some_and(|to| image.is_run_by(to));
+        let is_meant =
+            |image: &Image| request.to.as_ref().is_some_and(|to| image.matches_version(to));
         let name_key = tiebeam_proto::natural::key;
         let goes_by_date = fitting.iter().all(|(_, one)| one.released().is_some())
-            && fitting.iter().any(|(_, one)| VersionKey::of_number(&one.version).is_none());
+            && fitting.iter().any(|(_, one)| VersionKey::parse_strict(&one.version).is_none());
         fitting.sort_by_cached_key(|(_, one)| {
             let date = one.released().filter(|_| goes_by_date);
-            (is_meant(one), date, one.order(), name_key(&one.version))
+            (is_meant(one), date, one.version_key(), name_key(&one.version))
         });
         let wants_oldest = request.to.as_deref() == Some("oldest");
         let best = if wants_oldest { fitting.first() } else { fitting.last() };
         match (best, objections.into_iter().max()) {
-            (Some(best), Some((Objection::Step, order, why)))
-                if !wants_oldest && order > best.1.order() =>
+            (Some(best), Some((ExclusionRule::MinimumVersion, order, why)))
+                if !wants_oldest && order > best.1.version_key() =>
             {
                 Ok((*best, Some(format!("then plan again: {why}"))))
             }
             (Some(best), _) => Ok((*best, None)),
             (None, Some((rule, _, why)))
-                if named.is_some() || rule > Objection::Fit(Mismatch::Target) =>
+                if named.is_some() || rule > ExclusionRule::Fit(ImageMismatch::Target) =>
             {
                 Err(format!("nearest: {why}"))
             }
@@ -177,22 +187,29 @@ impl<'a> Choice<'a> {
     }
 
     /// Says so if the way back is in the BMC alone.
-    pub fn way_back_note(self, image: &Image) -> Option<String> {
-        let is_only_way = image.bmc_keeps_previous && self.way_back().is_none();
+    pub fn rollback_note(self, image: &Image) -> Option<String> {
+        let is_only_way = image.bmc_keeps_previous && self.rollback_image().is_none();
         is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
     }
 
     /// The reason why an image that fits is not written.
-    pub fn refusal(self, image: &Image, request: &SelectionOptions) -> Option<String> {
+    pub fn refusal_reason(self, image: &Image, request: &SelectionOptions) -> Option<String> {
         let power = self.system.power.clone().unwrap_or_default();
         let why = match self.compare(image) {
             _ if self.item.is_fixed => "the BMC cannot update this target",
             _ if !image.needs.power.is_empty() && !image.needs.power.contains(&power) => {
                 &format!("the power is {power}; the image needs {}", image.needs.power.join(" or "))
             }
-            Compared::Older if !request.older => "the image is older; `older: true` allows that",
-            Compared::NoOrder if !request.older => "the versions have no order; see `older: true`",
-            _ if !request.no_way_back && !image.bmc_keeps_previous && self.way_back().is_none() => {
+            VersionOrder::Older if !request.older => {
+                "the image is older; `older: true` allows that"
+            }
+            VersionOrder::NoOrder if !request.older => {
+                "the versions have no order; see `older: true`"
+            }
+            _ if !request.no_way_back
+                && !image.bmc_keeps_previous
+                && self.rollback_image().is_none() =>
+            {
                 "no image of the running version is stored; `no_way_back: true` allows that"
             }
             _ => return None,
@@ -203,9 +220,9 @@ impl<'a> Choice<'a> {
 
 /// A later one is nearer to being chosen.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Objection {
-    Fit(Mismatch),
+enum ExclusionRule {
+    Fit(ImageMismatch),
     Version,
     Tag,
-    Step,
+    MinimumVersion,
 }

@@ -1,11 +1,11 @@
 //! A BMC's task or job, as Redfish describes it. Jobs record these, so the fields are a format.
 
-use crate::cell::text;
-use crate::select::texts;
+use crate::check_result::sanitized_string;
+use crate::select::string_items;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// States in which a task has not ended. Only in these can a message make it [`Phase::Staged`].
+/// States in which a task has not ended. Only in these can a message make it [`TaskPhase::Staged`].
 const OPEN_STATES: [&str; 11] = [
     "New",
     "Starting",
@@ -22,11 +22,11 @@ const OPEN_STATES: [&str; 11] = [
 
 /// A task of a BMC.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Task {
+pub struct BmcTask {
     /// The task's URI on the BMC.
     pub path: String,
     /// The meaning of its state and its last message.
-    pub phase: Phase,
+    pub phase: TaskPhase,
     /// The BMC's own words.
     pub said: String,
     /// Only for display: many BMCs write on at 100.
@@ -45,7 +45,7 @@ pub struct Task {
 /// A task's state, reduced to what an update must tell apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Phase {
+pub enum TaskPhase {
     /// The task has not ended, and does not wait for a restart. An unknown state counts as this.
     Running,
     /// The image waits for a restart.
@@ -84,12 +84,12 @@ fn reports_failure(message: &Value) -> bool {
             .any(|word| *word == "Critical")
 }
 
-impl Task {
-    fn new(path: String, phase: Phase, said: String) -> Task {
-        Task {
+impl BmcTask {
+    fn new(path: String, phase: TaskPhase, message: String) -> BmcTask {
+        BmcTask {
             path,
             phase,
-            said,
+            said: message,
             percent: None,
             is_unclear: false,
             needs_ac_cycle: false,
@@ -98,8 +98,9 @@ impl Task {
     }
 
     /// Reads a task or a job; `None` if the resource is neither.
-    pub fn of(path: &str, resource: &Value) -> Option<Task> {
-        let state = text(&resource["TaskState"]).or(text(&resource["JobState"]))?;
+    pub fn from_resource(path: &str, resource: &Value) -> Option<BmcTask> {
+        let state =
+            sanitized_string(&resource["TaskState"]).or(sanitized_string(&resource["JobState"]))?;
         let status = resource["TaskStatus"].as_str().or(resource["JobStatus"].as_str());
         let last = last_message(resource);
         let is_completed = state == "Completed";
@@ -107,24 +108,24 @@ impl Task {
         let has_warned = is_completed && !has_failed && status == Some("Warning");
         let is_unclear = (has_warned || state == "UserIntervention") && !asks_for_restart(last);
         let phase = match state.as_str() {
-            "Completed" if !has_failed && !is_unclear => Phase::Done,
-            "Completed" | "CompletedWithErrors" => Phase::Failed,
-            "Exception" | "Killed" | "Cancelled" | "Failed" => Phase::Failed,
-            "Scheduled" => Phase::Staged,
-            open if OPEN_STATES.contains(&open) && asks_for_restart(last) => Phase::Staged,
-            _ => Phase::Running,
+            "Completed" if !has_failed && !is_unclear => TaskPhase::Done,
+            "Completed" | "CompletedWithErrors" => TaskPhase::Failed,
+            "Exception" | "Killed" | "Cancelled" | "Failed" => TaskPhase::Failed,
+            "Scheduled" => TaskPhase::Staged,
+            open if OPEN_STATES.contains(&open) && asks_for_restart(last) => TaskPhase::Staged,
+            _ => TaskPhase::Running,
         };
-        let message = text(&last["Message"]).or(text(&last["MessageId"]));
-        let said = [text(&resource["Name"]), Some(state), message];
-        let said = Vec::from_iter(said.into_iter().flatten()).join(": ");
+        let message = sanitized_string(&last["Message"]).or(sanitized_string(&last["MessageId"]));
+        let parts = [sanitized_string(&resource["Name"]), Some(state), message];
+        let summary = Vec::from_iter(parts.into_iter().flatten()).join(": ");
         let percent = resource["PercentComplete"].as_u64().and_then(|n| n.try_into().ok());
-        Some(Task { percent, is_unclear, ..Task::new(path.to_owned(), phase, said) })
+        Some(BmcTask { percent, is_unclear, ..BmcTask::new(path.to_owned(), phase, summary) })
     }
 
     /// The state of an update service, as a task.
-    pub fn of_service(service: &Value, phase: Phase, said: String) -> Task {
-        let path = text(&service["@odata.id"]).unwrap_or_default();
-        Task { is_service_state: true, ..Task::new(path, phase, said) }
+    pub fn from_service(service: &Value, phase: TaskPhase, message: String) -> BmcTask {
+        let path = sanitized_string(&service["@odata.id"]).unwrap_or_default();
+        BmcTask { is_service_state: true, ..BmcTask::new(path, phase, message) }
     }
 
     /// The id of the last message; empty without one.
@@ -133,8 +134,9 @@ impl Task {
     }
 
     /// The job in which a completed task goes on, as `OperationTransitionedToJob` names it.
-    pub fn successor(resource: &Value) -> Option<&str> {
-        let mut arguments = messages(resource).iter().flat_map(|one| texts(&one["MessageArgs"]));
+    pub fn successor_job(resource: &Value) -> Option<&str> {
+        let mut arguments =
+            messages(resource).iter().flat_map(|one| string_items(&one["MessageArgs"]));
         let job = arguments.find(|path| path.starts_with('/') && path.contains("/Jobs/"));
         job.filter(|_| resource["TaskState"] == "Completed")
     }
@@ -147,11 +149,11 @@ impl Task {
 
     /// Whether the task may still write.
     pub fn is_open(&self) -> bool {
-        matches!(self.phase, Phase::Running | Phase::Staged)
+        matches!(self.phase, TaskPhase::Running | TaskPhase::Staged)
     }
 
     /// Sets the phase, by a maker's own knowledge.
-    pub fn set(&mut self, phase: Phase) {
+    pub fn set_phase(&mut self, phase: TaskPhase) {
         self.phase = phase;
         self.is_unclear = false;
     }
@@ -163,27 +165,27 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_is_known_counts_as_done_or_staged() {
+    fn only_known_states_count_as_done_or_staged() {
         for (state, status, id, message, phase) in [
-            ("New", "OK", "", "", Phase::Running),
-            ("Pending", "OK", "", "", Phase::Running),
-            ("Running", "OK", "", "Write pending. Do not restart the server.", Phase::Running),
-            ("Running", "OK", "", "No reboot required.", Phase::Running),
-            ("Pending", "OK", "", "A restart is required.", Phase::Staged),
-            ("Blinking", "OK", "", "A restart is required.", Phase::Running),
-            ("Starting", "OK", "", "Task successfully scheduled.", Phase::Staged),
-            ("Completed", "Warning", "", "Restart pending", Phase::Done),
-            ("Completed", "Warning", "", "Something else", Phase::Failed),
-            ("Completed", "OK", "Update.1.0.ApplyFailed", "", Phase::Failed),
-            ("Completed", "Critical", "", "", Phase::Failed),
-            ("Exception", "OK", "", "", Phase::Failed),
+            ("New", "OK", "", "", TaskPhase::Running),
+            ("Pending", "OK", "", "", TaskPhase::Running),
+            ("Running", "OK", "", "Write pending. Do not restart the server.", TaskPhase::Running),
+            ("Running", "OK", "", "No reboot required.", TaskPhase::Running),
+            ("Pending", "OK", "", "A restart is required.", TaskPhase::Staged),
+            ("Blinking", "OK", "", "A restart is required.", TaskPhase::Running),
+            ("Starting", "OK", "", "Task successfully scheduled.", TaskPhase::Staged),
+            ("Completed", "Warning", "", "Restart pending", TaskPhase::Done),
+            ("Completed", "Warning", "", "Something else", TaskPhase::Failed),
+            ("Completed", "OK", "Update.1.0.ApplyFailed", "", TaskPhase::Failed),
+            ("Completed", "Critical", "", "", TaskPhase::Failed),
+            ("Exception", "OK", "", "", TaskPhase::Failed),
         ] {
             let task = json!({
                 "TaskState": state,
                 "TaskStatus": status,
                 "Messages": [{"MessageId": id, "Message": message}],
             });
-            let task = Task::of("/1", &task).unwrap();
+            let task = BmcTask::from_resource("/1", &task).unwrap();
             assert_eq!(task.phase, phase, "{state} {message}");
             assert_eq!(task.is_unclear, message == "Something else");
         }

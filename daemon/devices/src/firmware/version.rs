@@ -9,36 +9,36 @@ pub struct VersionKey {
 }
 
 /// Whether a device says by this text that nothing is installed.
-pub fn is_absent(text: &str) -> bool {
+pub fn is_not_installed(text: &str) -> bool {
     ["", "undefined", "n/a", "na"].contains(&text.trim().to_lowercase().as_str())
 }
 
 /// The first word of a text, and the rest.
-fn word(text: &str) -> (&str, &str) {
+fn split_word(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_alphanumeric()).unwrap_or(text.len()))
 }
 
 /// The number behind `mark` and the rest, if the whole word there is a number.
-fn number_after(text: &str, mark: char) -> Option<(u64, &str)> {
-    let (digits, rest) = word(text.strip_prefix(mark)?);
+fn number_after(text: &str, separator: char) -> Option<(u64, &str)> {
+    let (digits, rest) = split_word(text.strip_prefix(separator)?);
     Some((digits.parse().ok()?, rest))
 }
 
 impl VersionKey {
     /// The order of a text that is a dotted number and nothing else. `9.1.0 Build 27` says more.
-    pub fn of_number(text: &str) -> Option<VersionKey> {
+    pub fn parse_strict(text: &str) -> Option<VersionKey> {
         let digits = text.trim().trim_start_matches(['v', 'V']);
         let is_bare = digits.chars().all(|c| c.is_ascii_digit() || ".-".contains(c));
-        VersionKey::of(text).filter(|_| is_bare && digits.matches('-').count() <= 1)
+        VersionKey::parse(text).filter(|_| is_bare && digits.matches('-').count() <= 1)
     }
 
     /// The first dotted number of a text. A number without a dot counts only as the whole text.
-    pub fn of(text: &str) -> Option<VersionKey> {
+    pub fn parse(text: &str) -> Option<VersionKey> {
         let text = text.trim();
         let gaps = text.match_indices(|c: char| !c.is_alphanumeric());
         let mut starts = [0].into_iter().chain(gaps.map(|(at, gap)| at + gap.len()));
         starts.find_map(|start| {
-            let (first, mut rest) = word(&text[start..]);
+            let (first, mut rest) = split_word(&text[start..]);
             let mut numbers = vec![first.strip_prefix(['v', 'V']).unwrap_or(first).parse().ok()?];
             while let Some((number, behind)) = number_after(rest, '.') {
                 numbers.push(number);
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn a_build_comes_after_none_and_before_the_next_number() {
         let rising = ["3.9", "20", "20.03.0-11", "20.3.4", "20.3.4-3", "20.3.4-24", "20.3.5"];
-        let orders = rising.map(|text| VersionKey::of(text).unwrap());
+        let orders = rising.map(|text| VersionKey::parse(text).unwrap());
         assert!(orders.is_sorted_by(|a, b| a < b), "{orders:?}");
     }
 
@@ -75,10 +75,10 @@ mod tests {
             ("ex425.bios–1.6.3", vec![1, 6, 3], None),
             (" 20 ", vec![20], None),
         ] {
-            assert_eq!(VersionKey::of(text), Some(VersionKey { numbers, build }), "{text}");
+            assert_eq!(VersionKey::parse(text), Some(VersionKey { numbers, build }), "{text}");
         }
         for text in ["C27", "0x0D", "4.0a", "ff", "", "99999999999999999999.1"] {
-            assert_eq!(VersionKey::of(text), None, "{text}");
+            assert_eq!(VersionKey::parse(text), None, "{text}");
         }
     }
 }

@@ -4,17 +4,17 @@
 use super::image::Image;
 use super::image_requests::TransferState;
 use super::inventory::Inventory;
-use super::version::is_absent;
+use super::version::is_not_installed;
 use serde::{Deserialize, Serialize};
 
 /// Polls that must agree on the version.
 pub const AGREEING_POLLS: u32 = 3;
 /// Looks for which the old version may show: BMCs read their inventory anew after a restart.
-pub const LAG_POLLS: u32 = 20;
+pub const STALE_VERSION_POLLS: u32 = 20;
 /// Polls in which a BMC must begin to fetch.
 pub const FETCH_POLLS: u32 = 10;
 /// Looks for which a BMC may be silent or show no task: many restart themselves and forget it.
-pub const DARK_POLLS: u32 = 60;
+pub const UNRESPONSIVE_POLLS: u32 = 60;
 
 /// The outcome of watching a write. Jobs record it, so the names are a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub enum WriteOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterAttempt {
     /// The attempt has written nothing and never will.
-    Again,
+    Retry,
     /// The update has failed.
     GiveUp,
     /// The BMC may have the image, so looks decide.
@@ -44,20 +44,20 @@ pub enum AfterAttempt {
 impl WriteOutcome {
     /// The rule that prevents writing an image twice. `given` is `None` if the serving node did not
     /// respond.
-    pub fn next(&self, given: Option<TransferState>) -> AfterAttempt {
-        match (self, given) {
+    pub fn next_step(&self, transfer: Option<TransferState>) -> AfterAttempt {
+        match (self, transfer) {
             (WriteOutcome::Failed(_), Some(TransferState::Whole)) => AfterAttempt::GiveUp,
-            (WriteOutcome::Failed(_), _) => AfterAttempt::Again,
+            (WriteOutcome::Failed(_), _) => AfterAttempt::Retry,
             (WriteOutcome::Yes, _) | (_, Some(TransferState::Whole) | None) => AfterAttempt::Watch,
             (WriteOutcome::Refused(_), _) => AfterAttempt::GiveUp,
-            (WriteOutcome::NotTaken(_), _) => AfterAttempt::Again,
+            (WriteOutcome::NotTaken(_), _) => AfterAttempt::Retry,
         }
     }
 }
 
 /// Judges from the HTTP status whether the BMC may have stored an upload. An upload has no fence,
 /// so only a clear refusal counts. A 5xx may come from a proxy whose BMC has the file.
-pub fn uploaded(status: Option<u16>) -> TransferState {
+pub fn upload_transfer_state(status: Option<u16>) -> TransferState {
     if matches!(status, Some(300..500)) { TransferState::Nothing } else { TransferState::Whole }
 }
 
@@ -75,22 +75,22 @@ pub enum RunningVersion {
 
 impl RunningVersion {
     /// Compares two polls; `None` if the later one lacks the target.
-    pub fn of(
+    pub fn from_polls(
         image: &Image,
         target: &str,
         before: &Inventory,
         now: &Inventory,
     ) -> Option<RunningVersion> {
-        let version = &now.item(target).filter(|item| !is_absent(&item.version))?.version;
-        if image.is_run_by(version) {
+        let version = &now.item(target).filter(|item| !is_not_installed(&item.version))?.version;
+        if image.matches_version(version) {
             return Some(RunningVersion::New(version.clone()));
         }
         if *version != before.item(target)?.version {
             return Some(RunningVersion::Other(format!("a third version runs: {version}")));
         }
         let changed = now.items.iter().find(|item| {
-            let old = before.item(&item.target).filter(|old| !is_absent(&old.version));
-            !is_absent(&item.version) && old.is_some_and(|old| old.version != item.version)
+            let old = before.item(&item.target).filter(|old| !is_not_installed(&old.version));
+            !is_not_installed(&item.version) && old.is_some_and(|old| old.version != item.version)
         });
         Some(changed.map_or(RunningVersion::Old, |item| {
             RunningVersion::Other(format!(
@@ -106,8 +106,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_that_went_out_whole_is_never_sent_again() {
-        use AfterAttempt::{Again, GiveUp, Watch};
+    fn fully_transferred_image_is_never_sent_again() {
+        use AfterAttempt::{GiveUp, Retry, Watch};
         let words = [
             Some(TransferState::Nothing),
             Some(TransferState::Part),
@@ -117,10 +117,10 @@ mod tests {
         for (written, next) in [
             (WriteOutcome::Yes, [Watch, Watch, Watch, Watch]),
             (WriteOutcome::Refused(String::new()), [GiveUp, GiveUp, Watch, Watch]),
-            (WriteOutcome::NotTaken(String::new()), [Again, Again, Watch, Watch]),
-            (WriteOutcome::Failed(String::new()), [Again, Again, GiveUp, Again]),
+            (WriteOutcome::NotTaken(String::new()), [Retry, Retry, Watch, Watch]),
+            (WriteOutcome::Failed(String::new()), [Retry, Retry, GiveUp, Retry]),
         ] {
-            assert_eq!(words.map(|given| written.next(given)), next, "{written:?}");
+            assert_eq!(words.map(|given| written.next_step(given)), next, "{written:?}");
         }
     }
 }

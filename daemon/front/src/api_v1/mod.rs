@@ -11,17 +11,17 @@ mod start;
 
 use super::connection::Connection;
 use super::console;
-use super::dispatch::Context;
-use super::http::login;
-use super::login::{Claim, challenge, claim};
+use super::dispatch::RequestContext;
+use super::http::authenticate;
+use super::login::{LoginClaim, challenge, extract_claim};
 use super::origin;
-use super::request_facts::facts;
+use super::request_facts::request_facts;
 use super::response::{self, HttpResponse};
-use super::service::FACADE;
+use super::service::API_V1_PROTOCOL;
 use http::header::{ALLOW, HeaderValue, RETRY_AFTER};
 use http::request::Parts;
 use http::{Method, StatusCode};
-use routes::{Query, Route, Source};
+use routes::{ApiQuery, Route, RouteHandler};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::outcome::UNFINISHED;
@@ -30,13 +30,13 @@ use tiebeam_proto::{ErrorCode, Params, RpcError};
 /// The prefix of all routes.
 pub const PREFIX: &str = "/api/v1";
 /// Existing scripts ask for reboots there.
-const SECOND_PREFIX: &str = "/api/v2";
+const V2_PREFIX: &str = "/api/v2";
 
 /// A status and the error that explains it.
-struct Refusal(StatusCode, RpcError);
+struct ApiRefusal(StatusCode, RpcError);
 
-impl From<RpcError> for Refusal {
-    fn from(error: RpcError) -> Refusal {
+impl From<RpcError> for ApiRefusal {
+    fn from(error: RpcError) -> ApiRefusal {
         let status = match error.code {
             _ if error.is_no_such() => StatusCode::NOT_FOUND,
             ErrorCode::UnknownJobId => StatusCode::NOT_FOUND,
@@ -51,58 +51,59 @@ impl From<RpcError> for Refusal {
             | ErrorCode::UnknownJob => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::BAD_REQUEST,
         };
-        Refusal(status, error)
+        ApiRefusal(status, error)
     }
 }
 
 /// Whether a path is below [`PREFIX`].
-pub fn covers(path: &str) -> bool {
+pub fn is_api_path(path: &str) -> bool {
     path.strip_prefix(PREFIX).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        || path.strip_prefix(SECOND_PREFIX) == Some("/reboot")
+        || path.strip_prefix(V2_PREFIX) == Some("/reboot")
 }
 
 /// The methods of a path, as the `Allow` header names them. An unknown path gets its 404 by any.
-pub fn methods(path: &str) -> &'static str {
-    Route::find(path).map_or("GET, HEAD, POST, DELETE, OPTIONS", |(route, _)| route.methods())
+pub fn allowed_methods(path: &str) -> &'static str {
+    Route::find(path)
+        .map_or("GET, HEAD, POST, DELETE, OPTIONS", |(route, _)| route.allowed_methods())
 }
 
 /// Whether a person opens a route in a browser, by its address or by a link. The page that has the
 /// link cannot read the answer, and a GET changes nothing.
-pub fn is_visit(parts: &Parts) -> bool {
+pub fn is_navigation(parts: &Parts) -> bool {
     let header = |name: &str| parts.headers.get(name).map(HeaderValue::as_bytes);
     parts.method == Method::GET
-        && (covers(parts.uri.path())
-            || console::methods(parts.uri.path()).is_some()
+        && (is_api_path(parts.uri.path())
+            || console::allowed_methods(parts.uri.path()).is_some()
             || console::is_browser_at_root(parts))
         && header("sec-fetch-mode") == Some(b"navigate")
         && header("sec-fetch-dest").is_none_or(|destination| destination == b"document")
 }
 
 /// Answers one request.
-pub async fn answer(connection: &Connection, parts: &Parts) -> HttpResponse {
+pub async fn handle_request(connection: &Connection, parts: &Parts) -> HttpResponse {
     if parts.method == Method::OPTIONS {
-        let methods = methods(parts.uri.path());
+        let methods = allowed_methods(parts.uri.path());
         let mut answer = origin::preflight(methods);
         *answer.status_mut() = StatusCode::OK;
         answer.headers_mut().insert(ALLOW, HeaderValue::from_static(methods));
         return answer;
     }
-    let Claim::Login(credentials) = claim(&parts.headers, &connection.peer) else {
+    let LoginClaim::Login(credentials) = extract_claim(&parts.headers, &connection.peer) else {
         return challenge(parts);
     };
-    let caller = match login(connection, parts, credentials).await {
+    let caller = match authenticate(connection, parts, credentials).await {
         Ok(caller) => caller,
         Err(answer) => return answer,
     };
     let node_id = connection.shared.service.node_id();
-    let facts = facts(FACADE, parts, &connection.peer, node_id, Some(&caller), 0);
-    let context = Context::new(connection, Some(caller), Arc::new(facts));
-    let query = Query::of(parts);
+    let facts = request_facts(API_V1_PROTOCOL, parts, &connection.peer, node_id, Some(&caller), 0);
+    let context = RequestContext::new(connection, Some(caller), Arc::new(facts));
+    let query = ApiQuery::from_request(parts);
     match serve(&context, parts, &query).await {
         Ok(answer) => answer,
-        Err(Refusal(StatusCode::UNAUTHORIZED, _)) => challenge(parts),
-        Err(Refusal(status, error)) => {
-            let mut answer = render::error(status, &error, &query);
+        Err(ApiRefusal(StatusCode::UNAUTHORIZED, _)) => challenge(parts),
+        Err(ApiRefusal(status, error)) => {
+            let mut answer = render::error_response(status, &error, &query);
             if status == StatusCode::SERVICE_UNAVAILABLE {
                 answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
             }
@@ -111,48 +112,62 @@ pub async fn answer(connection: &Connection, parts: &Parts) -> HttpResponse {
     }
 }
 
-async fn serve(context: &Context, parts: &Parts, query: &Query) -> Result<HttpResponse, Refusal> {
+async fn serve(
+    context: &RequestContext,
+    parts: &Parts,
+    query: &ApiQuery,
+) -> Result<HttpResponse, ApiRefusal> {
     let (route, name) = Route::find(parts.uri.path())?;
     start::refuse_body(parts)?;
-    route.check(query)?;
+    route.validate_query(query)?;
     let status = |devices: &str, checks: &str| {
         let params = query.status_params(devices, checks);
-        exec(context, "device_status", params)
+        run_volatile_job(context, "device_status", params)
     };
     let table = match route.source {
-        Source::Status { devices, checks } => status(devices, &checks.replace("{}", &name)).await?,
-        Source::CheckOrDevice => match status("", &name).await {
-            Err(Refusal(_, error))
-                if error.field.as_deref() == Some("checks") && !query.names_devices() =>
+        RouteHandler::Status { devices, checks } => {
+            status(devices, &checks.replace("{}", &name)).await?
+        }
+        RouteHandler::CheckOrDevice => match status("", &name).await {
+            Err(ApiRefusal(_, error))
+                if error.field.as_deref() == Some("checks") && !query.has_device_filter() =>
             {
                 status(&name, "").await?
             }
             table => table?,
         },
-        Source::Groups => exec(context, "device_list", json!({"by": "group"})).await?,
-        Source::Start(_) => return start::post(context, query).await,
-        Source::Job if parts.method == Method::DELETE => {
+        RouteHandler::Groups => {
+            run_volatile_job(context, "device_list", json!({"by": "group"})).await?
+        }
+        RouteHandler::Start(_) => return start::post(context, query).await,
+        RouteHandler::Job if parts.method == Method::DELETE => {
             context.call("job_cancel", Params::Positional(vec![name.into()])).await?;
             return Ok(response::no_content());
         }
-        Source::Job => return Ok(render::object(route, &job(context, &name).await?, query)),
-        Source::OpenApi => return Ok(response::json(StatusCode::OK, &openapi::document())),
+        RouteHandler::Job => {
+            return Ok(render::object_response(route, &job_status(context, &name).await?, query));
+        }
+        RouteHandler::OpenApi => return Ok(response::json(StatusCode::OK, &openapi::document())),
     };
-    Ok(render::table(route, &table, query)?)
+    Ok(render::table_response(route, &table, query)?)
 }
 
 /// The output of a volatile job.
-async fn exec(context: &Context, job: &str, params: Value) -> Result<Value, Refusal> {
+async fn run_volatile_job(
+    context: &RequestContext,
+    job: &str,
+    params: Value,
+) -> Result<Value, ApiRefusal> {
     let arguments = vec![job.into(), json!({"params": params, "volatile": true})];
     let mut result = context.call("job_exec", Params::Positional(arguments)).await?;
     if result["result_code"] != 0 {
         let why = result["result_desc"].as_str().unwrap_or_default();
-        return Err(Refusal(StatusCode::BAD_GATEWAY, RpcError::new(ErrorCode::Internal, why)));
+        return Err(ApiRefusal(StatusCode::BAD_GATEWAY, RpcError::new(ErrorCode::Internal, why)));
     }
     Ok(result["result_output"].take())
 }
 
-async fn job(context: &Context, id: &str) -> Result<Value, RpcError> {
+async fn job_status(context: &RequestContext, id: &str) -> Result<Value, RpcError> {
     let record = context.call("job_info", Params::Positional(vec![id.into()])).await?;
     let result = &record["result"];
     let is_running = record["outcome"].is_null() || result["result_code"] == UNFINISHED;

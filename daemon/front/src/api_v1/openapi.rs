@@ -1,10 +1,10 @@
 //! The OpenAPI document of the routes.
 
 use super::PREFIX;
-use super::routes::{ROUTES, Route, Source};
+use super::routes::{ROUTES, Route, RouteHandler};
 use serde_json::{Map, Value, json};
 
-const REFUSALS: [(&str, &str); 8] = [
+const ERROR_RESPONSES: [(&str, &str); 8] = [
     ("400", "a parameter is wrong or unknown; error.data.field names it"),
     ("401", "no login"),
     ("403", "no right, or a script of a page whose origin is not in rpc.origins"),
@@ -33,8 +33,8 @@ pub fn document() -> Value {
 
 fn operations(route: &Route) -> Value {
     match route.source {
-        Source::Start(_) => json!({"post": operation(route, "201")}),
-        Source::Job => {
+        RouteHandler::Start(_) => json!({"post": operation(route, "201")}),
+        RouteHandler::Job => {
             let mut cancel = operation(route, "204");
             cancel["summary"] = json!("Cancel a job");
             cancel["responses"]["204"] = json!({"description": "the job stops, or has ended"});
@@ -49,37 +49,40 @@ fn operation(route: &Route, success: &str) -> Value {
         let name = name.trim_end_matches('}');
         json!({"name": name, "in": "path", "required": true, "schema": {"type": "string"}})
     });
-    let in_query =
-        route.mandatory().iter().chain(route.parameters()).map(|pair @ (name, about)| {
+    let in_query = route.required_params().iter().chain(route.optional_params()).map(
+        |pair @ (name, about)| {
             let kind = if name.ends_with("_s") { "integer" } else { "string" };
             json!({
                 "name": name, "in": "query", "description": about, "schema": {"type": kind},
-                "required": route.mandatory().contains(pair),
+                "required": route.required_params().contains(pair),
             })
-        });
-    let mut content = json!({"application/json": {"schema": schema(route.source)}});
-    if route.source != Source::OpenApi {
+        },
+    );
+    let mut content = json!({"application/json": {"schema": response_schema(route.source)}});
+    if route.source != RouteHandler::OpenApi {
         (content["text/plain"], content["text/html"]) = (json!({}), json!({}));
     }
     let mut responses = json!({success: {"description": route.summary, "content": content}});
-    for (status, about) in REFUSALS {
+    for (status, about) in ERROR_RESPONSES {
         responses[status] = json!({"description": about});
     }
     let parameters = Value::from_iter(in_path.into_iter().chain(in_query));
     json!({"summary": route.summary, "parameters": parameters, "responses": responses})
 }
 
-fn schema(source: Source) -> Value {
+fn response_schema(source: RouteHandler) -> Value {
     let (text, count) = (json!({"type": "string"}), json!({"type": "integer"}));
     let object = |key: &str, all| json!({"type": "object", "required": [key], "properties": all});
     let rows = |key, all| json!({"type": "array", "items": object(key, all)});
     match source {
-        Source::Status { .. } | Source::CheckOrDevice => {
+        RouteHandler::Status { .. } | RouteHandler::CheckOrDevice => {
             let state = json!({"enum": ["up", "partly", "off", "hung", "unknown", null]});
             rows("device", json!({"device": text, "state": state, "why": text, "bad": count}))
         }
-        Source::Groups => rows("group", json!({"group": text, "count": count, "devices": text})),
-        Source::Job => {
+        RouteHandler::Groups => {
+            rows("group", json!({"group": text, "count": count, "devices": text}))
+        }
+        RouteHandler::Job => {
             let status = json!({"enum": ["RUNNING", "COMPLETE"]});
             let text = json!({"type": ["string", "null"]});
             object(
@@ -87,9 +90,9 @@ fn schema(source: Source) -> Value {
                 json!({"status": status, "outcome": text, "error": text, "result": {}}),
             )
         }
-        Source::Start(_) => {
+        RouteHandler::Start(_) => {
             object("task_id", json!({"task_id": text, "task_name": text, "tc_worker_id": text}))
         }
-        Source::OpenApi => json!({"type": "object"}),
+        RouteHandler::OpenApi => json!({"type": "object"}),
     }
 }

@@ -3,7 +3,7 @@
 //! Cells hold what devices said, so every text is escaped, and the page's policy lets nothing run.
 
 use super::PREFIX;
-use super::routes::{Format, Query, Route};
+use super::routes::{ApiQuery, ResponseFormat, Route};
 use crate::response::{self, HttpResponse};
 use http::StatusCode;
 use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, REFRESH};
@@ -16,7 +16,11 @@ const POLICY: &str =
 const STYLE: &str = include_str!("page.css");
 
 /// The answer for `{columns, rows}`.
-pub fn table(route: &Route, table: &Value, query: &Query) -> Result<HttpResponse, RpcError> {
+pub fn table_response(
+    route: &Route,
+    table: &Value,
+    query: &ApiQuery,
+) -> Result<HttpResponse, RpcError> {
     let mut columns = rows::columns(table);
     let mut rows: Vec<&Value> = table["rows"].as_array().into_iter().flatten().collect();
     if let Some(order) = query.values(&["sort"]).last() {
@@ -28,26 +32,33 @@ pub fn table(route: &Route, table: &Value, query: &Query) -> Result<HttpResponse
     }
     columns.extend(rows.iter().any(|row| row["why"].is_string()).then_some("why"));
     Ok(match query.format {
-        Format::Json => response::json(StatusCode::OK, &json!(rows)),
-        Format::Text => response::text(StatusCode::OK, aligned(&columns, &rows)),
-        Format::Html => {
+        ResponseFormat::Json => response::json(StatusCode::OK, &json!(rows)),
+        ResponseFormat::Text => response::text(StatusCode::OK, text_table(&columns, &rows)),
+        ResponseFormat::Html => {
             let counts = table["counts"].as_object().into_iter().flatten();
-            let counts = counts.map(|(state, count)| format!(", {count} {}", escaped(state)));
+            let counts = counts.map(|(state, count)| format!(", {count} {}", escape_html(state)));
             let summary = format!("<p>{} in all{}</p>\n", rows.len(), String::from_iter(counts));
-            page(StatusCode::OK, route.summary, &(summary + &html(&columns, &rows, query)))
+            html_page(
+                StatusCode::OK,
+                route.summary,
+                &(summary + &html_table(&columns, &rows, query)),
+            )
         }
     })
 }
 
 /// The answer for one value.
-pub fn object(route: &Route, value: &Value, query: &Query) -> HttpResponse {
+pub fn object_response(route: &Route, value: &Value, query: &ApiQuery) -> HttpResponse {
     let yaml = || tiebeam_proto::jobfile::yaml(value);
     match query.format {
-        Format::Json => response::json(StatusCode::OK, value),
-        Format::Text => response::text(StatusCode::OK, yaml().trim_end()),
-        Format::Html => {
-            let mut answer =
-                page(StatusCode::OK, route.summary, &format!("<pre>{}</pre>", escaped(&yaml())));
+        ResponseFormat::Json => response::json(StatusCode::OK, value),
+        ResponseFormat::Text => response::text(StatusCode::OK, yaml().trim_end()),
+        ResponseFormat::Html => {
+            let mut answer = html_page(
+                StatusCode::OK,
+                route.summary,
+                &format!("<pre>{}</pre>", escape_html(&yaml())),
+            );
             if value["status"] == "RUNNING" {
                 answer.headers_mut().insert(REFRESH, HeaderValue::from_static("3"));
             }
@@ -57,12 +68,14 @@ pub fn object(route: &Route, value: &Value, query: &Query) -> HttpResponse {
 }
 
 /// The answer for a refusal.
-pub fn error(status: StatusCode, error: &RpcError, query: &Query) -> HttpResponse {
+pub fn error_response(status: StatusCode, error: &RpcError, query: &ApiQuery) -> HttpResponse {
     let text = error.with_hint();
     match query.format {
-        Format::Json => response::json(status, &json!({"error": error.to_json()})),
-        Format::Text => response::text(status, text),
-        Format::Html => page(status, &status.to_string(), &format!("<p>{}</p>", escaped(&text))),
+        ResponseFormat::Json => response::json(status, &json!({"error": error.to_json()})),
+        ResponseFormat::Text => response::text(status, text),
+        ResponseFormat::Html => {
+            html_page(status, &status.to_string(), &format!("<p>{}</p>", escape_html(&text)))
+        }
     }
 }
 
@@ -76,7 +89,7 @@ fn sort(rows: &mut [&Value], column: &str, descending: bool) {
     }
 }
 
-fn aligned(columns: &[&str], rows: &[&Value]) -> String {
+fn text_table(columns: &[&str], rows: &[&Value]) -> String {
     let mut lines = vec![String::new(); rows.len() + 1];
     for column in columns {
         let cells = rows.iter().map(|row| rows::cell(&row[column]));
@@ -89,16 +102,16 @@ fn aligned(columns: &[&str], rows: &[&Value]) -> String {
     lines.iter().map(|line| line.trim_end()).collect::<Vec<_>>().join("\n")
 }
 
-fn escaped(text: &str) -> String {
+fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 fn link<'a>(path: &str, pairs: impl IntoIterator<Item = (&'a str, &'a str)>, text: &str) -> String {
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
-    format!("<a href=\"{path}?{}\">{}</a>", escaped(&query), escaped(text))
+    format!("<a href=\"{path}?{}\">{}</a>", escape_html(&query), escape_html(text))
 }
 
-fn html(columns: &[&str], rows: &[&Value], query: &Query) -> String {
+fn html_table(columns: &[&str], rows: &[&Value], query: &ApiQuery) -> String {
     let heading = |column: &&str| {
         let is_sorted = query.values(&["sort"]).last() == Some(column);
         let order = format!("{}{column}", if is_sorted { "-" } else { "" });
@@ -116,16 +129,16 @@ fn html(columns: &[&str], rows: &[&Value], query: &Query) -> String {
 }
 
 /// The advice of a row with its reason; as a button if the caller may follow it.
-fn advice(row: &Value) -> String {
+fn advice_html(row: &Value) -> String {
     let [device, rule, text, because] =
         ["device", "advice.rule", "advice", "advice.because"].map(|key| rows::cell(&row[key]));
-    let (text, reason) = (escaped(&text), escaped(&format!("{rule}: {because}")));
+    let (text, reason) = (escape_html(&text), escape_html(&format!("{rule}: {because}")));
     if row["advice.call"].is_null() {
         return format!("{text} <small>{reason}</small>");
     }
     let pairs = [("h", device.as_str()), ("rule", &rule), ("format", "html")];
     let query =
-        escaped(&form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish());
+        escape_html(&form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish());
     format!(
         "<form method=\"post\" action=\"{PREFIX}/advice?{query}\">\
          <input type=\"submit\" value=\"{text}\"> <small>{reason}</small></form>"
@@ -135,17 +148,17 @@ fn advice(row: &Value) -> String {
 fn html_cell(column: &str, row: &Value) -> String {
     let text = &*rows::cell(&row[column]);
     let content = match (column, rows::concern(text)) {
-        ("advice", _) if row["advice.rule"].is_string() => advice(row),
+        ("advice", _) if row["advice.rule"].is_string() => advice_html(row),
         ("device", _) => link(&format!("{PREFIX}/hostinfo"), [("h", text)], text),
         ("group", _) => link(&format!("{PREFIX}/status"), [("g", text)], text),
-        (_, Some(Concern::Bad)) => format!("<b class=\"bad\">{}</b>", escaped(text)),
-        (_, Some(Concern::Doubtful)) => format!("<b class=\"doubtful\">{}</b>", escaped(text)),
-        (_, None) => escaped(text),
+        (_, Some(Concern::Bad)) => format!("<b class=\"bad\">{}</b>", escape_html(text)),
+        (_, Some(Concern::Doubtful)) => format!("<b class=\"doubtful\">{}</b>", escape_html(text)),
+        (_, None) => escape_html(text),
     };
     format!("<td>{content}</td>")
 }
 
-fn page(status: StatusCode, title: &str, content: &str) -> HttpResponse {
+fn html_page(status: StatusCode, title: &str, content: &str) -> HttpResponse {
     let links =
         [("status", "Devices"), ("sinfo", "Slurm"), ("df", "Disks"), ("group-list", "Groups")];
     let links = links.map(|(path, text)| format!("<a href=\"{PREFIX}/{path}\">{text}</a>"));

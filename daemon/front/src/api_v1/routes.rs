@@ -1,6 +1,6 @@
 //! The one table of routes, from which requests are answered and the OpenAPI document is made.
 
-use super::{PREFIX, SECOND_PREFIX};
+use super::{PREFIX, V2_PREFIX};
 use http::header::ACCEPT;
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
@@ -13,11 +13,11 @@ pub struct Route {
     pub path: &'static str,
     /// The title of its page.
     pub summary: &'static str,
-    pub source: Source,
+    pub source: RouteHandler,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum RouteHandler {
     /// `device_status` with these beside the query's; `{}` is the rest of the path.
     Status { devices: &'static str, checks: &'static str },
     /// `device_status` of a check if there is one of this name, else of a device.
@@ -32,51 +32,55 @@ pub enum Source {
     OpenApi,
 }
 
-const fn route(path: &'static str, summary: &'static str, source: Source) -> Route {
+const fn route(path: &'static str, summary: &'static str, source: RouteHandler) -> Route {
     Route { path, summary, source }
 }
 
-const fn checks(checks: &'static str) -> Source {
-    Source::Status { devices: "", checks }
+const fn status_handler(checks: &'static str) -> RouteHandler {
+    RouteHandler::Status { devices: "", checks }
 }
 
 /// Every route; the first one also answers at the prefix itself.
 pub static ROUTES: [Route; 16] = [
-    route("/status", "Devices", checks("")),
-    route("/status/cmd/uptime", "One check", checks("uptime")),
-    route("/status/cmd/df", "Free space in GiB", checks("df")),
-    route("/status/cmd/df/{path}", "Free space in GiB", checks("df:/{}")),
-    route("/status/{name}", "One check, or one device", Source::CheckOrDevice),
-    route("/status-{check}", "One check", checks("{}")),
-    route("/df", "Free space in GiB", checks("df")),
-    route("/df/{path}", "Free space in GiB", checks("df:/{}")),
-    route("/hostinfo", "Facts of a device", checks("all,health,boot,uptime,load,users,jobs")),
+    route("/status", "Devices", status_handler("")),
+    route("/status/cmd/uptime", "One check", status_handler("uptime")),
+    route("/status/cmd/df", "Free space in GiB", status_handler("df")),
+    route("/status/cmd/df/{path}", "Free space in GiB", status_handler("df:/{}")),
+    route("/status/{name}", "One check, or one device", RouteHandler::CheckOrDevice),
+    route("/status-{check}", "One check", status_handler("{}")),
+    route("/df", "Free space in GiB", status_handler("df")),
+    route("/df/{path}", "Free space in GiB", status_handler("df:/{}")),
+    route(
+        "/hostinfo",
+        "Facts of a device",
+        status_handler("all,health,boot,uptime,load,users,jobs"),
+    ),
     route(
         "/sinfo",
         "Devices that Slurm has a reason for",
-        Source::Status { devices: "group:sinfo", checks: "state,slurm,reason,since" },
+        RouteHandler::Status { devices: "group:sinfo", checks: "state,slurm,reason,since" },
     ),
-    route("/group-list", "Groups", Source::Groups),
-    route("/jobs/{id}", "One job", Source::Job),
+    route("/group-list", "Groups", RouteHandler::Groups),
+    route("/jobs/{id}", "One job", RouteHandler::Job),
     route(
         "/jobs",
         "Start a task",
-        Source::Start(&[("tc_worker_id", "a device"), ("task_name", TASKS)]),
+        RouteHandler::Start(&[("tc_worker_id", "a device"), ("task_name", TASKS)]),
     ),
-    route("/reboot", "Reboot devices", Source::Start(&[("h", "names, ranges, label=value")])),
+    route("/reboot", "Reboot devices", RouteHandler::Start(&[("h", "names, ranges, label=value")])),
     route(
         "/advice",
         "Follow advice",
-        Source::Start(&[("h", "a device"), ("rule", "the advice that its row showed")]),
+        RouteHandler::Start(&[("h", "a device"), ("rule", "the advice that its row showed")]),
     ),
-    route("/openapi.json", "These routes", Source::OpenApi),
+    route("/openapi.json", "These routes", RouteHandler::OpenApi),
 ];
 
 const TASKS: &str =
     "ping, status, reboot, ipmi_on, _off, _cycle, _reset, _list, loan, return, or a program";
 
 /// The query parameters of every POST.
-const OF_STARTS: [(&str, &str); 3] =
+const POST_PARAMETERS: [(&str, &str); 3] =
     [PARAMETERS[0], ("reason", "for the record"), ("request_id", "makes a retry safe")];
 
 /// The parameters of a query. A route takes the first few of them.
@@ -97,7 +101,7 @@ impl Route {
     pub fn find(path: &str) -> Result<(&'static Route, String), RpcError> {
         let path = path
             .strip_prefix(PREFIX)
-            .or(path.strip_prefix(SECOND_PREFIX))
+            .or(path.strip_prefix(V2_PREFIX))
             .unwrap_or(path)
             .trim_end_matches('/');
         let rest = |route: &Route| match route.path.split_once('{') {
@@ -111,35 +115,39 @@ impl Route {
     }
 
     /// As the `Allow` header names them.
-    pub fn methods(&self) -> &'static str {
+    pub fn allowed_methods(&self) -> &'static str {
         match self.source {
-            Source::Start(_) => "POST, OPTIONS",
-            Source::Job => "GET, HEAD, DELETE, OPTIONS",
+            RouteHandler::Start(_) => "POST, OPTIONS",
+            RouteHandler::Job => "GET, HEAD, DELETE, OPTIONS",
             _ => "GET, HEAD, OPTIONS",
         }
     }
 
     /// The names and meanings of the query's mandatory parameters.
-    pub fn mandatory(&self) -> &'static [(&'static str, &'static str)] {
-        if let Source::Start(own) = self.source { own } else { &[] }
+    pub fn required_params(&self) -> &'static [(&'static str, &'static str)] {
+        if let RouteHandler::Start(own) = self.source { own } else { &[] }
     }
 
     /// The same of the optional ones.
-    pub fn parameters(&self) -> &'static [(&'static str, &'static str)] {
+    pub fn optional_params(&self) -> &'static [(&'static str, &'static str)] {
         match self.source {
-            Source::Status { devices: "", .. } | Source::CheckOrDevice => &PARAMETERS,
-            Source::Status { .. } => &PARAMETERS[..5],
-            Source::Groups => &PARAMETERS[..2],
-            Source::Job => &PARAMETERS[..1],
-            Source::Start(_) => &OF_STARTS,
-            Source::OpenApi => &[],
+            RouteHandler::Status { devices: "", .. } | RouteHandler::CheckOrDevice => &PARAMETERS,
+            RouteHandler::Status { .. } => &PARAMETERS[..5],
+            RouteHandler::Groups => &PARAMETERS[..2],
+            RouteHandler::Job => &PARAMETERS[..1],
+            RouteHandler::Start(_) => &POST_PARAMETERS,
+            RouteHandler::OpenApi => &[],
         }
     }
 
     /// Refuses a parameter that the route would not look at: a misspelt filter must not show all.
-    pub fn check(&self, query: &Query) -> Result<(), RpcError> {
-        let known: Vec<&str> =
-            self.mandatory().iter().chain(self.parameters()).map(|(name, _)| *name).collect();
+    pub fn validate_query(&self, query: &ApiQuery) -> Result<(), RpcError> {
+        let known: Vec<&str> = self
+            .required_params()
+            .iter()
+            .chain(self.optional_params())
+            .map(|(name, _)| *name)
+            .collect();
         for (name, value) in &query.pairs {
             if !known.contains(&name.as_str()) {
                 let error = RpcError::invalid(name, "this route has no such parameter");
@@ -148,14 +156,14 @@ impl Route {
             if value.trim_matches([',', ' ']).is_empty() {
                 return Err(RpcError::invalid(name, "give a value, or leave the parameter out"));
             }
-            if name == "format" && Format::named(value).is_none() {
+            if name == "format" && ResponseFormat::from_name(value).is_none() {
                 return Err(RpcError::invalid(name, "give json, text or html"));
             }
         }
-        if self.path == "/hostinfo" && !query.names_devices() {
+        if self.path == "/hostinfo" && !query.has_device_filter() {
             return Err(RpcError::invalid("h", "name a device"));
         }
-        match self.mandatory().iter().find(|(name, _)| query.values(&[name]).count() != 1) {
+        match self.required_params().iter().find(|(name, _)| query.values(&[name]).count() != 1) {
             Some((name, about)) => Err(RpcError::invalid(name, format!("give this once: {about}"))),
             None => Ok(()),
         }
@@ -164,27 +172,27 @@ impl Route {
 
 /// The form of an answer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub enum ResponseFormat {
     Json,
     Text,
     Html,
 }
 
-impl Format {
-    fn named(name: &str) -> Option<Format> {
+impl ResponseFormat {
+    fn from_name(name: &str) -> Option<ResponseFormat> {
         match name {
-            "json" | "application/json" => Some(Format::Json),
-            "text" | "text/plain" => Some(Format::Text),
-            "html" | "text/html" => Some(Format::Html),
+            "json" | "application/json" => Some(ResponseFormat::Json),
+            "text" | "text/plain" => Some(ResponseFormat::Text),
+            "html" | "text/html" => Some(ResponseFormat::Html),
             _ => None,
         }
     }
 
     /// The form with the highest quality; of equal ones, the first.
-    fn accepted(accept: &str) -> Option<Format> {
+    fn from_accept(accept: &str) -> Option<ResponseFormat> {
         let offers = accept.split(',').filter_map(|offer| {
             let mut words = offer.split(';').map(str::trim);
-            let format = Format::named(words.next()?)?;
+            let format = ResponseFormat::from_name(words.next()?)?;
             let quality = words.find_map(|word| word.strip_prefix("q=")?.parse::<f32>().ok());
             Some((format, quality.unwrap_or(1.0))).filter(|(_, quality)| *quality > 0.0)
         });
@@ -192,22 +200,22 @@ impl Format {
     }
 }
 
-pub struct Query {
+pub struct ApiQuery {
     /// Names and values, decoded.
     pub pairs: Vec<(String, String)>,
     /// The form of the answer.
-    pub format: Format,
+    pub format: ResponseFormat,
 }
 
-impl Query {
+impl ApiQuery {
     /// Reads the query and `Accept`.
-    pub fn of(parts: &Parts) -> Query {
+    pub fn from_request(parts: &Parts) -> ApiQuery {
         let pairs = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
-        let query = Query { pairs: pairs.into_owned().collect(), format: Format::Json };
+        let query = ApiQuery { pairs: pairs.into_owned().collect(), format: ResponseFormat::Json };
         let accept = parts.headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
-        let named = query.values(&["format"]).find_map(Format::named);
-        let format = named.or(accept.and_then(Format::accepted)).unwrap_or(query.format);
-        Query { format, ..query }
+        let named = query.values(&["format"]).find_map(ResponseFormat::from_name);
+        let format = named.or(accept.and_then(ResponseFormat::from_accept)).unwrap_or(query.format);
+        ApiQuery { format, ..query }
     }
 
     /// The values of the parameters with these names.
@@ -222,7 +230,7 @@ impl Query {
     }
 
     /// Whether the query chooses devices.
-    pub fn names_devices(&self) -> bool {
+    pub fn has_device_filter(&self) -> bool {
         self.values(&["h", "devices", "g", "groups"]).next().is_some()
     }
 

@@ -1,8 +1,8 @@
 //! The POST routes. Each starts one job, and responds with that job's URL.
 
-use super::routes::{Format, Query};
-use super::{PREFIX, Refusal, exec};
-use crate::dispatch::Context;
+use super::routes::{ApiQuery, ResponseFormat};
+use super::{ApiRefusal, PREFIX, run_volatile_job};
+use crate::dispatch::RequestContext;
 use crate::response::{self, HttpResponse};
 use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION, TRANSFER_ENCODING};
 use http::request::Parts;
@@ -22,7 +22,10 @@ pub fn refuse_body(parts: &Parts) -> Result<(), RpcError> {
 }
 
 /// Starts the job that a checked query names.
-pub(super) async fn post(context: &Context, query: &Query) -> Result<HttpResponse, Refusal> {
+pub(super) async fn post(
+    context: &RequestContext,
+    query: &ApiQuery,
+) -> Result<HttpResponse, ApiRefusal> {
     let device = query.value("tc_worker_id").or(query.value("h")).unwrap_or_default();
     let (rule, task) = (query.value("rule"), query.value("task_name").unwrap_or("reboot"));
     // A script that pastes the name of a worker must not reach a whole group by it.
@@ -33,8 +36,8 @@ pub(super) async fn post(context: &Context, query: &Query) -> Result<HttpRespons
         return Err(RpcError::invalid(field, "name one device").into());
     }
     let call = match rule {
-        Some(rule) => advised(context, device, rule).await?,
-        None => of_task(device, task),
+        Some(rule) => advised_call(context, device, rule).await?,
+        None => task_call(device, task),
     };
     let reason = query.value("reason").map(str::to_owned).or(rule.map(|r| format!("advice {r}")));
     let request_id = query.value("request_id");
@@ -42,7 +45,7 @@ pub(super) async fn post(context: &Context, query: &Query) -> Result<HttpRespons
         let kwargs = json!({"params": call["params"], "reason": reason, "request_id": request_id});
         context.call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
     };
-    let id = match (start(call).await, of_loan(device, task, reason.as_deref())) {
+    let id = match (start(call).await, loan_call(device, task, reason.as_deref())) {
         // A site's own program of that name wins.
         (Err(error), Some(call))
             if error.is_no_such() && error.field.as_deref() == Some("program") =>
@@ -52,15 +55,19 @@ pub(super) async fn post(context: &Context, query: &Query) -> Result<HttpRespons
         (started, _) => started?,
     };
     let started = json!({"task_name": rule.unwrap_or(task), "tc_worker_id": device, "task_id": id});
-    let status =
-        if query.format == Format::Html { StatusCode::SEE_OTHER } else { StatusCode::CREATED };
+    let status = if query.format == ResponseFormat::Html {
+        StatusCode::SEE_OTHER
+    } else {
+        StatusCode::CREATED
+    };
     let mut answer = response::json(status, &started);
-    let place = HeaderValue::try_from(format!("{PREFIX}/jobs/{}", id.as_str().unwrap_or_default()));
-    answer.headers_mut().extend(place.map(|place| (LOCATION, place)));
+    let location =
+        HeaderValue::try_from(format!("{PREFIX}/jobs/{}", id.as_str().unwrap_or_default()));
+    answer.headers_mut().extend(location.map(|place| (LOCATION, place)));
     Ok(answer)
 }
 
-fn of_task(device: &str, task: &str) -> Value {
+fn task_call(device: &str, task: &str) -> Value {
     let (job, mut params) = match (task, task.strip_prefix("ipmi_")) {
         ("ping", _) => ("device_status", json!({"checks": "echo"})),
         ("status", _) => ("device_status", json!({})),
@@ -74,7 +81,7 @@ fn of_task(device: &str, task: &str) -> Value {
 }
 
 /// The call for a task that lends a machine or takes it back.
-fn of_loan(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
+fn loan_call(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
     match task {
         "loan" => {
             // The record has the whole reason; a hold has room for one short line.
@@ -90,8 +97,14 @@ fn of_loan(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
 }
 
 /// The call that a rule advises now: the page with the button may be hours old.
-async fn advised(context: &Context, device: &str, rule: &str) -> Result<Value, Refusal> {
-    let table = exec(context, "device_status", json!({"devices": device, "max_age_s": 0})).await?;
+async fn advised_call(
+    context: &RequestContext,
+    device: &str,
+    rule: &str,
+) -> Result<Value, ApiRefusal> {
+    let table =
+        run_volatile_job(context, "device_status", json!({"devices": device, "max_age_s": 0}))
+            .await?;
     let row = &table["rows"][0];
     if row["advice.rule"] == rule && row["advice.call"].is_object() {
         return Ok(row["advice.call"].clone());

@@ -21,7 +21,7 @@ static FILES: &[(&str, &str)] = embedded! {
 };
 
 /// A file. Every other path is a view, which the one page finds by its address.
-pub async fn answer(path: &str) -> HttpResponse {
+pub async fn serve_file(path: &str) -> HttpResponse {
     let wanted = path.strip_prefix("/console/files/").unwrap_or("index.html");
     let Some((name, text)) = FILES.iter().find(|(name, _)| *name == wanted) else {
         return response::text(StatusCode::NOT_FOUND, "the console has no such file");

@@ -6,10 +6,10 @@ mod files;
 mod session;
 
 pub use files::FOLDER_VARIABLE;
-pub(crate) use session::claim;
+pub(crate) use session::session_claim;
 
 use super::connection::Connection;
-use super::http::refused;
+use super::http::drain_and_respond;
 use super::response::{self, HttpResponse};
 use http::header::{ACCEPT, CONTENT_DISPOSITION, HeaderValue};
 use http::request::Parts;
@@ -29,7 +29,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       trusted-types lit-html";
 
 /// The methods of a path that is the console's.
-pub(crate) fn methods(path: &str) -> Option<&'static str> {
+pub(crate) fn allowed_methods(path: &str) -> Option<&'static str> {
     match path {
         SESSION => Some("POST, DELETE"),
         _ if path.starts_with(SAVE) => Some("GET"),
@@ -46,30 +46,30 @@ pub(crate) fn is_browser_at_root(parts: &Parts) -> bool {
 }
 
 /// Answers every request but a call.
-pub(crate) async fn answer(
+pub(crate) async fn handle_request(
     connection: &Connection,
     mut parts: Parts,
     mut body: Incoming,
 ) -> HttpResponse {
     let mut answer = match (parts.uri.path(), parts.uri.path().strip_prefix(SAVE)) {
-        (SESSION, _) => session::answer(connection, &mut parts, &mut body).await,
+        (SESSION, _) => session::handle_session(connection, &mut parts, &mut body).await,
         ("/console", _) => response::redirect(ROOT),
-        (_, Some(code)) => save(connection, code).await,
-        (path, None) => files::answer(path).await,
+        (_, Some(code)) => serve_download(connection, code).await,
+        (path, None) => files::serve_file(path).await,
     };
-    let guards = [
+    let security_headers = [
         ("content-security-policy", POLICY),
         ("x-content-type-options", "nosniff"),
         ("referrer-policy", "same-origin"),
         ("cross-origin-opener-policy", "same-origin"),
     ];
-    for (name, value) in guards {
+    for (name, value) in security_headers {
         answer.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    refused(&parts, body, answer).await
+    drain_and_respond(&parts, body, answer).await
 }
 
-async fn save(connection: &Connection, code: &str) -> HttpResponse {
+async fn serve_download(connection: &Connection, code: &str) -> HttpResponse {
     match connection.shared.service.download(code.to_owned()).await {
         Ok(bytes) => {
             let mut answer = response::with_body(StatusCode::OK, "application/octet-stream", bytes);

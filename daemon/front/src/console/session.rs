@@ -3,10 +3,10 @@
 
 use crate::body;
 use crate::connection::Connection;
-use crate::dispatch::Context;
-use crate::http::login;
-use crate::login::Claim;
-use crate::request_facts::facts;
+use crate::dispatch::RequestContext;
+use crate::http::authenticate;
+use crate::login::LoginClaim;
+use crate::request_facts::request_facts;
 use crate::response::{self, HttpResponse};
 use crate::service::{Credentials, LoginError, Service, SessionCredential};
 use http::header::{COOKIE, HeaderValue, SET_COOKIE};
@@ -19,23 +19,23 @@ use tiebeam_proto::Params;
 use tiebeam_proto::limits::BODY_BYTES_BEFORE_LOGIN;
 use zeroize::Zeroizing;
 
-const KEY: &str = "tiebeam-key";
+const KEY_HEADER: &str = "tiebeam-key";
 /// A shorter key could be guessed from its hash in the token.
 const KEY_BYTES_MIN: usize = 16;
 
 #[derive(Deserialize)]
-struct Form {
+struct LoginForm {
     name: Option<String>,
     password: Option<String>,
     code: Option<String>,
 }
 
-fn key(headers: &HeaderMap) -> Option<Zeroizing<String>> {
-    let key = headers.get(KEY)?.to_str().ok().filter(|key| key.len() >= KEY_BYTES_MIN)?;
+fn session_key(headers: &HeaderMap) -> Option<Zeroizing<String>> {
+    let key = headers.get(KEY_HEADER)?.to_str().ok().filter(|key| key.len() >= KEY_BYTES_MIN)?;
     Some(Zeroizing::new(key.to_owned()))
 }
 
-fn token(headers: &HeaderMap, service: &dyn Service) -> Option<Zeroizing<String>> {
+fn session_token(headers: &HeaderMap, service: &dyn Service) -> Option<Zeroizing<String>> {
     let name = service.console_cookie()?;
     // Other programs of the host set cookies too, and not all of those are ASCII.
     let pairs =
@@ -45,9 +45,11 @@ fn token(headers: &HeaderMap, service: &dyn Service) -> Option<Zeroizing<String>
 }
 
 /// The only login that counts below `/console/`.
-pub fn claim(headers: &HeaderMap, service: &dyn Service) -> Claim {
-    let both = token(headers, service).zip(key(headers));
-    both.map_or(Claim::Malformed, |(token, key)| Claim::Login(Credentials::Session { token, key }))
+pub fn session_claim(headers: &HeaderMap, service: &dyn Service) -> LoginClaim {
+    let both = session_token(headers, service).zip(session_key(headers));
+    both.map_or(LoginClaim::Malformed, |(token, key)| {
+        LoginClaim::Login(Credentials::Session { token, key })
+    })
 }
 
 fn with_cookie(mut answer: HttpResponse, service: &dyn Service, value: &str) -> HttpResponse {
@@ -59,38 +61,41 @@ fn with_cookie(mut answer: HttpResponse, service: &dyn Service, value: &str) -> 
 }
 
 /// Opens, renews or ends a session.
-pub async fn answer(
+pub async fn handle_session(
     connection: &Connection,
     parts: &mut Parts,
     body: &mut Incoming,
 ) -> HttpResponse {
     let service = connection.shared.service.as_ref();
-    let Some(key) = key(&parts.headers) else { return response::unauthorized(None) };
-    let read = body::read(body, parts, BODY_BYTES_BEFORE_LOGIN, &connection.shared.admission).await;
+    let Some(key) = session_key(&parts.headers) else { return response::unauthorized(None) };
+    let read =
+        body::read_body(body, parts, BODY_BYTES_BEFORE_LOGIN, &connection.shared.admission).await;
     let form = read.ok().and_then(|body| serde_json::from_slice(&body.bytes).ok());
-    let proof = match (&parts.method, form, token(&parts.headers, service)) {
-        (&Method::DELETE, _, Some(token)) => return end(connection, parts, token, key).await,
+    let proof = match (&parts.method, form, session_token(&parts.headers, service)) {
+        (&Method::DELETE, _, Some(token)) => {
+            return end_session(connection, parts, token, key).await;
+        }
         (&Method::DELETE, ..) => return response::unauthorized(None),
-        (_, Some(Form { name: Some(user), password, .. }), _) => {
+        (_, Some(LoginForm { name: Some(user), password, .. }), _) => {
             SessionCredential::Login(Credentials::Basic {
                 user,
                 password: Zeroizing::new(password.unwrap_or_default()),
             })
         }
-        (_, Some(Form { code: Some(code), .. }), _) => SessionCredential::Code(code),
+        (_, Some(LoginForm { code: Some(code), .. }), _) => SessionCredential::Code(code),
         (_, Some(_), Some(token)) => {
             SessionCredential::Login(Credentials::Session { token, key: key.clone() })
         }
         _ => return response::unauthorized(None),
     };
-    match service.open_session(proof, key, connection.peer.source()).await {
+    match service.open_session(proof, key, connection.peer.login_source()).await {
         Ok((token, about)) => with_cookie(response::json(StatusCode::OK, &about), service, &token),
         Err(LoginError::Wrong) => response::unauthorized(None),
         Err(error) => response::unavailable(&error.to_string()),
     }
 }
 
-async fn end(
+async fn end_session(
     connection: &Connection,
     parts: &Parts,
     token: Zeroizing<String>,
@@ -98,14 +103,16 @@ async fn end(
 ) -> HttpResponse {
     let (service, params) =
         (connection.shared.service.as_ref(), Params::Positional(vec![token.as_str().into()]));
-    let caller = match login(connection, parts, Credentials::Session { token, key }).await {
+    let caller = match authenticate(connection, parts, Credentials::Session { token, key }).await {
         Ok(caller) => caller,
         Err(answer) => return answer,
     };
-    let mut facts = facts("json-rpc", parts, &connection.peer, service.node_id(), Some(&caller), 0);
+    let mut facts =
+        request_facts("json-rpc", parts, &connection.peer, service.node_id(), Some(&caller), 0);
     facts.path = super::RPC.to_owned();
-    let ended =
-        Context::new(connection, Some(caller), Arc::new(facts)).call("user_logout", params).await;
+    let ended = RequestContext::new(connection, Some(caller), Arc::new(facts))
+        .call("user_logout", params)
+        .await;
     let answer = ended
         .map_or_else(|error| response::unavailable(&error.message), |_| response::no_content());
     with_cookie(answer, service, "; Max-Age=0")

@@ -38,7 +38,7 @@ async fn every_rpc_path_answers_json_and_xml_whatever_the_content_type_says() {
 }
 
 #[tokio::test]
-async fn a_batch_runs_at_the_same_time_and_is_answered_in_order() {
+async fn a_batch_runs_concurrently_and_is_answered_in_order() {
     let running = start().await;
     let members = [
         call("3", "meet", "[]"),
@@ -54,7 +54,10 @@ async fn a_batch_runs_at_the_same_time_and_is_answered_in_order() {
     assert_eq!(answers[0]["result"], "met");
     assert_eq!(answers[2]["error"]["code"], -32600);
     assert_eq!(answers[3]["error"]["data"]["name"], "unknown_method");
-    assert!(running.double.started().contains(&"echo".to_owned()), "the notification was run");
+    assert!(
+        running.double.started_methods().contains(&"echo".to_owned()),
+        "the notification was run"
+    );
 }
 
 #[tokio::test]
@@ -65,11 +68,11 @@ async fn a_notification_is_run_and_not_answered() {
     assert_eq!((got.status, got.body.as_str()), (204, ""));
     let got = running.post("/", Some(&admin()), &format!("[{body},{body}]")).await;
     assert_eq!((got.status, got.body.as_str()), (204, ""));
-    assert_eq!(running.double.started(), ["echo", "echo", "echo"]);
+    assert_eq!(running.double.started_methods(), ["echo", "echo", "echo"]);
 }
 
 #[tokio::test]
-async fn what_is_no_call_has_its_own_error_and_http_200() {
+async fn a_malformed_call_gets_an_rpc_error_with_http_200() {
     let running = start().await;
     let deep = format!("{}1{}", "[".repeat(65), "]".repeat(65));
     let many = format!("[{}]", vec![call("1", "echo", "[]"); 101].join(","));
@@ -90,7 +93,7 @@ async fn what_is_no_call_has_its_own_error_and_http_200() {
         assert_eq!(got.status, 200, "{body}");
         assert_eq!(got.json()["error"]["code"], code, "{body}: {}", got.body);
     }
-    assert!(running.double.started().is_empty());
+    assert!(running.double.started_methods().is_empty());
     for body in ["<methodCall>", "<!DOCTYPE x [<!ENTITY a \"b\">]><methodCall/>"] {
         let got = running.post("/", Some(&admin()), body).await;
         let fault = xml::parse_response(got.body.as_bytes()).unwrap_err();
@@ -99,7 +102,7 @@ async fn what_is_no_call_has_its_own_error_and_http_200() {
 }
 
 #[tokio::test]
-async fn a_panic_is_answered_and_the_connection_lives() {
+async fn a_panic_returns_an_error_and_keeps_the_connection_open() {
     let running = start().await;
     let mut sender = running.h2().await;
     for (method, key) in [("panic", "error"), ("echo", "result")] {
@@ -133,7 +136,7 @@ async fn multicall_runs_in_order_and_leaves_faults_in_their_place() {
     assert_eq!(results[3], json!([["node_list"]]));
     assert_eq!(results[4]["faultCode"], -32603);
     assert_eq!(results[5]["faultCode"], -32600);
-    assert_eq!(running.double.started(), ["echo", "job_list", "panic"]);
+    assert_eq!(running.double.started_methods(), ["echo", "job_list", "panic"]);
 
     let many = json!([vec![json!({"methodName": "echo", "params": []}); 101]]);
     let body = call("1", "system.multicall", &many.to_string());
@@ -144,7 +147,7 @@ async fn multicall_runs_in_order_and_leaves_faults_in_their_place() {
 #[tokio::test]
 async fn introspection_needs_no_master_and_knows_every_method() {
     let running = start().await;
-    running.double.moves_to(crate::service::Routing::NoMaster);
+    running.double.set_routing(crate::service::Routing::NoMaster);
     let ask = async |method: &str, params: &str| {
         running.post("/", Some(&admin()), &call("1", method, params)).await.json()
     };
@@ -163,7 +166,7 @@ async fn introspection_needs_no_master_and_knows_every_method() {
 }
 
 #[tokio::test]
-async fn rest_takes_both_forms() {
+async fn rest_accepts_plain_and_json_rpc_bodies() {
     let running = start().await;
     let rest = async |body: &str| running.post("/rest", Some(&admin()), body).await;
     let kwargs = r#"{"params":{},"dry_run":false,"volatile":false}"#;

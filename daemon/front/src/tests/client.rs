@@ -1,9 +1,9 @@
 //! A front for a test, and a client that sends exactly the bytes it is told to.
 
-use super::service::{Double, Handle, PASSWORD};
+use super::service::{PASSWORD, ServiceDouble, ServiceDoubleHandle};
 use crate::Front;
-use crate::connection::Timers;
-use crate::tls::{ClientCertificates, TlsState};
+use crate::connection::ConnectionTimeouts;
+use crate::tls::{ClientCertMode, TlsState};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// A certificate authority of one test.
-pub struct Authority {
+pub struct FrontTestCa {
     issuer: Issuer<'static, KeyPair>,
     pub certificate: CertificateDer<'static>,
 }
@@ -31,13 +31,13 @@ pub struct Authority {
 /// A certificate and its key.
 pub type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-impl Authority {
-    pub fn new() -> Authority {
+impl FrontTestCa {
+    pub fn new() -> FrontTestCa {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
         let certificate = params.self_signed(&key).unwrap().der().clone();
-        Authority { issuer: Issuer::new(params, key), certificate }
+        FrontTestCa { issuer: Issuer::new(params, key), certificate }
     }
 
     pub fn issue(&self, name: &str, uri: Option<&str>) -> Identity {
@@ -54,34 +54,35 @@ impl Authority {
 }
 
 /// A running front.
-pub struct Running {
+pub struct RunningFront {
     pub front: Arc<Front>,
-    pub double: Arc<Double>,
-    pub authority: Authority,
+    pub double: Arc<ServiceDouble>,
+    pub authority: FrontTestCa,
     pub tls: Arc<TlsState>,
     pub address: SocketAddr,
 }
 
-pub async fn start() -> Running {
-    start_with(ClientCertificates::None).await
+pub async fn start() -> RunningFront {
+    start_with_client_auth(ClientCertMode::None).await
 }
 
-pub async fn start_with(mode: ClientCertificates) -> Running {
-    start_all(mode, Timers::default()).await
+pub async fn start_with_client_auth(mode: ClientCertMode) -> RunningFront {
+    start_with_timers(mode, ConnectionTimeouts::default()).await
 }
 
-pub async fn start_all(mode: ClientCertificates, timers: Timers) -> Running {
-    let authority = Authority::new();
+pub async fn start_with_timers(mode: ClientCertMode, timers: ConnectionTimeouts) -> RunningFront {
+    let authority = FrontTestCa::new();
     let (chain, key) = authority.issue("first", None);
     let ca = [authority.certificate.clone()];
     let tls = Arc::new(TlsState::new(chain, key, &ca, mode).unwrap());
-    let double = Double::new();
-    let front =
-        Arc::new(Front::with_timers(Arc::new(Handle(Arc::clone(&double))), timers).unwrap());
+    let double = ServiceDouble::new();
+    let front = Arc::new(
+        Front::with_timers(Arc::new(ServiceDoubleHandle(Arc::clone(&double))), timers).unwrap(),
+    );
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     front.serve_tls(listener, Arc::clone(&tls));
-    Running { front, double, authority, tls, address }
+    RunningFront { front, double, authority, tls, address }
 }
 
 pub fn basic(user: &str, password: &str) -> String {
@@ -94,20 +95,20 @@ pub fn admin() -> String {
 
 /// An answer as it came.
 #[derive(Debug)]
-pub struct Got {
+pub struct RawHttpResponse {
     pub status: u16,
     pub headers: HashMap<String, String>,
     pub challenges: Vec<String>,
     pub body: String,
 }
 
-impl Got {
+impl RawHttpResponse {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.body))
     }
 }
 
-impl Running {
+impl RunningFront {
     /// TLS of a server with a certificate of the same authority, for one protocol.
     pub fn server_config(&self, alpn: &str) -> Arc<ServerConfig> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -148,7 +149,7 @@ impl Running {
     }
 
     /// One request over HTTP/1.1 on a connection of its own.
-    pub async fn post(&self, path: &str, login: Option<&str>, body: &str) -> Got {
+    pub async fn post(&self, path: &str, login: Option<&str>, body: &str) -> RawHttpResponse {
         let mut head = String::new();
         if let Some(login) = login {
             head = format!("Authorization: {login}\r\n");
@@ -160,14 +161,14 @@ impl Running {
         .await
     }
 
-    pub async fn get(&self, path: &str, headers: &str) -> Got {
+    pub async fn get(&self, path: &str, headers: &str) -> RawHttpResponse {
         self.send(&format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n{headers}\r\n")).await
     }
 
-    pub async fn send(&self, request: &str) -> Got {
+    pub async fn send(&self, request: &str) -> RawHttpResponse {
         let mut stream = self.tls_stream("http/1.1", None).await;
         stream.write_all(request.as_bytes()).await.unwrap();
-        read_answer(&mut stream).await
+        read_response(&mut stream).await
     }
 
     /// An HTTP/2 connection.
@@ -196,7 +197,7 @@ pub async fn collect(response: Response<hyper::body::Incoming>) -> (u16, String)
 }
 
 /// Reads one HTTP/1.1 answer with a Content-Length.
-pub async fn read_answer(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Got {
+pub async fn read_response(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> RawHttpResponse {
     let mut bytes = Vec::new();
     let head_end = loop {
         if let Some(at) = bytes.windows(4).position(|four| four == b"\r\n\r\n") {
@@ -211,14 +212,15 @@ pub async fn read_answer(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Go
         .filter_map(|line| line.split_once(": "))
         .map(|(name, value)| (name.to_ascii_lowercase(), value.to_owned()))
         .collect();
-    let of = |wanted: &str| -> Vec<String> {
+    let header_values = |wanted: &str| -> Vec<String> {
         pairs.iter().filter(|(name, _)| name == wanted).map(|(_, value)| value.clone()).collect()
     };
-    let length: usize = of("content-length").first().map_or(0, |text| text.parse().unwrap());
+    let length: usize =
+        header_values("content-length").first().map_or(0, |text| text.parse().unwrap());
     while bytes.len() < head_end + 4 + length {
         assert_ne!(stream.read_buf(&mut bytes).await.unwrap(), 0, "closed inside a body");
     }
     let body = String::from_utf8(bytes[head_end + 4..head_end + 4 + length].to_vec()).unwrap();
-    let challenges = of("www-authenticate");
-    Got { status, challenges, body, headers: pairs.into_iter().collect() }
+    let challenges = header_values("www-authenticate");
+    RawHttpResponse { status, challenges, body, headers: pairs.into_iter().collect() }
 }

@@ -1,9 +1,9 @@
 //! Connections: what is not TLS, limits, replacement of certificates, the unix socket, draining.
 
-use super::client::{admin, read_answer, start, start_all};
-use crate::connection::Timers;
+use super::client::{admin, read_response, start, start_with_timers};
+use crate::connection::ConnectionTimeouts;
 use crate::handshake::PeerAcceptor;
-use crate::tls::ClientCertificates;
+use crate::tls::ClientCertMode;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -26,15 +26,15 @@ fn request(body: &str) -> String {
 }
 
 #[tokio::test]
-async fn plain_http_is_told_to_use_tls() {
+async fn plain_http_gets_400_with_an_https_hint() {
     let running = start().await;
     let mut stream = TcpStream::connect(running.address).await.unwrap();
     stream.write_all(request(ECHO).as_bytes()).await.unwrap();
-    let got = read_answer(&mut stream).await;
+    let got = read_response(&mut stream).await;
     assert_eq!(got.status, 400);
     assert!(got.body.contains("https://"), "{}", got.body);
     assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
-    assert!(running.double.started().is_empty());
+    assert!(running.double.started_methods().is_empty());
 }
 
 #[tokio::test]
@@ -51,7 +51,7 @@ struct TestAcceptor {
 }
 
 impl PeerAcceptor for TestAcceptor {
-    fn enter(&self, hello: StartHandshake<TcpStream>, _address: SocketAddr) {
+    fn accept(&self, hello: StartHandshake<TcpStream>, _address: SocketAddr) {
         let (config, entered) = (Arc::clone(&self.config), self.entered.clone());
         tokio::spawn(async move {
             let stream = hello.into_stream(config).await.unwrap();
@@ -61,23 +61,23 @@ impl PeerAcceptor for TestAcceptor {
 }
 
 #[tokio::test]
-async fn peers_have_an_acceptor_of_their_own_even_if_clients_have_all_places() {
+async fn peers_are_accepted_when_all_client_slots_are_taken() {
     let running = start().await;
     let (entered, mut peers) = channel(1);
     let config = running.server_config("tiebeam-peer/1");
-    running.front.open_to_peers(Arc::new(TestAcceptor { config, entered }));
+    running.front.set_peer_acceptor(Arc::new(TestAcceptor { config, entered }));
     let mut client = running.tls_stream("http/1.1", None).await;
-    let mut places = Vec::new();
-    while let Some(place) = running.front.shared.admission.connection() {
-        places.push(place);
+    let mut slots = Vec::new();
+    while let Some(slot) = running.front.shared.admission.try_acquire_connection() {
+        slots.push(slot);
     }
     let mut peer = running.tls_stream("tiebeam-peer/1", None).await;
     let mut inside = peers.recv().await.unwrap();
     // A client that is in is served; another one is turned away at its ClientHello.
     client.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut client).await.status, 200);
+    assert_eq!(read_response(&mut client).await.status, 200);
     assert!(running.try_tls_stream("http/1.1", None).await.is_err());
-    drop(places);
+    drop(slots);
     let mut late = running.tls_stream("h2", None).await;
     late.write_all(b"x").await.unwrap();
     // Peers hold no place of clients, and the drain does not wait for them.
@@ -85,43 +85,43 @@ async fn peers_have_an_acceptor_of_their_own_even_if_clients_have_all_places() {
     drop((client, late));
     running.front.drain().await;
     peer.write_all(b"on").await.unwrap();
-    let mut told = [0; 2];
-    inside.read_exact(&mut told).await.unwrap();
-    assert_eq!(&told, b"on");
+    let mut received = [0; 2];
+    inside.read_exact(&mut received).await.unwrap();
+    assert_eq!(&received, b"on");
 }
 
 const SOON: Duration = Duration::from_millis(50);
 const NEVER: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
-async fn a_slow_head_is_closed() {
-    let timers = Timers { head: SOON, idle: NEVER };
-    let running = start_all(ClientCertificates::None, timers).await;
-    let mut kept = running.tls_stream("http/1.1", None).await;
-    kept.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut kept).await.status, 200);
+async fn slow_request_headers_close_the_connection() {
+    let timers = ConnectionTimeouts { head: SOON, idle: NEVER };
+    let running = start_with_timers(ClientCertMode::None, timers).await;
+    let mut reused = running.tls_stream("http/1.1", None).await;
+    reused.write_all(request(ECHO).as_bytes()).await.unwrap();
+    assert_eq!(read_response(&mut reused).await.status, 200);
     let mut slow = running.tls_stream("http/1.1", None).await;
     slow.write_all(b"POST / HTTP/1.1\r\nHo").await.unwrap();
     assert!(matches!(slow.read(&mut [0; 99]).await, Ok(0) | Err(_)));
     // Between requests the head's limit does not run.
-    kept.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut kept).await.status, 200);
+    reused.write_all(request(ECHO).as_bytes()).await.unwrap();
+    assert_eq!(read_response(&mut reused).await.status, 200);
 }
 
 #[tokio::test]
 async fn an_idle_connection_is_closed_and_one_with_an_open_request_is_not() {
-    let timers = Timers { head: NEVER, idle: SOON };
-    let running = start_all(ClientCertificates::None, timers).await;
+    let timers = ConnectionTimeouts { head: NEVER, idle: SOON };
+    let running = start_with_timers(ClientCertMode::None, timers).await;
     let mut waiting = running.tls_stream("http/1.1", None).await;
     waiting.write_all(request(&ECHO.replace("echo", "job_wait")).as_bytes()).await.unwrap();
     running.double.open.notified().await;
     let mut idle = running.tls_stream("http/1.1", None).await;
     idle.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut idle).await.status, 200);
+    assert_eq!(read_response(&mut idle).await.status, 200);
     assert!(matches!(idle.read(&mut [0; 99]).await, Ok(0) | Err(_)));
     let front = Arc::clone(&running.front);
     let draining = tokio::spawn(async move { front.drain().await });
-    assert_eq!(read_answer(&mut waiting).await.json()["result"], false);
+    assert_eq!(read_response(&mut waiting).await.json()["result"], false);
     draining.await.unwrap();
 }
 
@@ -142,7 +142,7 @@ async fn a_body_over_the_limit_is_413() {
 }
 
 #[tokio::test]
-async fn a_body_that_was_asked_for_is_drained_before_it_is_refused() {
+async fn an_oversized_body_after_100_continue_is_drained_before_413() {
     let running = start().await;
     let mut stream = running.tls_stream("http/1.1", None).await;
     let head = format!(
@@ -151,14 +151,14 @@ async fn a_body_that_was_asked_for_is_drained_before_it_is_refused() {
         admin()
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut stream).await.status, 100);
+    assert_eq!(read_response(&mut stream).await.status, 100);
     let long = " ".repeat(2 << 20);
     let body = format!("{:x}\r\n{long}\r\n0\r\n\r\n", long.len());
     stream.write_all(body.as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut stream).await.status, 413);
+    assert_eq!(read_response(&mut stream).await.status, 413);
     // All of it came, so the connection goes on.
     stream.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut stream).await.status, 200);
+    assert_eq!(read_response(&mut stream).await.status, 200);
 }
 
 #[tokio::test]
@@ -171,9 +171,9 @@ async fn a_new_certificate_leaves_open_connections_alone() {
     let first = leaf(&open);
     let (chain, key) = running.authority.issue("second", None);
     let second = chain[0].clone();
-    running.tls.replace(chain, key, &[], ClientCertificates::None).unwrap();
+    running.tls.replace(chain, key, &[], ClientCertMode::None).unwrap();
     open.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut open).await.status, 200);
+    assert_eq!(read_response(&mut open).await.status, 200);
     let new = running.tls_stream("http/1.1", None).await;
     assert_ne!(first, second);
     assert_eq!(leaf(&new), second);
@@ -181,34 +181,34 @@ async fn a_new_certificate_leaves_open_connections_alone() {
     // Now certificates are required; a mode without an authority is refused and changes nothing.
     let ca = [running.authority.certificate.clone()];
     let (chain, key) = running.authority.issue("third", None);
-    running.tls.replace(chain, key, &ca, ClientCertificates::Required).unwrap();
+    running.tls.replace(chain, key, &ca, ClientCertMode::Required).unwrap();
     let (chain, key) = running.authority.issue("fourth", None);
-    assert!(running.tls.replace(chain, key, &[], ClientCertificates::Required).is_err());
+    assert!(running.tls.replace(chain, key, &[], ClientCertMode::Required).is_err());
     let mut bare = running.tls_stream("http/1.1", None).await;
     assert!(bare.read(&mut [0]).await.is_err());
     open.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut open).await.status, 200);
+    assert_eq!(read_response(&mut open).await.status, 200);
 }
 
 #[tokio::test]
-async fn who_offers_to_join_is_no_client_where_certificates_are_required() {
-    let running = start_all(ClientCertificates::Required, Timers::default()).await;
+async fn a_join_connection_cannot_bypass_required_client_certificates() {
+    let running = start_with_timers(ClientCertMode::Required, ConnectionTimeouts::default()).await;
     let (chain, key) = running.authority.issue("n11", None);
-    running.tls.serve_joining(chain, key).unwrap();
+    running.tls.set_join_chain(chain, key).unwrap();
     let mut joining = running.tls_stream("tiebeam-join/1", None).await;
     joining.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut joining).await.status, 403);
+    assert_eq!(read_response(&mut joining).await.status, 403);
     // The double lets nobody join; it is asked.
     joining.write_all(request(ECHO).replace("/rpc2", "/join").as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut joining).await.status, 404);
-    assert!(running.double.started().is_empty());
+    assert_eq!(read_response(&mut joining).await.status, 404);
+    assert!(running.double.started_methods().is_empty());
 
     let ca = [running.authority.certificate.clone()];
     let (chain, key) = running.authority.issue("second", None);
-    running.tls.replace(chain, key, &ca, ClientCertificates::Optional).unwrap();
+    running.tls.replace(chain, key, &ca, ClientCertMode::Optional).unwrap();
     let mut joining = running.tls_stream("tiebeam-join/1", None).await;
     joining.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut joining).await.status, 200);
+    assert_eq!(read_response(&mut joining).await.status, 200);
 }
 
 #[tokio::test]
@@ -223,12 +223,12 @@ async fn the_unix_socket_knows_its_caller_and_is_never_redirected() {
     assert_eq!(mode & 0o777, 0o660);
     assert!(running.front.serve_unix(&path).is_err(), "it is taken");
     let address = "10.0.0.12:20003".to_owned();
-    running.double.moves_to(crate::service::Routing::Master { address });
+    running.double.set_routing(crate::service::Routing::Master { address });
     let mut stream = UnixStream::connect(&path).await.unwrap();
     let length = ECHO.len();
     let request = format!("POST / HTTP/1.1\r\nHost: any\r\nContent-Length: {length}\r\n\r\n{ECHO}");
     stream.write_all(request.as_bytes()).await.unwrap();
-    let got = read_answer(&mut stream).await;
+    let got = read_response(&mut stream).await;
     assert_eq!(got.json()["result"]["user"], "root");
     let facts = running.double.facts.lock().unwrap().clone();
     let uid = rustix::process::getuid().as_raw();
@@ -240,13 +240,13 @@ async fn the_unix_socket_knows_its_caller_and_is_never_redirected() {
 }
 
 #[tokio::test]
-async fn draining_answers_what_is_open_and_closes_the_rest() {
+async fn draining_answers_open_requests_and_closes_idle_connections() {
     let running = start().await;
     let mut waiting = running.tls_stream("http/1.1", None).await;
     waiting.write_all(request(&ECHO.replace("echo", "job_wait")).as_bytes()).await.unwrap();
     let mut idle = running.tls_stream("http/1.1", None).await;
     idle.write_all(request(ECHO).as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut idle).await.status, 200);
+    assert_eq!(read_response(&mut idle).await.status, 200);
     let mut h2 = running.h2().await;
     running.double.open.notified().await;
     let body = ECHO.replace("echo", "job_wait").into_bytes();
@@ -256,7 +256,7 @@ async fn draining_answers_what_is_open_and_closes_the_rest() {
 
     let front = Arc::clone(&running.front);
     let draining = tokio::spawn(async move { front.drain().await });
-    let got = read_answer(&mut waiting).await;
+    let got = read_response(&mut waiting).await;
     assert_eq!(got.json()["result"], false);
     assert_eq!(got.headers["connection"], "close");
     let h2_answer = h2_answer.await.unwrap().unwrap();

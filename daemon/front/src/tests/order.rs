@@ -1,8 +1,8 @@
 //! The order of checks, redirects, and the endpoints that are no calls.
 
-use super::client::{Got, admin, basic, collect, start, start_with};
+use super::client::{RawHttpResponse, admin, basic, collect, start, start_with_client_auth};
 use crate::service::Routing;
-use crate::tls::ClientCertificates;
+use crate::tls::ClientCertMode;
 use std::sync::atomic::Ordering;
 use tiebeam_proto::limits::BODIES_BYTES_MAX;
 use tokio::io::AsyncWriteExt;
@@ -10,11 +10,11 @@ use tokio::io::AsyncWriteExt;
 const LIST: &str = r#"{"jsonrpc":"2.0","id":1,"method":"job_list"}"#;
 const ECHO: &str = r#"{"jsonrpc":"2.0","id":1,"method":"echo"}"#;
 
-fn elsewhere() -> Routing {
+fn remote_master() -> Routing {
     Routing::Master { address: "10.0.0.12:20003".to_owned() }
 }
 
-fn assert_challenges(got: &Got) {
+fn assert_challenges(got: &RawHttpResponse) {
     assert_eq!(got.status, 401, "{got:?}");
     assert_eq!(got.challenges, ["Basic realm=\"tiebeam\", charset=\"UTF-8\"", "Bearer"]);
 }
@@ -22,8 +22,8 @@ fn assert_challenges(got: &Got) {
 #[tokio::test]
 async fn without_a_good_login_there_is_401_and_nothing_is_run() {
     let running = start().await;
-    for place in [Routing::Here, elsewhere(), Routing::NoMaster] {
-        running.double.moves_to(place);
+    for routing in [Routing::Here, remote_master(), Routing::NoMaster] {
+        running.double.set_routing(routing);
         for body in [LIST, ECHO, "{", "<methodCall>", "[]", &"x".repeat(5000)] {
             assert_challenges(&running.post("/rpc2", None, body).await);
             assert_challenges(&running.post("/rest", None, body).await);
@@ -34,15 +34,15 @@ async fn without_a_good_login_there_is_401_and_nothing_is_run() {
             assert_challenges(&running.post("/rpc2", Some(login), "{").await);
         }
     }
-    running.double.moves_to(Routing::Here);
+    running.double.set_routing(Routing::Here);
     assert_challenges(&running.post("/", Some(&basic("admin", "geheim")), ECHO).await);
-    assert!(running.double.started().is_empty());
+    assert!(running.double.started_methods().is_empty());
     let got = running.get("/metrics", "Sec-Fetch-Mode: cors\r\n").await;
     assert_eq!((got.status, got.challenges), (401, vec!["Bearer".to_owned()]));
 }
 
 #[tokio::test]
-async fn a_login_that_finds_no_turn_is_not_told_of_a_missing_master() {
+async fn a_busy_login_gets_503_that_does_not_mention_the_master() {
     let running = start().await;
     let got = running.post("/", Some("Bearer tb1.busy"), ECHO).await;
     assert_eq!((got.status, got.headers["retry-after"].as_str()), (503, "1"));
@@ -63,19 +63,19 @@ async fn a_single_login_call_needs_no_login() {
     assert_challenges(&running.post("/", None, &format!("[{good}]")).await);
     let padded = format!("{good}{}", " ".repeat(4096));
     assert_challenges(&running.post("/", None, &padded).await);
-    let mut others = running.front.shared.admission.body();
-    assert!(others.add(BODIES_BYTES_MAX));
+    let mut others = running.front.shared.admission.body_permit();
+    assert!(others.try_add(BODIES_BYTES_MAX));
     assert_eq!(running.post("/", None, &good).await.status, 503, "nobody has looked at it");
     drop(others);
-    running.double.moves_to(elsewhere());
+    running.double.set_routing(remote_master());
     assert_eq!(running.post("/", None, &good).await.status, 302);
     assert_eq!(running.double.logins.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test]
-async fn a_call_for_the_master_is_redirected_with_its_login_unseen() {
+async fn a_call_for_the_master_is_redirected_without_checking_credentials() {
     let running = start().await;
-    running.double.moves_to(elsewhere());
+    running.double.set_routing(remote_master());
     let wrong = basic("admin", "wrong");
     let batch = format!("[{LIST},{ECHO}]");
     for (path, body) in [("/rpc2", ECHO), ("/", batch.as_str()), ("/rest", ECHO)] {
@@ -90,14 +90,14 @@ async fn a_call_for_the_master_is_redirected_with_its_login_unseen() {
     assert_eq!(running.double.logins.load(Ordering::Relaxed), 0);
     assert_eq!(running.post("/", Some(&admin()), LIST).await.status, 200);
 
-    running.double.moves_to(Routing::NoMaster);
+    running.double.set_routing(Routing::NoMaster);
     let got = running.post("/", Some(&wrong), ECHO).await;
     assert_eq!((got.status, got.headers["retry-after"].as_str()), (503, "1"));
-    assert!(running.double.started().iter().all(|method| method == "job_list"));
+    assert!(running.double.started_methods().iter().all(|method| method == "job_list"));
 }
 
 #[tokio::test]
-async fn a_call_that_lost_its_master_before_a_proposal_is_sent_on() {
+async fn a_call_that_loses_the_master_before_proposing_gets_503() {
     let running = start().await;
     let lost = ECHO.replace("echo", "lost");
     assert_eq!(running.post("/", Some(&admin()), &lost).await.status, 503);
@@ -131,7 +131,7 @@ async fn pages_of_other_origins_and_foreign_hosts_are_refused_first() {
     for bad in ["Host: evil.example\r\n", "Host: 127.0.0.1.evil.example\r\n", "Host: \r\n"] {
         assert_eq!(post(bad).await.status, 403, "{bad}");
     }
-    assert!(running.double.started().is_empty());
+    assert!(running.double.started_methods().is_empty());
     let got = post(&format!("{host}Origin: https://console.example\r\n")).await;
     assert_eq!(got.headers["access-control-allow-origin"], "https://console.example");
     assert_eq!(post("Host: N11:20003\r\nSec-Fetch-Site: none\r\n").await.status, 200);
@@ -144,21 +144,21 @@ async fn pages_of_other_origins_and_foreign_hosts_are_refused_first() {
 #[tokio::test]
 async fn the_probes_answer_without_a_login() {
     let running = start().await;
-    let word = async |path: &str| {
+    let fetch = async |path: &str| {
         let got = running.get(path, "").await;
         (got.status, got.body)
     };
-    assert_eq!(word("/master").await, (200, "127.0.0.11".to_owned()));
-    assert_eq!(word("/master?info_type=name").await, (200, "n11".to_owned()));
-    assert_eq!(word("/is_master").await, (200, "true".to_owned()));
-    assert_eq!(word("/health/live").await, (200, r#"{"live":true}"#.to_owned()));
-    assert_eq!(word("/health/ready").await.0, 200);
-    running.double.moves_to(Routing::NoMaster);
+    assert_eq!(fetch("/master").await, (200, "127.0.0.11".to_owned()));
+    assert_eq!(fetch("/master?info_type=name").await, (200, "n11".to_owned()));
+    assert_eq!(fetch("/is_master").await, (200, "true".to_owned()));
+    assert_eq!(fetch("/health/live").await, (200, r#"{"live":true}"#.to_owned()));
+    assert_eq!(fetch("/health/ready").await.0, 200);
+    running.double.set_routing(Routing::NoMaster);
     let got = running.get("/master", "").await;
     assert_eq!((got.status, got.headers["retry-after"].as_str()), (503, "1"));
-    assert_eq!(word("/is_master").await, (503, "false".to_owned()));
-    assert_eq!(word("/health/ready").await.0, 503);
-    assert_eq!(word("/nothing").await.0, 404);
+    assert_eq!(fetch("/is_master").await, (503, "false".to_owned()));
+    assert_eq!(fetch("/health/ready").await.0, 503);
+    assert_eq!(fetch("/nothing").await.0, 404);
     let got = running.get("/rpc2", "").await;
     assert_eq!((got.status, got.headers["allow"].as_str()), (405, "POST"));
     let got = running.post("/master", None, "x").await;
@@ -166,14 +166,14 @@ async fn the_probes_answer_without_a_login() {
 }
 
 #[tokio::test]
-async fn metrics_are_for_those_who_may() {
+async fn metrics_require_permission_except_on_the_metrics_listener() {
     let running = start().await;
     assert_eq!(running.get("/metrics", "").await.status, 401);
-    let with =
+    let get_metrics =
         async |login: &str| running.get("/metrics", &format!("Authorization: {login}\r\n")).await;
-    assert!(with(&admin()).await.body.contains("jobs_total 1\n"));
-    assert_eq!(with("Bearer tb1.good").await.status, 403);
-    assert_eq!(with("Bearer tb1.bad").await.status, 401);
+    assert!(get_metrics(&admin()).await.body.contains("jobs_total 1\n"));
+    assert_eq!(get_metrics("Bearer tb1.good").await.status, 403);
+    assert_eq!(get_metrics("Bearer tb1.bad").await.status, 401);
 
     let plain = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = plain.local_addr().unwrap();
@@ -182,7 +182,7 @@ async fn metrics_are_for_those_who_may() {
         let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        assert_eq!(super::client::read_answer(&mut stream).await.status, status, "{path}");
+        assert_eq!(super::client::read_response(&mut stream).await.status, status, "{path}");
     }
 }
 
@@ -206,7 +206,7 @@ async fn early_answers_over_http_2_come_after_the_body() {
 
 #[tokio::test]
 async fn a_client_certificate_logs_in_where_it_is_asked_for() {
-    let running = start_with(ClientCertificates::Optional).await;
+    let running = start_with_client_auth(ClientCertMode::Optional).await;
     let uri = "tiebeam://c/user/carol";
     let ask = async |identity, login: &str| {
         let mut stream = running.tls_stream("http/1.1", identity).await;
@@ -215,7 +215,7 @@ async fn a_client_certificate_logs_in_where_it_is_asked_for() {
             ECHO.len()
         );
         stream.write_all(request.as_bytes()).await.unwrap();
-        super::client::read_answer(&mut stream).await
+        super::client::read_response(&mut stream).await
     };
     let carol = || Some(running.authority.issue("carol", Some(uri)));
     assert_eq!(ask(carol(), "").await.json()["result"]["user"], "carol");
@@ -229,7 +229,7 @@ async fn a_client_certificate_logs_in_where_it_is_asked_for() {
     assert_challenges(&ask(node, "").await);
     assert_challenges(&ask(None, "").await);
 
-    let stranger = super::client::Authority::new().issue("carol", Some(uri));
+    let stranger = super::client::FrontTestCa::new().issue("carol", Some(uri));
     let mut refused = running.tls_stream("http/1.1", Some(stranger)).await;
     let mut byte = [0];
     let read = tokio::io::AsyncReadExt::read(&mut refused, &mut byte).await;
@@ -237,8 +237,8 @@ async fn a_client_certificate_logs_in_where_it_is_asked_for() {
 }
 
 #[tokio::test]
-async fn who_shows_a_machine_s_certificate_can_still_log_in() {
-    let running = start_with(ClientCertificates::Required).await;
+async fn a_client_with_a_machine_certificate_can_log_in_by_password() {
+    let running = start_with_client_auth(ClientCertMode::Required).await;
     let ask = async |uri: Option<&str>, method: &str| {
         let identity = running.authority.issue("host17", uri);
         let mut stream = running.tls_stream("http/1.1", Some(identity)).await;
@@ -247,7 +247,7 @@ async fn who_shows_a_machine_s_certificate_can_still_log_in() {
         let length = call.len();
         let head = format!("POST / HTTP/1.1\r\nHost: n11\r\nContent-Length: {length}\r\n\r\n");
         stream.write_all((head + &call).as_bytes()).await.unwrap();
-        super::client::read_answer(&mut stream).await
+        super::client::read_response(&mut stream).await
     };
     assert_eq!(ask(None, "user_login").await.json()["result"]["token"], "tb1.good");
     assert_challenges(&ask(None, "echo").await);

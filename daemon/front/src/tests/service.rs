@@ -2,8 +2,8 @@
 //! few methods that show what the front did.
 
 use crate::service::{
-    AuthMethod, Call, Caller, Credentials, Events, LoginError, LoginStatus, Master, MethodClass,
-    Routing, Service, Source,
+    AuthMethod, Call, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo,
+    MethodClass, RequestSource, Routing, Service,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 pub const PASSWORD: &str = "geheim:ü";
 
 /// What a test can set and see.
-pub struct Double {
-    pub place: Mutex<Routing>,
+pub struct ServiceDouble {
+    pub routing: Mutex<Routing>,
     pub status: Mutex<LoginStatus>,
     pub revoked: CancellationToken,
     /// Methods in the order of their start.
@@ -33,11 +33,11 @@ pub struct Double {
     waiting: tokio::sync::Barrier,
 }
 
-impl Double {
-    pub fn new() -> Arc<Double> {
-        Arc::new(Double {
-            place: Mutex::new(Routing::Here),
-            status: Mutex::new(LoginStatus::Good),
+impl ServiceDouble {
+    pub fn new() -> Arc<ServiceDouble> {
+        Arc::new(ServiceDouble {
+            routing: Mutex::new(Routing::Here),
+            status: Mutex::new(LoginStatus::Valid),
             revoked: CancellationToken::new(),
             started: Mutex::default(),
             logins: AtomicUsize::new(0),
@@ -50,33 +50,33 @@ impl Double {
 
     /// The login is good again until the next subscription was accepted.
     pub fn expire_at_event(&self) {
-        *self.status.lock().unwrap() = LoginStatus::Good;
+        *self.status.lock().unwrap() = LoginStatus::Valid;
         self.expires.store(true, Ordering::Relaxed);
     }
 
-    pub fn moves_to(&self, place: Routing) {
-        *self.place.lock().unwrap() = place;
+    pub fn set_routing(&self, routing: Routing) {
+        *self.routing.lock().unwrap() = routing;
     }
 
-    pub fn started(&self) -> Vec<String> {
+    pub fn started_methods(&self) -> Vec<String> {
         self.started.lock().unwrap().clone()
     }
 }
 
 /// The double as the front has it.
-pub struct Handle(pub Arc<Double>);
+pub struct ServiceDoubleHandle(pub Arc<ServiceDouble>);
 
 fn caller(user: &str, via: AuthMethod) -> Arc<Caller> {
     Arc::new(Caller { user: user.to_owned(), via, expires_us: None, credential_revision: 1 })
 }
 
-impl Service for Handle {
+impl Service for ServiceDoubleHandle {
     fn node_id(&self) -> u32 {
         11
     }
 
-    fn place(&self) -> Routing {
-        self.0.place.lock().unwrap().clone()
+    fn routing(&self) -> Routing {
+        self.0.routing.lock().unwrap().clone()
     }
 
     fn methods(&self) -> Vec<&'static str> {
@@ -121,7 +121,7 @@ impl Service for Handle {
     fn login(
         &self,
         credentials: Credentials,
-        _source: Source,
+        _source: RequestSource,
     ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>> {
         self.0.logins.fetch_add(1, Ordering::Relaxed);
         let verified = match credentials {
@@ -146,7 +146,7 @@ impl Service for Handle {
         async move { verified }.boxed()
     }
 
-    fn status(&self, _caller: &Caller) -> LoginStatus {
+    fn login_status(&self, _caller: &Caller) -> LoginStatus {
         *self.0.status.lock().unwrap()
     }
 
@@ -215,27 +215,27 @@ impl Service for Handle {
         .boxed()
     }
 
-    fn master(&self) -> Option<Master> {
-        match self.place() {
+    fn master(&self) -> Option<MasterInfo> {
+        match self.routing() {
             Routing::NoMaster => None,
-            _ => Some(Master { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
+            _ => Some(MasterInfo { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
         }
     }
 
     fn confirm_master(&self) -> BoxFuture<'static, bool> {
-        let here = self.place() == Routing::Here;
+        let here = self.routing() == Routing::Here;
         async move { here }.boxed()
     }
 
-    fn live(&self) -> (bool, Value) {
+    fn liveness(&self) -> (bool, Value) {
         (true, json!({"live": true}))
     }
 
-    fn ready(&self) -> (bool, Value) {
-        (self.place() != Routing::NoMaster, json!({"applied": 42}))
+    fn readiness(&self) -> (bool, Value) {
+        (self.routing() != Routing::NoMaster, json!({"applied": 42}))
     }
 
-    fn applied(&self) -> u64 {
+    fn applied_index(&self) -> u64 {
         42
     }
 

@@ -1,6 +1,6 @@
 //! `/ws`: upgrade, calls, subscriptions, and how a session ends.
 
-use super::client::{Running, admin, read_answer, start};
+use super::client::{RunningFront, admin, read_response, start};
 use crate::service::{LoginStatus, Routing};
 use serde_json::{Value, json};
 use soketto::handshake::{Client, ServerResponse};
@@ -18,7 +18,7 @@ struct Session {
     receiver: soketto::Receiver<Io>,
 }
 
-async fn open(running: &Running) -> Session {
+async fn open(running: &RunningFront) -> Session {
     let stream = running.tls_stream("http/1.1", None).await.compat();
     let login = admin();
     let mut client = Client::new(stream, "127.0.0.1", "/ws");
@@ -53,7 +53,7 @@ fn call(id: Value, method: &str, params: Value) -> Value {
     json!({"jsonrpc": "2.0", "id": id, "method": method, "params": params})
 }
 
-fn upgrade(login: &str) -> String {
+fn upgrade_headers(login: &str) -> String {
     format!(
         "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n{login}"
@@ -66,18 +66,18 @@ async fn the_upgrade_is_checked_like_a_call() {
     let login = format!("Authorization: {}\r\n", admin());
     assert_eq!(running.get("/ws", "").await.status, 401);
     assert_eq!(running.get("/ws", &login).await.status, 400);
-    assert_eq!(running.get("/ws", &upgrade("")).await.status, 401);
+    assert_eq!(running.get("/ws", &upgrade_headers("")).await.status, 401);
     let wrong = "Authorization: Bearer x\r\n";
-    assert_eq!(running.get("/ws", &upgrade(wrong)).await.status, 401);
-    let page = upgrade(&format!("{login}Origin: https://evil.example\r\n"));
+    assert_eq!(running.get("/ws", &upgrade_headers(wrong)).await.status, 401);
+    let page = upgrade_headers(&format!("{login}Origin: https://evil.example\r\n"));
     assert_eq!(running.get("/ws", &page).await.status, 403);
-    running.double.moves_to(Routing::Master { address: "n12:1".to_owned() });
-    let got = running.get("/ws", &upgrade(wrong)).await;
+    running.double.set_routing(Routing::Master { address: "n12:1".to_owned() });
+    let got = running.get("/ws", &upgrade_headers(wrong)).await;
     assert_eq!((got.status, got.headers["location"].as_str()), (302, "wss://n12:1/ws"));
-    running.double.moves_to(Routing::NoMaster);
-    assert_eq!(running.get("/ws", &upgrade(&login)).await.status, 503);
-    running.double.moves_to(Routing::Here);
-    let got = running.get("/ws", &upgrade(&login)).await;
+    running.double.set_routing(Routing::NoMaster);
+    assert_eq!(running.get("/ws", &upgrade_headers(&login)).await.status, 503);
+    running.double.set_routing(Routing::Here);
+    let got = running.get("/ws", &upgrade_headers(&login)).await;
     assert_eq!(got.status, 101);
     assert_eq!(got.headers["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
 }
@@ -102,7 +102,7 @@ async fn calls_mean_the_same_as_over_http() {
     let facts = running.double.facts.lock().unwrap().clone();
     assert_eq!((&facts["protocol"], &facts["path"]), (&json!("ws"), &json!("/ws")));
 
-    running.double.moves_to(Routing::Master { address: "n12:1".to_owned() });
+    running.double.set_routing(Routing::Master { address: "n12:1".to_owned() });
     session.send(&call(json!(1), "echo", json!([]))).await;
     assert_eq!(session.next().await.unwrap()["error"]["code"], -32005);
     session.send(&call(json!(1), "job_list", json!([]))).await;
@@ -137,7 +137,7 @@ async fn a_subscription_answers_then_delivers_until_it_is_ended() {
 }
 
 #[tokio::test]
-async fn a_session_ends_with_its_login_and_with_the_daemon() {
+async fn a_session_closes_on_drain_and_on_login_revocation() {
     let running = start().await;
     let mut session = open(&running).await;
     session.send(&call(json!(1), "job_wait", json!([]))).await;
@@ -164,7 +164,7 @@ async fn a_session_ends_with_its_login_and_with_the_daemon() {
 }
 
 #[tokio::test]
-async fn a_subscription_whose_login_expired_says_so() {
+async fn a_subscription_reports_an_expired_login() {
     let running = start().await;
     let mut session = open(&running).await;
     *running.double.status.lock().unwrap() = LoginStatus::Expired;
@@ -178,13 +178,13 @@ async fn a_subscription_whose_login_expired_says_so() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_large_is_told_so() {
+async fn an_oversized_message_gets_an_error() {
     let running = start().await;
     let mut stream = running.tls_stream("http/1.1", None).await;
-    let headers = upgrade(&format!("Authorization: {}\r\n", admin()));
+    let headers = upgrade_headers(&format!("Authorization: {}\r\n", admin()));
     let request = format!("GET /ws HTTP/1.1\r\nHost: 127.0.0.1\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
-    assert_eq!(read_answer(&mut stream).await.status, 101);
+    assert_eq!(read_response(&mut stream).await.status, 101);
     // The head of one masked frame of text: its length is all that is looked at.
     let mut head = vec![0x81, 0xff];
     head.extend((BODY_BYTES_MAX as u64 + 1).to_be_bytes());

@@ -7,11 +7,11 @@ use std::{io::Write, os::fd::AsRawFd};
 
 #[test]
 fn a_command_outlives_the_daemon_and_runs_once() {
-    let data = Data::new();
-    let (mark, gate) = (data.folder.join("mark"), data.folder.join("gate"));
+    let data = HostTestDir::new();
+    let (marker, gate) = (data.folder.join("mark"), data.folder.join("gate"));
     let script = format!(
         "echo ran >> {}; while [ ! -e {} ]; do sleep 0.01; done; echo done",
-        mark.display(),
+        marker.display(),
         gate.display()
     );
     let runtime = || tokio::runtime::Runtime::new().unwrap();
@@ -34,71 +34,71 @@ fn a_command_outlives_the_daemon_and_runs_once() {
         let end = host.wait(JOB, "long").await.unwrap();
         assert_eq!((end.result, end.output.as_str()), (CommandResult::Ok, "done\n"));
     });
-    assert_eq!(fs::read_to_string(&mark).unwrap(), "ran\n");
+    assert_eq!(fs::read_to_string(&marker).unwrap(), "ran\n");
     assert_eq!(data.open().1[0].state, RecoveredState::Ended);
 }
 
 #[tokio::test]
-async fn a_shim_that_is_killed_leaves_doubt_and_no_processes() {
-    let data = Data::new();
+async fn a_killed_shim_leaves_an_indeterminate_result_and_no_processes() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     let path = data.folder.join("pids");
     let script = format!("echo half; setsid sleep 1000 & echo $$ $! > {}; wait", path.display());
     host.start(shell("doubt", &script)).await.unwrap();
-    let family = pids(&path).await;
+    let family = wait_for_pids(&path).await;
     eventually_async("the command prints", async || {
         !host.tail(JOB, "doubt", 0).await.unwrap().bytes.is_empty()
     })
     .await;
-    data.shim_of("doubt").signal(Signal::KILL).unwrap();
+    data.shim_process("doubt").signal(Signal::KILL).unwrap();
     let end = host.wait(JOB, "doubt").await.unwrap();
     assert_eq!((end.result, end.status), (CommandResult::Indeterminate, None));
     assert_eq!((end.output.as_str(), end.output_sha256), ("half\n", None));
     let evidence = end.evidence.unwrap();
     assert!(evidence.contains("ended without a result"), "{evidence}");
     if evidence.contains("were killed") {
-        assert!(!family.iter().any(|pid| runs(*pid)), "{evidence}");
+        assert!(!family.iter().any(|pid| is_running(*pid)), "{evidence}");
     }
-    for pid in family.into_iter().filter(|pid| runs(*pid)) {
+    for pid in family.into_iter().filter(|pid| is_running(*pid)) {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
     }
     // It is never run again, and the next daemon says the same.
     assert!(matches!(host.start(shell("doubt", &script)).await, Err(HostError::Unknown { .. })));
-    assert!(matches!(host.fence(JOB, "doubt", 8, "x").await.unwrap(), Fence::Unknown { .. }));
+    assert!(matches!(host.fence(JOB, "doubt", 8, "x").await.unwrap(), FenceResult::Unknown { .. }));
     assert_eq!(data.open().1[0].state, RecoveredState::Unknown { evidence });
 }
 
 #[tokio::test]
-async fn a_fence_before_the_start_holds_for_ever() {
-    let data = Data::new();
+async fn a_command_fenced_before_its_start_is_refused_permanently() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
-    assert_eq!(host.fence(JOB, "fenced", 8, "cancelled").await.unwrap(), Fence::Refused);
+    assert_eq!(host.fence(JOB, "fenced", 8, "cancelled").await.unwrap(), FenceResult::Refused);
     for host in [host, data.open().0] {
         let refused = host.start(shell("fenced", "true")).await.unwrap_err();
         assert!(matches!(refused, HostError::Refused { .. }), "{refused}");
         assert_eq!(host.wait(JOB, "fenced").await.unwrap().result, CommandResult::Refused);
-        assert_eq!(host.fence(JOB, "fenced", 9, "again").await.unwrap(), Fence::Refused);
+        assert_eq!(host.fence(JOB, "fenced", 9, "again").await.unwrap(), FenceResult::Refused);
     }
     assert_eq!(data.open().1[0].state, RecoveredState::Refused);
     let (host, _) = data.open();
     let end = run(&host, shell("ended", "true")).await;
-    assert_eq!(host.fence(JOB, "ended", 8, "x").await.unwrap(), Fence::Ended(end.into()));
+    assert_eq!(host.fence(JOB, "ended", 8, "x").await.unwrap(), FenceResult::Ended(end.into()));
 }
 
 #[tokio::test]
 async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
-    let data = Data::new();
+    let data = HostTestDir::new();
     let (host, _) = data.open();
     // The daemon's last act was the intent.
-    let place = data.place("half");
-    place.create().unwrap();
+    let dir = data.command_dir("half");
+    dir.create().unwrap();
     let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
-    Journal::lock(&place).unwrap().append(intent.clone()).unwrap();
+    Journal::lock(&dir).unwrap().append(intent.clone()).unwrap();
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::Starting);
     // Its shim comes, and finds nobody to tell it what to do.
-    let orphan = std::process::Command::new(shim())
+    let orphan = std::process::Command::new(shim_path())
         .args([SHIM_ARGUMENT, "--nonce", "n1", "--dir"])
-        .arg(&place.folder)
+        .arg(&dir.folder)
         .stdin(std::process::Stdio::null())
         .output()
         .unwrap();
@@ -106,7 +106,7 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
     // Or the next daemon comes first.
     let intent = JournalLine::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
-    Journal::lock(&place).unwrap().append(intent).unwrap();
+    Journal::lock(&dir).unwrap().append(intent).unwrap();
     let (host, found) = data.open();
     assert_eq!(found[0].state, RecoveredState::NotStarted);
     assert_eq!(run(&host, shell("half", "echo ran")).await.output, "ran\n");
@@ -114,40 +114,40 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
 
 /// A daemon that starts on a full disk can void nothing, and no shim will come either.
 #[tokio::test]
-async fn what_could_not_be_voided_at_the_start_is_voided_when_there_is_room() {
-    let data = Data::new();
-    let place = data.place("half");
-    fs::create_dir_all(&place.folder).unwrap();
+async fn a_stale_intent_is_voided_once_disk_space_is_available() {
+    let data = HostTestDir::new();
+    let dir = data.command_dir("half");
+    fs::create_dir_all(&dir.folder).unwrap();
     let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
-    Journal::lock(&place).unwrap().append(intent).unwrap();
-    let lines = fs::read(place.journal()).unwrap();
+    Journal::lock(&dir).unwrap().append(intent).unwrap();
+    let lines = fs::read(dir.journal_path()).unwrap();
     // In its place a file that can be read and does not grow.
     let mut full = fs::File::from(memfd_create("full", MemfdFlags::ALLOW_SEALING).unwrap());
     full.write_all(&lines).unwrap();
     fcntl_add_seals(&full, SealFlags::GROW).unwrap();
-    fs::remove_file(place.journal()).unwrap();
+    fs::remove_file(dir.journal_path()).unwrap();
     let path = format!("/proc/self/fd/{}", full.as_raw_fd());
-    std::os::unix::fs::symlink(path, place.journal()).unwrap();
+    std::os::unix::fs::symlink(path, dir.journal_path()).unwrap();
     let (host, found) = data.open();
     assert!(matches!(found[0].state, RecoveredState::Unknown { .. }), "{found:?}");
-    fs::remove_file(place.journal()).unwrap();
-    fs::write(place.journal(), lines).unwrap();
+    fs::remove_file(dir.journal_path()).unwrap();
+    fs::write(dir.journal_path(), lines).unwrap();
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
 }
 
 #[tokio::test]
-async fn a_shim_of_another_boot_or_another_start_is_gone() {
-    let data = Data::new();
+async fn a_shim_with_another_boot_id_or_start_time_counts_as_dead() {
+    let data = HostTestDir::new();
     let (host, _) = data.open();
-    let own = ProcessMark::of_self().unwrap();
+    let own = ProcessIdentity::current().unwrap();
     let marks = [
-        ("boot", ProcessMark { boot_id: "another".into(), ..own.clone() }, "started again"),
-        ("start", ProcessMark { start_ticks: own.start_ticks + 1, ..own }, "without a result"),
+        ("boot", ProcessIdentity { boot_id: "another".into(), ..own.clone() }, "started again"),
+        ("start", ProcessIdentity { start_ticks: own.start_ticks + 1, ..own }, "without a result"),
     ];
     for (key, shim, words) in marks {
-        let place = data.place(key);
-        place.create().unwrap();
-        let mut journal = Journal::lock(&place).unwrap();
+        let dir = data.command_dir(key);
+        dir.create().unwrap();
+        let mut journal = Journal::lock(&dir).unwrap();
         let nonce = "n".to_owned();
         let (epoch, digest) = (7, "d".to_owned());
         journal

@@ -1,7 +1,7 @@
 //! `cert_update`: replaces the certificate that clients see.
 
 use crate::error::invalid;
-use crate::select;
+use crate::node_selector;
 use crate::world::CertificateInput;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -43,14 +43,14 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"key": "-----BEGIN PRIVATE KEY-----\n…",
                 "cert": "-----BEGIN CERTIFICATE-----\n…"}"#],
         locks: |_, _| vec![Lock::write("ssl")],
-        precheck: check,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(cert_update(run)),
 };
 
 /// Certificates are kept and shown in clear; many files hold the key beside them.
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     for name in ["cert", "ca"] {
         let text = params.get(name).and_then(Value::as_str).unwrap_or_default();
         if text.contains("PRIVATE KEY-----") {
@@ -62,33 +62,33 @@ fn check(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn cert_update(run: Run) -> Result<Value, JobError> {
-    let text = |name: &str| run.text(name).unwrap_or_default().to_owned();
-    let offer = CertificateInput {
+    let text = |name: &str| run.str_param(name).unwrap_or_default().to_owned();
+    let input = CertificateInput {
         key: text("key"),
         cert: text("cert"),
-        ca: run.text("ca").map(str::to_owned),
-        names: hosts(&run),
+        ca: run.str_param("ca").map(str::to_owned),
+        names: member_hosts(&run),
         verify: run.params().get("verify_cert").and_then(Value::as_bool),
-        force: run.flag("force", false),
+        force: run.bool_param("force", false),
     };
-    let checked = run.secrets().check_certificate(&offer)?;
+    let checked = run.secrets().check_certificate(&input)?;
     checked.warnings.into_iter().for_each(|warning| run.warn(warning));
     run.set(&path(&["ssl", "certificate"]), json!(checked.chain))?;
     let authority = path(&["ssl", "authority"]);
-    match &offer.ca {
+    match &input.ca {
         Some(ca) => run.set(&authority, json!(ca))?,
-        None if run.has(&authority) => run.remove(&authority)?,
+        None if run.has_path(&authority) => run.remove(&authority)?,
         None => {}
     }
-    run.set_secret(&path(&["ssl", "key"]), &json!(offer.key))?;
+    run.set_secret(&path(&["ssl", "key"]), &json!(input.key))?;
     Ok(checked.facts)
 }
 
 /// The hosts of the members' advertised addresses.
-fn hosts(run: &Run) -> Vec<String> {
+fn member_hosts(run: &Run) -> Vec<String> {
     let host = |entry: &Value| {
         let (host, _) = entry["address"].as_str()?.rsplit_once(':')?;
         Some(host.trim_start_matches('[').trim_end_matches(']').to_owned())
     };
-    select::members(run).values().filter_map(host).collect()
+    node_selector::node_entries(run).values().filter_map(host).collect()
 }

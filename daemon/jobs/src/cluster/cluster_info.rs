@@ -32,12 +32,12 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
     for (node, member) in &state.members {
         let role = if member.voter { "voter" } else { "learner" };
         members.insert(node.to_string(), json!(role));
-        let told = run.cluster().node_facts(*node)["problems"].clone();
+        let reported = run.cluster().node_facts(*node)["problems"].clone();
         if *node != master
-            && told.get(0).is_some()
+            && reported.get(0).is_some()
             && run.cluster().node_state(*node) == NodeState::Online
         {
-            problems.insert(node.to_string(), told);
+            problems.insert(node.to_string(), reported);
         }
         if let Some(version) = run.cluster().node_facts(*node).get("version") {
             versions.insert(node.to_string(), version.clone());

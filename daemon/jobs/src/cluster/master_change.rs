@@ -1,7 +1,7 @@
 //! `master_change`: transfers leadership to another node.
 
 use crate::cluster::quorum;
-use crate::select;
+use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
@@ -56,13 +56,13 @@ fn candidates(run: &Run) -> Result<Vec<u32>, JobError> {
     };
     let mut wanted: Vec<u32> = Vec::new();
     for selector in selectors {
-        for node in select::resolve(run, "nids", &json!([selector]))? {
+        for node in node_selector::resolve(run, "nids", &json!([selector]))? {
             if !wanted.contains(&node) {
                 wanted.push(node);
             }
         }
     }
-    wanted.retain(|node| quorum::role(run, *node).is_ok_and(|role| role.voter));
+    wanted.retain(|node| quorum::find_member(run, *node).is_ok_and(|role| role.voter));
     match wanted.is_empty() {
         true => Err(JobError::failed("none of these nodes votes; only a voter can be the master")),
         false => Ok(wanted),

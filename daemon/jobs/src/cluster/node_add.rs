@@ -4,7 +4,7 @@
 //! has no parameter for it, [`NODE_JOIN`] has, and only the endpoint that checks tokens runs that.
 
 use crate::cluster::quorum;
-use crate::error::within;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -34,11 +34,11 @@ pub(crate) static JOB: Job = Job {
                       The node is a learner at first and votes, if that is its role, when it has \
                       caught up. By joining alone a cluster gets 3 voters; further nodes stay \
                       learners unless the role says otherwise. Returns `{nid, role}`.",
-        params: &[NID, NAME, ADDRESS.or(&["priv_net"]), quorum::PRIV_NET, ROLE],
+        params: &[NID, NAME, ADDRESS.with_substitutes(&["priv_net"]), quorum::PRIV_NET, ROLE],
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003"}"#],
         deadline_s: Some(60),
-        locks: quorum::lock,
-        precheck: check,
+        locks: quorum::membership_lock,
+        precheck: check_params,
         ..Declaration::ACT
     },
     run: |run| Box::pin(node_add(run)),
@@ -62,22 +62,23 @@ pub static NODE_JOIN: Job = Job {
     run: JOB.run,
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
-    within(params, "nid", 1..=quorum::NODE_ID_MAX)?;
-    quorum::check_entry(params)
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    check_range(params, "nid", 1..=quorum::NODE_ID_MAX)?;
+    quorum::check_node_params(params)
 }
 
 async fn node_add(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let (Some(token_id), Some(key_hash)) = (run.text("token_id"), run.text("key_hash")) else {
+    let (Some(token_id), Some(key_hash)) = (run.str_param("token_id"), run.str_param("key_hash"))
+    else {
         return Err(JobError::failed(
             "no node has presented a token: make one with node_token and run `tiebeamd join` on \
              the new machine, which starts this job by itself",
         ));
     };
-    let token = token(&state, token_id, key_hash, run.principal().now)?;
-    let entries = quorum::entries(&run);
-    let node = node_id(&run, token, &entries)?;
+    let token = valid_token(&state, token_id, key_hash, run.principal().now)?;
+    let entries = quorum::node_entries(&run);
+    let node = choose_node_id(&run, token, &entries)?;
     if let Some(member) = state.members.get(&node) {
         if member.key_hash == key_hash {
             return Ok(json!({"nid": node, "role": entries.get(&node).map(|e| &e["role"])}));
@@ -95,10 +96,11 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
     if state.members.values().any(|member| member.key_hash == key_hash) {
         return Err(JobError::failed("another node has this key; a node makes its own"));
     }
-    let (name, address) = (run.text("name").unwrap_or(""), run.text("address").unwrap_or(""));
+    let (name, address) =
+        (run.str_param("name").unwrap_or(""), run.str_param("address").unwrap_or(""));
     quorum::check_unique(&entries, node, "name", name)?;
     quorum::check_unique(&entries, node, "address", address)?;
-    let role = role(&run, token, &entries)?;
+    let role = choose_role(&run, token, &entries)?;
     run.set(
         &State::node_path(node),
         json!({
@@ -118,7 +120,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
     Ok(json!({"nid": node, "role": role}))
 }
 
-fn token<'a>(
+fn valid_token<'a>(
     state: &'a State,
     id: &str,
     key_hash: &str,
@@ -133,8 +135,12 @@ fn token<'a>(
 }
 
 /// The id that was asked for, or the next free one.
-fn node_id(run: &Run, token: &JoinToken, entries: &BTreeMap<u32, Value>) -> Result<u32, JobError> {
-    let asked = run.int("nid").and_then(|nid| u32::try_from(nid).ok());
+fn choose_node_id(
+    run: &Run,
+    token: &JoinToken,
+    entries: &BTreeMap<u32, Value>,
+) -> Result<u32, JobError> {
+    let asked = run.int_param("nid").and_then(|nid| u32::try_from(nid).ok());
     if let (Some(asked), Some(meant)) = (asked, token.node)
         && asked != meant
     {
@@ -149,13 +155,13 @@ fn node_id(run: &Run, token: &JoinToken, entries: &BTreeMap<u32, Value>) -> Resu
     Ok(node)
 }
 
-fn role(
+fn choose_role(
     run: &Run,
     token: &JoinToken,
     entries: &BTreeMap<u32, Value>,
 ) -> Result<&'static str, JobError> {
     let voters = quorum::intended_voters(entries);
-    let asked = run.text("role").map(str::to_owned);
+    let asked = run.str_param("role").map(str::to_owned);
     let role = match (asked, token.role.clone()) {
         (Some(asked), Some(meant)) if asked != meant => {
             return Err(JobError::Declined(format!("the token is for a {meant}")));
@@ -164,7 +170,7 @@ fn role(
     };
     let votes = match role {
         Some(role) => role == "voter",
-        None => voters < quorum::VOTERS_BY_JOINING,
+        None => voters < quorum::DEFAULT_VOTERS,
     };
     if votes && voters >= quorum::VOTERS_MAX {
         let text = format!("there are {voters} voters, as many as can be; let it be a learner");

@@ -16,18 +16,18 @@ pub(crate) static JOB: Job = Job {
                       Refused if the voters that would be left could not decide anything, because \
                       too few of them answer. If the node is the master, another voter becomes it \
                       first. Returns `{nid, voters}`.",
-        params: &[Param { about: "which voter: its id or name", ..quorum::ONE }],
+        params: &[Param { about: "which voter: its id or name", ..quorum::NODE_PARAM }],
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(60),
-        locks: quorum::lock,
+        locks: quorum::membership_lock,
         ..Declaration::ACT
     },
     run: |run| Box::pin(node_demote(run)),
 };
 
 async fn node_demote(run: Run) -> Result<Value, JobError> {
-    let node = quorum::one_node(&run)?;
-    let member_role = quorum::role(&run, node)?;
+    let node = quorum::single_node(&run)?;
+    let member_role = quorum::find_member(&run, node)?;
     let state = run.state();
     if !member_role.voter {
         let role = State::node_path(node).child("role");
@@ -42,9 +42,9 @@ async fn node_demote(run: Run) -> Result<Value, JobError> {
     if learners >= quorum::LEARNERS_MAX {
         return Err(JobError::Failed(format!("there are {learners} learners, as many as can be")));
     }
-    quorum::check_not_last(&run, node)?;
+    quorum::check_not_last_voter(&run, node)?;
     quorum::check_quorum_without(&run, node).await?;
-    quorum::leave_to_another(&run, node).await?;
+    quorum::step_down_if_master(&run, node).await?;
     let voters = state.voters().count() - 1;
     quorum::warn_if_even(&run, voters);
     run.set(&State::node_path(node).child("role"), json!("learner"))?;

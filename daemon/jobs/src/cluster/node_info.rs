@@ -1,7 +1,7 @@
 //! `node_info`: returns the details of a node.
 
-use super::node_state::state_of;
-use crate::select;
+use super::node_state::node_state_name;
+use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
                       revision, lag, version, uptime, load, disk, expiry of its certificate. Of a \
                       node that is offline it is what was known last. With several nodes: one \
                       such entry each, by id.",
-        params: &[Param::mandatory("nid", ParamType::Nodes, select::SOME)],
+        params: &[Param::mandatory("nid", ParamType::Nodes, node_selector::REQUIRED_NODES_HELP)],
         examples: &[r#"{"nid": 11}"#, r#"{"nid": ["n11", "n12"]}"#],
         ..Declaration::READ
     },
@@ -24,21 +24,21 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_info(run: Run) -> Result<Value, JobError> {
-    let members = select::members(&run);
-    let mut told: Vec<(u32, Value)> = Vec::new();
-    for node in select::find_nodes(&run, "nid")? {
+    let members = node_selector::node_entries(&run);
+    let mut infos: Vec<(u32, Value)> = Vec::new();
+    for node in node_selector::find_nodes(&run, "nid")? {
         let mut entry = match run.cluster().node_facts(node) {
             Value::Object(facts) => facts,
             _ => Map::new(),
         };
         entry.extend(members.get(&node).and_then(Value::as_object).cloned().unwrap_or_default());
-        entry.insert("state".to_owned(), json!(state_of(&run, node)));
+        entry.insert("state".to_owned(), json!(node_state_name(&run, node)));
         entry.insert("booted".to_owned(), json!(run.cluster().node_booted(node)));
         entry.insert("master".to_owned(), json!(run.master() == node));
-        told.push((node, Value::Object(entry)));
+        infos.push((node, Value::Object(entry)));
     }
-    match told.as_mut_slice() {
+    match infos.as_mut_slice() {
         [(_, only)] => Ok(only.take()),
-        _ => Ok(Value::Object(told.into_iter().map(|(n, e)| (n.to_string(), e)).collect())),
+        _ => Ok(Value::Object(infos.into_iter().map(|(n, e)| (n.to_string(), e)).collect())),
     }
 }

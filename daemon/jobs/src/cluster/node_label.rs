@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
                       or false are kept as text. A label that is deleted and is not there is no \
                       error. Returns the node's labels.",
         params: &[
-            quorum::ONE,
+            quorum::NODE_PARAM,
             Param::optional("set", ParamType::Dict, "labels to set: {rack: a}").strings_at(&[""]),
             Param::optional("delete", ParamType::Lines, "names of labels to delete: [rack]"),
         ],
@@ -33,38 +33,38 @@ pub(crate) static JOB: Job = Job {
             r#"{"nid": 13, "set": {"group": "db,web"}}"#,
             r#"{"nid": "n12", "delete": ["rack"]}"#,
         ],
-        locks: quorum::lock,
-        precheck: check,
+        locks: quorum::membership_lock,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_label(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     let labels = params.get("set").and_then(Value::as_object);
     let deleted = params.get("delete").and_then(Value::as_array);
     if labels.is_none_or(|map| map.is_empty()) && deleted.is_none_or(|list| list.is_empty()) {
         return Err(invalid("set", "there is nothing to change").hint("give `set` or `delete`"));
     }
     for (name, value) in labels.into_iter().flatten() {
-        if !is_label(name) {
+        if !is_label_name(name) {
             let text = "a label's name must have 1 to 63 letters, digits, dots, dashes, _ or /";
             return Err(invalid("set", text));
         }
-        if text_of(value).is_none() {
+        if label_value(value).is_none() {
             return Err(invalid("set", "a label's value must be one line of at most 63 bytes"));
         }
     }
     Ok(())
 }
 
-fn is_label(name: &str) -> bool {
+fn is_label_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
     (1..=BYTES_MAX).contains(&name.len()) && name.chars().all(fits)
 }
 
 /// A label's value as text: that is what selectors compare.
-fn text_of(value: &Value) -> Option<String> {
+fn label_value(value: &Value) -> Option<String> {
     let text = match value {
         Value::String(text) => text.clone(),
         Value::Number(_) | Value::Bool(_) => value.to_string(),
@@ -74,15 +74,15 @@ fn text_of(value: &Value) -> Option<String> {
 }
 
 async fn node_label(run: Run) -> Result<Value, JobError> {
-    let node = quorum::one_node(&run)?;
+    let node = quorum::single_node(&run)?;
     let at = State::node_path(node).child("labels");
     let set = run.param("set").and_then(Value::as_object).cloned().unwrap_or_default();
     for (name, value) in set {
-        run.set(&at.child(&name), json!(text_of(&value)))?;
+        run.set(&at.child(&name), json!(label_value(&value)))?;
     }
-    for name in run.texts("delete") {
+    for name in run.list_param("delete") {
         let label = at.child(&name);
-        if run.has(&label) {
+        if run.has_path(&label) {
             run.remove(&label)?;
         }
     }

@@ -1,7 +1,7 @@
 //! `node_modify`: changes a node's address and its affinity to be the master.
 
 use crate::cluster::quorum;
-use crate::error::{invalid, within};
+use crate::error::{check_range, invalid};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -24,47 +24,47 @@ pub(crate) static JOB: Job = Job {
                       node: change its own settings file first, so that it listens there, and see \
                       that its certificate covers the host. Returns the node's entry.",
         params: &[
-            quorum::ONE,
+            quorum::NODE_PARAM,
             Param::optional("affinity", ParamType::Int, "0 to 1000; 0: never the master"),
             Param::optional("address", ParamType::Line, "HOST:PORT at which others reach it")
-                .or(&["priv_net"]),
+                .with_substitutes(&["priv_net"]),
             quorum::PRIV_NET,
         ],
         examples: &[
             r#"{"nid": 13, "affinity": 0}"#,
             r#"{"nid": "n12", "address": "10.0.0.12:20003"}"#,
         ],
-        locks: quorum::lock,
-        precheck: check,
+        locks: quorum::membership_lock,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_modify(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
-    within(params, "affinity", 0..=AFFINITY_MAX)?;
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    check_range(params, "affinity", 0..=AFFINITY_MAX)?;
     if !["affinity", "address", "priv_net"].iter().any(|name| params.contains_key(*name)) {
         let error = invalid("affinity", "there is nothing to change");
         return Err(error.hint("give `affinity` or `address`"));
     }
-    quorum::check_entry(params)
+    quorum::check_node_params(params)
 }
 
 async fn node_modify(run: Run) -> Result<Value, JobError> {
-    let node = quorum::one_node(&run)?;
-    let entries = quorum::entries(&run);
+    let node = quorum::single_node(&run)?;
+    let entries = quorum::node_entries(&run);
     let at = State::node_path(node);
-    if let Some(affinity) = run.int("affinity") {
-        let able = |(id, entry): (&u32, &Value)| {
+    if let Some(affinity) = run.int_param("affinity") {
+        let can_be_master = |(id, entry): (&u32, &Value)| {
             *id != node && entry["role"] == "voter" && entry["affinity"] != 0
         };
-        if affinity == 0 && !entries.iter().any(able) {
+        if affinity == 0 && !entries.iter().any(can_be_master) {
             let text = "no voter could become the master: every other one has affinity 0";
             return Err(JobError::Declined(text.to_owned()));
         }
         run.set(&at.child("affinity"), json!(affinity))?;
     }
-    if let Some(address) = run.text("address").or_else(|| run.text("priv_net")) {
+    if let Some(address) = run.str_param("address").or_else(|| run.str_param("priv_net")) {
         quorum::check_unique(&entries, node, "address", address)?;
         run.set(&at.child("address"), json!(address))?;
     }

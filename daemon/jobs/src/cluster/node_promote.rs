@@ -22,18 +22,18 @@ pub(crate) static JOB: Job = Job {
                       have caught up with the master; the job waits up to a minute for that. At \
                       most 7 nodes vote; an odd number is best, because an even one tolerates no \
                       more failures than one voter less. Returns `{nid, voters}`.",
-        params: &[Param { about: "which learner: its id or name", ..quorum::ONE }],
+        params: &[Param { about: "which learner: its id or name", ..quorum::NODE_PARAM }],
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(120),
-        locks: quorum::lock,
+        locks: quorum::membership_lock,
         ..Declaration::ACT
     },
     run: |run| Box::pin(node_promote(run)),
 };
 
 async fn node_promote(run: Run) -> Result<Value, JobError> {
-    let node = quorum::one_node(&run)?;
-    let role = quorum::role(&run, node)?;
+    let node = quorum::single_node(&run)?;
+    let role = quorum::find_member(&run, node)?;
     let voters = run.state().voters().count();
     if role.voter {
         let text = format!("node {node} is a voter already");

@@ -3,9 +3,9 @@
 //! Each membership change is one job, so that one job explains each revision. This job removes a
 //! single node itself. For several nodes it starts a child job each, and reports their outcomes.
 
-use crate::batch::{self, Batches, NodeResult};
+use crate::batch::{self, BatchPolicy, NodeResult};
 use crate::cluster::quorum;
-use crate::select;
+use crate::node_selector;
 use crate::world::ChildJob;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
@@ -17,9 +17,9 @@ use tiebeam_core::member::NodeState;
 use tiebeam_proto::Outcome;
 
 /// The key under which the nodes are recorded, in the order in which they go.
-const ORDER: &str = "order";
+const ORDER_KEY: &str = "order";
 /// Seconds that one removal may take.
-const ONE_S: u64 = 60;
+const CHILD_DEADLINE_S: u64 = 60;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -41,7 +41,7 @@ pub(crate) static JOB: Job = Job {
                       each node `{result, job, voters}`, with `not_run` for those that were not \
                       tried.",
         params: &[
-            Param { about: select::SOME, ..quorum::ONE },
+            Param { about: node_selector::REQUIRED_NODES_HELP, ..quorum::NODE_PARAM },
             Param::optional(
                 "force",
                 ParamType::Bool,
@@ -62,30 +62,30 @@ pub(crate) static JOB: Job = Job {
 
 /// With child jobs the parent takes no lock, because that would block them.
 fn locks(state: &State, params: &Params) -> Vec<Lock> {
-    match select::is_one(params.get("nid")) {
-        true => quorum::lock(state, params),
+    match node_selector::is_single_node(params.get("nid")) {
+        true => quorum::membership_lock(state, params),
         false => Vec::new(),
     }
 }
 
 async fn node_remove(run: Run) -> Result<Value, JobError> {
-    match select::is_one(run.param("nid")) {
-        true => remove(&run).await,
+    match node_selector::is_single_node(run.param("nid")) {
+        true => remove_one(&run).await,
         false => remove_each(&run).await,
     }
 }
 
-async fn remove(run: &Run) -> Result<Value, JobError> {
-    let node = quorum::one_node(run)?;
-    let role = quorum::role(run, node)?;
+async fn remove_one(run: &Run) -> Result<Value, JobError> {
+    let node = quorum::single_node(run)?;
+    let role = quorum::find_member(run, node)?;
     let mut voters = run.state().voters().count();
     if role.voter {
         voters -= 1;
-        quorum::check_not_last(run, node)?;
-        if !run.flag("force", false) {
+        quorum::check_not_last_voter(run, node)?;
+        if !run.bool_param("force", false) {
             quorum::check_quorum_without(run, node).await?;
         }
-        quorum::leave_to_another(run, node).await?;
+        quorum::step_down_if_master(run, node).await?;
         quorum::warn_if_even(run, voters);
     }
     run.remove(&State::node_path(node))?;
@@ -94,12 +94,12 @@ async fn remove(run: &Run) -> Result<Value, JobError> {
 }
 
 async fn remove_each(run: &Run) -> Result<Value, JobError> {
-    let force = run.flag("force", false);
-    let nodes = decide(run, force).await?;
-    let one_by_one = Batches { size: 1, failures_max: 1 };
-    batch::on_nodes(run, &nodes, one_by_one, |node| {
+    let force = run.bool_param("force", false);
+    let nodes = plan_removals(run, force).await?;
+    let one_by_one = BatchPolicy { size: 1, failures_max: 1 };
+    batch::run_in_batches(run, &nodes, one_by_one, |node| {
         let run = run.clone();
-        Box::pin(async move { remove_part(&run, node, force).await })
+        Box::pin(async move { remove_by_child(&run, node, force).await })
     })
     .await
 }
@@ -107,17 +107,17 @@ async fn remove_each(run: &Run) -> Result<Value, JobError> {
 /// The nodes in the order in which they go. They are checked and recorded before the first part
 /// begins; a run on another master goes on with what is recorded: nodes are gone or going by then,
 /// and who is the master or answers is not what it was.
-async fn decide(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
+async fn plan_removals(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
     let order = async {
-        let nodes = in_order(run, select::find_nodes(run, "nid")?);
-        check_steps(run, &nodes, force).await.and(Ok(nodes))
+        let nodes = removal_order(run, node_selector::find_nodes(run, "nid")?);
+        check_removals(run, &nodes, force).await.and(Ok(nodes))
     };
-    run.memoize(ORDER, order).await
+    run.memoize(ORDER_KEY, order).await
 }
 
 /// Learners first, then voters that do not answer, and the master last: it hands its place over
 /// once, to a node that stays.
-fn in_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
+fn removal_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
     let state = run.state();
     let (master, _) = run.cluster().master();
     nodes.sort_by_key(|node| {
@@ -128,35 +128,35 @@ fn in_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
 }
 
 /// Refuses the whole if the voters that are left after one of the steps could not decide the next.
-async fn check_steps(run: &Run, nodes: &[u32], force: bool) -> Result<(), JobError> {
-    let mut left: Vec<u32> = run.state().voters().map(|(node, _)| node).collect();
+async fn check_removals(run: &Run, nodes: &[u32], force: bool) -> Result<(), JobError> {
+    let mut remaining: Vec<u32> = run.state().voters().map(|(node, _)| node).collect();
     let votes = |node: &u32| run.state().members.get(node).is_some_and(|member| member.voter);
     for node in nodes.iter().filter(|node| votes(node)) {
-        left.retain(|voter| voter != node);
-        if left.is_empty() {
+        remaining.retain(|voter| voter != node);
+        if remaining.is_empty() {
             let text = "these are all voters: a cluster has at least one";
             return Err(JobError::Declined(text.to_owned()));
         }
         if !force {
-            quorum::check_majority(run, &left).await?;
+            quorum::check_majority(run, &remaining).await?;
         }
     }
     Ok(())
 }
 
 /// Removes one node by a child job, and returns its result.
-async fn remove_part(run: &Run, node: u32, force: bool) -> NodeResult {
+async fn remove_by_child(run: &Run, node: u32, force: bool) -> NodeResult {
     let params = json!({"nid": [node.to_string()], "force": force});
-    let part = ChildJob {
+    let child = ChildJob {
         child_options: Default::default(),
         job: "node_remove",
         params: params.as_object().cloned().unwrap_or_else(Map::new),
         key: format!("remove-n{node}"),
-        deadline_s: ONE_S,
+        deadline_s: CHILD_DEADLINE_S,
     };
-    let record = match run.world().run_child(part).await {
+    let record = match run.world().run_child(child).await {
         Ok(record) => record,
-        Err(error) => return NodeResult::of(&Err(error)),
+        Err(error) => return NodeResult::from_result(&Err(error)),
     };
     let ended = record.outcome.unwrap_or(Outcome::Indeterminate);
     let mut output = json!({"result": ended.name(), "job": record.job});
@@ -171,8 +171,8 @@ async fn remove_part(run: &Run, node: u32, force: bool) -> NodeResult {
         // A cancel or timeout of the child is not one of this job.
         Outcome::Cancelled | Outcome::Timeout => {
             let why = format!("its job {}: {why}", record.job);
-            NodeResult { output, outcome: Outcome::Failed, why, last: false }
+            NodeResult { output, outcome: Outcome::Failed, error: why, stops_job: false }
         }
-        outcome => NodeResult { output, outcome, why, last: false },
+        outcome => NodeResult { output, outcome, error: why, stops_job: false },
     }
 }

@@ -3,9 +3,9 @@
 //! A request names the run of the daemon that is to end, so a repeated request ends no other run.
 
 use super::quorum;
-use crate::error::within;
+use crate::error::check_range;
 use crate::world::DaemonInstance;
-use crate::{Job, JobError, Run, select};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
@@ -14,7 +14,7 @@ use tiebeam_proto::Outcome;
 
 const POLL_MS: u64 = 200;
 /// Looks for which members are waited for before a refusal: a new master has heard nobody yet.
-const HEAR_POLLS: u32 = 25;
+const CONTACT_POLLS: u32 = 25;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -33,8 +33,8 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"nodes": "all"}"#],
-        locks: quorum::lock,
-        precheck: |params| within(params, "timeout_s", 1..=3600),
+        locks: quorum::membership_lock,
+        precheck: |params| check_range(params, "timeout_s", 1..=3600),
         since_level: level::FEEDS,
         ..Declaration::ACT
     },
@@ -42,13 +42,13 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_restart(run: Run) -> Result<Value, JobError> {
-    let runs = run.memoize("runs", runs(&run)).await?;
+    let instances = run.memoize("runs", current_instances(&run)).await?;
     let mut output = Value::from_iter(
-        runs.iter().map(|(node, _)| (node.to_string(), json!({"result": "not_run"}))),
+        instances.iter().map(|(node, _)| (node.to_string(), json!({"result": "not_run"}))),
     );
-    for (done, (node, old)) in runs.iter().enumerate() {
-        run.progress(done, runs.len(), &format!("node {node} restarts"));
-        match run.memoize(&format!("restarted {node}"), restart(&run, *node, old)).await {
+    for (done, (node, old)) in instances.iter().enumerate() {
+        run.progress(done, instances.len(), &format!("node {node} restarts"));
+        match run.memoize(&format!("restarted {node}"), restart_node(&run, *node, old)).await {
             Ok(version) => output[node.to_string()] = json!({"result": "ok", "version": version}),
             Err(error) => {
                 output[node.to_string()]["result"] = json!(error.outcome().name());
@@ -65,8 +65,8 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
 }
 
 /// The nodes in their order, each with its present run.
-async fn runs(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
-    let (mut nodes, mut runs) = (select::find_nodes(run, "nodes")?, Vec::new());
+async fn current_instances(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
+    let (mut nodes, mut runs) = (node_selector::find_nodes(run, "nodes")?, Vec::new());
     nodes.sort_by_key(|node| *node == run.master());
     for node in nodes {
         let declined = |why: &str| Err(JobError::Declined(format!("node {node} {why}")));
@@ -75,7 +75,7 @@ async fn runs(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
             Some(DaemonInstance { is_supervised: false, .. }) => {
                 return declined("is not run by systemd; nothing would start it");
             }
-            Some(life) => runs.push((node, life.run)),
+            Some(instance) => runs.push((node, instance.run)),
         }
     }
     Ok(runs)
@@ -84,15 +84,15 @@ async fn runs(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
 /// Waits a moment for the other voters. One or two voters cannot restart without a pause.
 async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
     let (world, since_us) = (run.world(), run.clock().clock_us());
-    for _ in 0..HEAR_POLLS {
+    for _ in 0..CONTACT_POLLS {
         let voters = Vec::from_iter(world.latest_state().voters().map(|(voter, _)| voter));
-        let stays = |other: &&u32| {
+        let is_available = |other: &&u32| {
             **other != node
                 && world.cluster().node_state(**other) == NodeState::Online
                 && world.cluster().caught_up(**other)
                 && world.cluster().seen_since(**other, since_us)
         };
-        if voters.len() < 3 || voters.iter().filter(stays).count() > voters.len() / 2 {
+        if voters.len() < 3 || voters.iter().filter(is_available).count() > voters.len() / 2 {
             return Ok(());
         }
         world.clock().sleep(POLL_MS).await;
@@ -101,11 +101,11 @@ async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
 }
 
 /// The version that runs afterwards. A master that stops hands its place over by itself.
-async fn restart(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
+async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
     let (world, term) = (run.world(), run.term());
     let began_us =
         run.memoize(&format!("began {node}"), async { Ok(world.clock().clock_us()) }).await?;
-    let timeout_s = run.int("timeout_s").map_or(300, i64::unsigned_abs);
+    let timeout_s = run.int_param("timeout_s").map_or(300, i64::unsigned_abs);
     while run.term() == term && world.clock().clock_us() < began_us + timeout_s * 1_000_000 {
         run.ensure_not_stopped()?;
         match world
@@ -114,10 +114,10 @@ async fn restart(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
             .await
             .filter(|life| life.is_ready)
         {
-            Some(life) if life.run != old => return Ok(life.version),
-            Some(life) => {
+            Some(instance) if instance.run != old => return Ok(instance.version),
+            Some(instance) => {
                 check_majority(run, node).await?;
-                world.cluster().daemon_instance(node, life.run).await;
+                world.cluster().daemon_instance(node, instance.run).await;
             }
             None => {}
         }

@@ -15,10 +15,10 @@ pub(crate) static JOB: Job = Job {
                       still are.",
         params: &[Param {
             about: "which nodes: ids, names, `label=value`, `group:g`, `all`",
-            ..quorum::ONE
+            ..quorum::NODE_PARAM
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": "all"}"#],
-        locks: quorum::lock,
+        locks: quorum::membership_lock,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_resume(run)),

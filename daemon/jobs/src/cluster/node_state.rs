@@ -1,6 +1,6 @@
 //! `node_state`: reports which nodes are online.
 
-use crate::select;
+use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::Declaration;
@@ -23,8 +23,8 @@ pub(crate) static JOB: Job = Job {
 async fn node_state(run: Run) -> Result<Value, JobError> {
     let mut states = Map::new();
     let mut booted = Map::new();
-    for node in select::members(&run).into_keys() {
-        states.insert(node.to_string(), json!(state_of(&run, node)));
+    for node in node_selector::node_entries(&run).into_keys() {
+        states.insert(node.to_string(), json!(node_state_name(&run, node)));
         if let Some(time) = run.cluster().node_booted(node) {
             booted.insert(node.to_string(), json!(time));
         }
@@ -34,9 +34,9 @@ async fn node_state(run: Run) -> Result<Value, JobError> {
 }
 
 /// A node's state in one word.
-pub(crate) fn state_of(run: &Run, node: u32) -> &'static str {
+pub(crate) fn node_state_name(run: &Run, node: u32) -> &'static str {
     match run.cluster().node_state(node) {
-        NodeState::Online if select::is_suspended(run, node) => "suspended",
+        NodeState::Online if node_selector::is_suspended(run, node) => "suspended",
         other => other.as_str(),
     }
 }

@@ -1,7 +1,7 @@
 //! `node_suspend`: stops commands from running on nodes.
 
 use crate::cluster::quorum;
-use crate::select;
+use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -18,10 +18,10 @@ pub(crate) static JOB: Job = Job {
                       that run there run on. Returns `{suspended: [node]}`, all nodes that are.",
         params: &[Param {
             about: "which nodes: ids, names, `label=value`, `group:g`, `all`",
-            ..quorum::ONE
+            ..quorum::NODE_PARAM
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": ["n12", "rack=b"]}"#],
-        locks: quorum::lock,
+        locks: quorum::membership_lock,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_suspend(run)),
@@ -34,9 +34,9 @@ async fn node_suspend(run: Run) -> Result<Value, JobError> {
 /// Marks the nodes that `nid` names, or takes the mark away; both jobs end here.
 pub(crate) fn set_suspended(run: &Run, suspended: bool) -> Result<Value, JobError> {
     run.get(&path(&["nodes"]));
-    for node in select::find_nodes(run, "nid")? {
+    for node in node_selector::find_nodes(run, "nid")? {
         let at = State::node_path(node).child("suspended");
-        match select::is_suspended(run, node) {
+        match node_selector::is_suspended(run, node) {
             false if suspended => run.set(&at, json!(true))?,
             true if !suspended => run.remove(&at)?,
             _ => {}

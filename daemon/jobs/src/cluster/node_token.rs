@@ -1,7 +1,7 @@
 //! `node_token`: creates a token with which one node may join.
 
 use crate::cluster::quorum;
-use crate::error::within;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
@@ -12,7 +12,7 @@ use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
 /// Seconds that a token is good, if the caller does not say: long enough to log in over there.
-const TTL_S: u64 = 3600;
+const DEFAULT_TTL_S: u64 = 3600;
 /// Seconds that a token is good at most: a week, for machines that are still on their way.
 const TTL_S_MAX: u64 = 7 * 24 * 3600;
 /// Tokens that are good at once: State holds them.
@@ -47,21 +47,21 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{}"#, r#"{"nid": 14, "role": "learner", "ttl_s": 600}"#],
-        precheck: check,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_token(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
-    within(params, "ttl_s", 1..=TTL_S_MAX.cast_signed())?;
-    within(params, "nid", 1..=quorum::NODE_ID_MAX)?;
-    quorum::check_entry(params)
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    check_range(params, "ttl_s", 1..=TTL_S_MAX.cast_signed())?;
+    check_range(params, "nid", 1..=quorum::NODE_ID_MAX)?;
+    quorum::check_node_params(params)
 }
 
 async fn node_token(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let node = run.int("nid").and_then(|nid| u32::try_from(nid).ok());
+    let node = run.int_param("nid").and_then(|nid| u32::try_from(nid).ok());
     if let Some(node) = node.filter(|node| state.members.contains_key(node)) {
         let text = format!(
             "node {node} is a member already: take another nid; if it is lost for good, \
@@ -78,12 +78,13 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
     let id = token_id(&run);
     let form = format!("tbj1.{id}.{{}}.{fingerprint}");
     let hash = run.derived_text("token", "join", &id, &form);
-    run.derived_text("join", "join", &id, &join_line(&run, node, &form));
-    let ttl_s = run.int("ttl_s").and_then(|ttl| u64::try_from(ttl).ok()).unwrap_or(TTL_S);
+    run.derived_text("join", "join", &id, &join_command(&run, node, &form));
+    let ttl_s =
+        run.int_param("ttl_s").and_then(|ttl| u64::try_from(ttl).ok()).unwrap_or(DEFAULT_TTL_S);
     let token = JoinToken {
         hash,
         issuer: run.caller().to_owned(),
-        role: run.text("role").map(str::to_owned),
+        role: run.str_param("role").map(str::to_owned),
         node,
         expires_us: ttl_s.saturating_mul(1_000_000),
         ..JoinToken::default()
@@ -104,7 +105,7 @@ fn token_id(run: &Run) -> String {
 
 /// The command line for the new machine. The token goes through standard input, because every user
 /// of the machine can read a program's arguments.
-fn join_line(run: &Run, node: Option<u32>, token: &str) -> String {
+fn join_command(run: &Run, node: Option<u32>, token: &str) -> String {
     let (master, _) = run.cluster().master();
     let at = path(&["nodes", &master.to_string(), "address"]);
     let address = run.state().config.value(&at);

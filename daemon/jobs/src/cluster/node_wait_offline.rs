@@ -1,9 +1,9 @@
 //! `node_wait_offline`: waits until nodes are offline.
 
-use crate::cluster::node_wait_ready::{PARAMS, wait};
+use crate::cluster::node_wait_ready::{PARAMS, wait_for_nodes};
 use crate::cluster::quorum;
-use crate::error::within;
-use crate::select;
+use crate::error::check_range;
+use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, ExecutionMode};
@@ -17,17 +17,20 @@ pub(crate) static JOB: Job = Job {
         description: "A node is offline when the master has heard nothing of it for one election \
                       timeout. Returns `{offline: [node], pending: [node]}`; if a node still \
                       answers after `timeout` seconds, the outcome is timeout.",
-        way: ExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: PARAMS,
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],
         deadline_s: Some(3700),
-        precheck: |params| within(params, "timeout", 1..=3600),
+        precheck: |params| check_range(params, "timeout", 1..=3600),
         ..Declaration::READ
     },
     run: |run| Box::pin(node_wait_offline(run)),
 };
 
 async fn node_wait_offline(run: Run) -> Result<Value, JobError> {
-    quorum::await_contact(&run, &select::find_nodes(&run, "nids")?).await;
-    wait(&run, "offline", |run, node| run.cluster().node_state(node) == NodeState::Offline).await
+    quorum::await_contact(&run, &node_selector::find_nodes(&run, "nids")?).await;
+    wait_for_nodes(&run, "offline", |run, node| {
+        run.cluster().node_state(node) == NodeState::Offline
+    })
+    .await
 }

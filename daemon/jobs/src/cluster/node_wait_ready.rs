@@ -1,7 +1,7 @@
 //! `node_wait_ready`: waits until nodes are ready.
 
-use crate::error::within;
-use crate::select;
+use crate::error::check_range;
+use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -33,18 +33,18 @@ pub(crate) static JOB: Job = Job {
                       the seat that its role says: a voter votes. Returns `{ready: [node], \
                       pending: [node]}`; if a node is not ready after `timeout` seconds, the \
                       outcome is timeout.",
-        way: ExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: PARAMS,
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],
         deadline_s: Some(3700),
-        precheck: |params| within(params, "timeout", 1..=3600),
+        precheck: |params| check_range(params, "timeout", 1..=3600),
         ..Declaration::READ
     },
     run: |run| Box::pin(node_wait_ready(run)),
 };
 
 async fn node_wait_ready(run: Run) -> Result<Value, JobError> {
-    wait(&run, "ready", is_ready).await
+    wait_for_nodes(&run, "ready", is_ready).await
 }
 
 fn is_ready(run: &Run, node: u32) -> bool {
@@ -57,25 +57,26 @@ fn is_ready(run: &Run, node: u32) -> bool {
 }
 
 /// Waits until all nodes are `word`.
-pub(crate) async fn wait(
+pub(crate) async fn wait_for_nodes(
     run: &Run,
-    word: &str,
-    is_so: impl Fn(&Run, u32) -> bool,
+    state_name: &str,
+    condition: impl Fn(&Run, u32) -> bool,
 ) -> Result<Value, JobError> {
-    let nodes = select::find_nodes(run, "nids")?;
-    let timeout_s = run.int("timeout").and_then(|timeout| u64::try_from(timeout).ok());
-    let looks = timeout_s.unwrap_or(TIMEOUT_S).saturating_mul(1000) / POLL_EVERY_MS;
-    for _ in 0..looks {
-        if nodes.iter().all(|node| is_so(run, *node)) {
+    let nodes = node_selector::find_nodes(run, "nids")?;
+    let timeout_s = run.int_param("timeout").and_then(|timeout| u64::try_from(timeout).ok());
+    let polls = timeout_s.unwrap_or(TIMEOUT_S).saturating_mul(1000) / POLL_EVERY_MS;
+    for _ in 0..polls {
+        if nodes.iter().all(|node| condition(run, *node)) {
             break;
         }
         run.clock().sleep(POLL_EVERY_MS).await;
     }
-    let (done, pending): (Vec<u32>, Vec<u32>) = nodes.iter().partition(|node| is_so(run, **node));
-    let output = json!({word: done, "pending": pending});
+    let (done, pending): (Vec<u32>, Vec<u32>) =
+        nodes.iter().partition(|node| condition(run, **node));
+    let output = json!({state_name: done, "pending": pending});
     if pending.is_empty() {
         return Ok(output);
     }
-    let text = format!("not {word}: {}", select::listed(&pending));
+    let text = format!("not {state_name}: {}", node_selector::format_nodes(&pending));
     Err(JobError::Partly { outcome: Outcome::Timeout, text, output })
 }

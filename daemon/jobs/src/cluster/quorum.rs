@@ -5,7 +5,7 @@
 //! module whether it is safe. Nothing here changes anything.
 
 use crate::error::invalid;
-use crate::select;
+use crate::node_selector;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub(crate) const VOTERS_MAX: usize = 7;
 /// Learners at most: each costs the master one stream.
 pub(crate) const LEARNERS_MAX: usize = 64;
 /// Voters that a cluster gets by joining alone: more are asked for by name.
-pub(crate) const VOTERS_BY_JOINING: usize = 3;
+pub(crate) const DEFAULT_VOTERS: usize = 3;
 /// Largest id of a node: a raft id has 48 bits for it, a certificate's name less.
 pub(crate) const NODE_ID_MAX: i64 = 0xffff;
 /// The number of polls for live nodes. Together they last longer than an election timeout.
@@ -30,7 +30,7 @@ const POLLS_MAX: u32 = 8;
 const POLL_EVERY_MS: u64 = 200;
 
 /// The parameter that names one node.
-pub(crate) const ONE: Param =
+pub(crate) const NODE_PARAM: Param =
     Param::mandatory("nid", ParamType::Nodes, "which node: its id or name");
 
 /// ConfD's name of the parameter `address`.
@@ -41,30 +41,30 @@ pub(crate) const PRIV_NET: Param = Param::optional(
 );
 
 /// Changes of members wait for each other.
-pub(crate) fn lock(_: &State, _: &Params) -> Vec<Lock> {
+pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<Lock> {
     vec![Lock::write("nodes")]
 }
 
 /// The one node that `nid` names. The nodes' entries are remembered as read.
-pub(crate) fn one_node(run: &Run) -> Result<u32, JobError> {
+pub(crate) fn single_node(run: &Run) -> Result<u32, JobError> {
     run.get(&path(&["nodes"]));
-    match select::find_nodes(run, "nid")?.as_slice() {
+    match node_selector::find_nodes(run, "nid")?.as_slice() {
         [node] => Ok(*node),
         many => Err(JobError::Failed(format!(
             "this would change {}: members are changed one after the other, by a job each",
-            select::listed(many)
+            node_selector::format_nodes(many)
         ))),
     }
 }
 
 /// The configuration's entries of all nodes, by id; remembered as read.
-pub(crate) fn entries(run: &Run) -> BTreeMap<u32, Value> {
+pub(crate) fn node_entries(run: &Run) -> BTreeMap<u32, Value> {
     run.get(&path(&["nodes"]));
-    select::members(run)
+    node_selector::node_entries(run)
 }
 
 /// A node's role.
-pub(crate) fn role(run: &Run, node: u32) -> Result<Member, JobError> {
+pub(crate) fn find_member(run: &Run, node: u32) -> Result<Member, JobError> {
     let state = run.state();
     state.members.get(&node).cloned().ok_or_else(|| {
         JobError::Failed(format!("node {node} is no member of the cluster; node_list shows them"))
@@ -79,25 +79,26 @@ pub(crate) fn intended_voters(entries: &BTreeMap<u32, Value>) -> usize {
 /// Refuses to let a voter go when those that stay could not decide anything right after it.
 pub(crate) async fn check_quorum_without(run: &Run, node: u32) -> Result<(), JobError> {
     let state = run.state();
-    let left: Vec<u32> = state.voters().map(|(id, _)| id).filter(|id| *id != node).collect();
-    check_majority(run, &left).await
+    let remaining: Vec<u32> = state.voters().map(|(id, _)| id).filter(|id| *id != node).collect();
+    check_majority(run, &remaining).await
 }
 
 /// Refuses if of these voters no majority answers. A master that has just begun has not heard
 /// everybody yet, so it looks again for a moment.
-pub(crate) async fn check_majority(run: &Run, left: &[u32]) -> Result<(), JobError> {
-    let answer =
-        || left.iter().filter(|id| run.cluster().node_state(**id) == NodeState::Online).count();
+pub(crate) async fn check_majority(run: &Run, remaining: &[u32]) -> Result<(), JobError> {
+    let count_online = || {
+        remaining.iter().filter(|id| run.cluster().node_state(**id) == NodeState::Online).count()
+    };
     for _ in 0..POLLS_MAX {
-        if answer() > left.len() / 2 {
+        if count_online() > remaining.len() / 2 {
             return Ok(());
         }
         run.clock().sleep(POLL_EVERY_MS).await;
     }
-    let online = answer();
+    let online = count_online();
     Err(JobError::Declined(format!(
         "of the {} voters that would be left {online} answer, which is no majority",
-        left.len()
+        remaining.len()
     )))
 }
 
@@ -115,7 +116,7 @@ pub(crate) async fn await_contact(run: &Run, nodes: &[u32]) {
 }
 
 /// Refuses to let the last voter go: that cannot be forced.
-pub(crate) fn check_not_last(run: &Run, node: u32) -> Result<(), JobError> {
+pub(crate) fn check_not_last_voter(run: &Run, node: u32) -> Result<(), JobError> {
     if run.state().voters().any(|(other, _)| other != node) {
         return Ok(());
     }
@@ -124,7 +125,7 @@ pub(crate) fn check_not_last(run: &Run, node: u32) -> Result<(), JobError> {
 
 /// Transfers leadership if `node` is the master. The job then starts again on the new master, and
 /// this run's result is discarded.
-pub(crate) async fn leave_to_another(run: &Run, node: u32) -> Result<(), JobError> {
+pub(crate) async fn step_down_if_master(run: &Run, node: u32) -> Result<(), JobError> {
     if run.master() != node {
         return Ok(());
     }
@@ -159,7 +160,7 @@ fn is_address(text: &str) -> bool {
 }
 
 /// Validates a node's name, address and role, as far as they are given.
-pub(crate) fn check_entry(params: &Params) -> Result<(), RpcError> {
+pub(crate) fn check_node_params(params: &Params) -> Result<(), RpcError> {
     let text = |name: &str| params.get(name).and_then(Value::as_str);
     if text("name").is_some_and(|name| !is_node_name(name)) {
         return Err(invalid("name", "`name` must have 1 to 63 letters, digits, dots or dashes"));

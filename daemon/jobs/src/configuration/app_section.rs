@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::declaration::Params;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::tree::{SEALED, sealed_digest};
-use tiebeam_core::{Path, State, Tree, draft, schema, section};
+use tiebeam_core::{Path, State, Tree, config_transaction, schema, section};
 use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -21,7 +21,7 @@ pub(crate) fn write_lock(_: &State, params: &Params) -> Vec<Lock> {
 }
 
 /// Refuses a path outside `app`, and names the jobs that the section belongs to.
-pub(crate) fn only_app(params: &Params) -> Result<(), RpcError> {
+pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
     let path = Path::parse(text).unwrap_or_default();
     if path.section() == "app" {
@@ -39,17 +39,17 @@ pub(crate) fn conceal_value(state: &State, params: &Params) -> Vec<&'static str>
     let path = params.get("path").and_then(Value::as_str).map(Path::parse);
     let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
     // The record keeps what it shows now; a schema that this waits for may mark something in it.
-    let waits = || {
-        state.has_conflict(&[Lock::read("schemas")])
-            && state.has_conflict(&write_lock(state, params))
+    let may_await_schema = || {
+        state.has_lock_conflict(&[Lock::read("schemas")])
+            && state.has_lock_conflict(&write_lock(state, params))
     };
-    let secret = !secret_places(&state.config, &path, value).is_empty() || waits();
+    let secret = !secret_paths(&state.config, &path, value).is_empty() || may_await_schema();
     if secret { vec!["value"] } else { Vec::new() }
 }
 
 /// Fails in conflict unless the last change at `path` is the one the caller expects.
 pub(crate) fn expect_revision(run: &Run, path: &Path) -> Result<(), JobError> {
-    let Some(expected) = run.int("expect_revision") else { return Ok(()) };
+    let Some(expected) = run.int_param("expect_revision") else { return Ok(()) };
     let found = run.revision_at(path).unwrap_or(0);
     if u64::try_from(expected) == Ok(found) {
         return Ok(());
@@ -60,7 +60,7 @@ pub(crate) fn expect_revision(run: &Run, path: &Path) -> Result<(), JobError> {
 
 /// Refuses a caller's value that uses the form of sealed secrets.
 pub(crate) fn refuse_reserved(value: &Value) -> Result<(), JobError> {
-    if draft::uses_reserved_name(value) {
+    if config_transaction::uses_reserved_name(value) {
         return Err(JobError::failed(format!("the value uses the reserved name `{SEALED}`")));
     }
     Ok(())
@@ -68,7 +68,7 @@ pub(crate) fn refuse_reserved(value: &Value) -> Result<(), JobError> {
 
 /// The child `name` of `at`; refuses a name that no path can hold, so that what goes into a plan
 /// can be read back.
-pub(crate) fn child(at: &Path, name: &str) -> Result<Path, JobError> {
+pub(crate) fn child_path(at: &Path, name: &str) -> Result<Path, JobError> {
     if name.is_empty() {
         return Err(JobError::failed(format!("a name below {at} is empty")));
     }
@@ -79,44 +79,44 @@ pub(crate) fn child(at: &Path, name: &str) -> Result<Path, JobError> {
 
 /// Puts a value at `path`, with the parts that a schema marks as secret sealed. A part that is the
 /// commitment of the secret that stands there now leaves that secret alone.
-pub(crate) fn put(run: &Run, path: &Path, value: Value) -> Result<(), JobError> {
+pub(crate) fn write_value(run: &Run, path: &Path, value: Value) -> Result<(), JobError> {
     check_path_lengths(path.as_str().len(), &value)?;
     // A plan from before a schema marked something would keep it in clear.
     run.revision_at(&Path::root().child("schemas"));
     let config = run.config();
-    let marked = secret_places(&config, path, &value);
-    let mut places = marked.clone();
-    commitments(path, &value, &mut places);
+    let marked = secret_paths(&config, path, &value);
+    let mut paths = marked.clone();
+    collect_commitments(path, &value, &mut paths);
     let mut sealed = Vec::new();
-    for place in outermost(places) {
-        if place != *path && place.covers(path) {
-            return Err(JobError::Failed(format!("{place} is one secret: set it as a whole")));
+    for at in outermost_paths(paths) {
+        if at != *path && at.covers(path) {
+            return Err(JobError::Failed(format!("{at} is one secret: set it as a whole")));
         }
-        let Some(given) = value_at(&value, path, &place) else { continue };
-        let now = config.get(&place).map(|node| node.to_sealed_value());
+        let Some(given) = value_at(&value, path, &at) else { continue };
+        let now = config.get(&at).map(|node| node.to_sealed_value());
         let now = now.filter(|now| sealed_digest(now).is_some());
-        match (commitment(&given), now) {
+        match (commitment_digest(&given), now) {
             (Some(shown), Some(now)) if sealed_digest(&now) == Some(shown) => {
-                sealed.push((child_checked(&place)?, Some(now), given));
+                sealed.push((checked_secret_path(&at)?, Some(now), given));
             }
-            (Some(_), Some(_)) => return Err(not_a_secret(&place)),
-            (Some(_), None) if marked.contains(&place) => return Err(not_a_secret(&place)),
+            (Some(_), Some(_)) => return Err(wrong_commitment_error(&at)),
+            (Some(_), None) if marked.contains(&at) => return Err(wrong_commitment_error(&at)),
             (Some(_), None) => {}
             (None, _) => {
-                schema::check_secret(&config, &place, &given)?;
-                sealed.push((child_checked(&place)?, None, given));
+                schema::check_secret(&config, &at, &given)?;
+                sealed.push((checked_secret_path(&at)?, None, given));
             }
         }
     }
-    let places: Vec<Path> = sealed.iter().map(|(place, ..)| place.clone()).collect();
-    run.set(path, without(&value, path, &places))?;
-    for (place, kept, given) in sealed {
-        match kept {
+    let paths: Vec<Path> = sealed.iter().map(|(place, ..)| place.clone()).collect();
+    run.set(path, without_secrets(&value, path, &paths))?;
+    for (at, existing, given) in sealed {
+        match existing {
             Some(leaf) => {
-                run.revision_at(&place);
-                run.set(&place, leaf)?;
+                run.revision_at(&at);
+                run.set(&at, leaf)?;
             }
-            None => run.set_secret(&place, &given)?,
+            None => run.set_secret(&at, &given)?,
         }
     }
     Ok(())
@@ -133,51 +133,51 @@ fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
     members.try_for_each(|(name, value)| check_path_lengths(bytes + 1 + name.len(), value))
 }
 
-fn child_checked(place: &Path) -> Result<Path, JobError> {
-    Path::parse(place.as_str())
+fn checked_secret_path(path: &Path) -> Result<Path, JobError> {
+    Path::parse(path.as_str())
         .map_err(|why| JobError::failed(format!("a secret cannot stand there: {why}")))
 }
 
-fn not_a_secret(place: &Path) -> JobError {
+fn wrong_commitment_error(path: &Path) -> JobError {
     JobError::failed(format!(
-        "the value at {place} is the commitment of another secret: give the secret itself, or \
+        "the value at {path} is the commitment of another secret: give the secret itself, or \
          leave it out"
     ))
 }
 
 /// The digest in a value that is what users see of a secret: `{"secret": "sha256:…"}`.
-pub(crate) fn commitment(value: &Value) -> Option<&str> {
+pub(crate) fn commitment_digest(value: &Value) -> Option<&str> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     object.get("secret")?.as_str().filter(|text| text.starts_with("sha256:"))
 }
 
-fn commitments(at: &Path, value: &Value, out: &mut Vec<Path>) {
-    if commitment(value).is_some() {
+fn collect_commitments(at: &Path, value: &Value, out: &mut Vec<Path>) {
+    if commitment_digest(value).is_some() {
         out.push(at.clone());
     } else if let Some(object) = value.as_object() {
-        object.iter().for_each(|(name, value)| commitments(&at.child(name), value, out));
+        object.iter().for_each(|(name, value)| collect_commitments(&at.child(name), value, out));
     }
 }
 
 /// The places in `value`, which is to stand at `path`, that schemas mark as secret.
-pub(crate) fn secret_places(config: &Tree, path: &Path, value: &Value) -> Vec<Path> {
-    let mut places = Vec::new();
-    for (covered, schema) in schema::schema_of(config, path) {
-        let whole = wrap(&covered, path, value);
-        schema::secret_places(&schema, &whole, &covered, &mut places);
+pub(crate) fn secret_paths(config: &Tree, path: &Path, value: &Value) -> Vec<Path> {
+    let mut paths = Vec::new();
+    for (covered, schema) in schema::overlapping_schemas(config, path) {
+        let rebased = rebase_value(&covered, path, value);
+        schema::collect_secret_paths(&schema, &rebased, &covered, &mut paths);
     }
-    outermost(places)
+    outermost_paths(paths)
 }
 
 /// Without those that lie below another one.
-fn outermost(places: Vec<Path>) -> Vec<Path> {
+fn outermost_paths(places: Vec<Path>) -> Vec<Path> {
     let places: BTreeSet<Path> = places.into_iter().collect();
     let covered = |place: &Path| places.iter().any(|p| p != place && p.covers(place));
     places.iter().filter(|place| !covered(place)).cloned().collect()
 }
 
 /// `value` as it would be seen from `covered`: inside the maps between the two.
-fn wrap(covered: &Path, path: &Path, value: &Value) -> Value {
+fn rebase_value(covered: &Path, path: &Path, value: &Value) -> Value {
     if path.covers(covered) {
         return value_at(value, path, covered).unwrap_or(Value::Null);
     }
@@ -186,15 +186,15 @@ fn wrap(covered: &Path, path: &Path, value: &Value) -> Value {
 }
 
 /// The part of `value` (which stands at `path`) that stands at `place`.
-pub(crate) fn value_at(value: &Value, path: &Path, place: &Path) -> Option<Value> {
-    if place.covers(path) {
+pub(crate) fn value_at(value: &Value, path: &Path, target: &Path) -> Option<Value> {
+    if target.covers(path) {
         return Some(value.clone());
     }
-    place.names().skip(path.depth()).try_fold(value, |v, name| v.get(&*name)).cloned()
+    target.names().skip(path.depth()).try_fold(value, |v, name| v.get(&*name)).cloned()
 }
 
 /// `value` without what stands at the secret places; a wholly secret value is null for a moment.
-pub(crate) fn without(value: &Value, path: &Path, secrets: &[Path]) -> Value {
+pub(crate) fn without_secrets(value: &Value, path: &Path, secrets: &[Path]) -> Value {
     let mut value = value.clone();
     for place in secrets {
         let names: Vec<_> = place.names().skip(path.depth()).collect();

@@ -30,39 +30,41 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_blame(run: Run) -> Result<Value, JobError> {
-    let path = run.path("path");
+    let path = run.path_param("path");
     let state = run.state();
     let Some(node) = state.config.get(&path) else {
         return Err(JobError::Failed(format!("there is nothing at {path}")));
     };
     let mut values = Vec::new();
-    walk(node, &path, &mut values);
+    collect_leaves(node, &path, &mut values);
     if values.len() > VALUES_MAX {
         let text = format!("there are more than {VALUES_MAX} values below {path}; narrow `path`");
         return Err(JobError::Failed(text));
     }
     let mut known: BTreeMap<u64, Value> = BTreeMap::new();
-    let mut told = Map::new();
+    let mut blame = Map::new();
     for (at, revision) in values {
-        let who = match known.get(&revision) {
-            Some(who) => who.clone(),
-            None => known.entry(revision).or_insert(who(&run, revision)?).clone(),
+        let author = match known.get(&revision) {
+            Some(author) => author.clone(),
+            None => known.entry(revision).or_insert(revision_author(&run, revision)?).clone(),
         };
-        told.insert(at.as_str().to_owned(), who);
+        blame.insert(at.as_str().to_owned(), author);
     }
-    Ok(Value::Object(told))
+    Ok(Value::Object(blame))
 }
 
 /// Values and empty maps below `node`; stops when there are too many to tell.
-fn walk(node: &Node, at: &Path, out: &mut Vec<(Path, u64)>) {
+fn collect_leaves(node: &Node, at: &Path, out: &mut Vec<(Path, u64)>) {
     match node.as_map().filter(|map| !map.is_empty()) {
         _ if out.len() > VALUES_MAX => {}
         None => out.push((at.clone(), node.revision())),
-        Some(map) => map.iter().for_each(|(name, below)| walk(below, &at.child(name), out)),
+        Some(map) => {
+            map.iter().for_each(|(name, below)| collect_leaves(below, &at.child(name), out))
+        }
     }
 }
 
-fn who(run: &Run, revision: u64) -> Result<Value, JobError> {
+fn revision_author(run: &Run, revision: u64) -> Result<Value, JobError> {
     Ok(match run.history().revision(revision)? {
         Some(record) => json!({
             "revision": revision,

@@ -1,6 +1,6 @@
 //! `config_delete`: deletes a path below `app`.
 
-use crate::configuration::app_section::{expect_revision, only_app, write_lock};
+use crate::configuration::app_section::{check_app_path, expect_revision, write_lock};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
@@ -21,16 +21,16 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"path": "app/web/port"}"#],
         locks: write_lock,
-        precheck: only_app,
+        precheck: check_app_path,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_delete(run)),
 };
 
 async fn config_delete(run: Run) -> Result<Value, JobError> {
-    let path = run.path("path");
+    let path = run.path_param("path");
     expect_revision(&run, &path)?;
-    if !run.has(&path) {
+    if !run.has_path(&path) {
         run.warn(format!("there was nothing at {path}"));
     } else if path.depth() == 1 {
         run.set(&path, json!({}))?;

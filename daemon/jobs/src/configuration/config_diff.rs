@@ -1,8 +1,8 @@
 //! `config_diff`: returns the difference between two revisions.
 
 use super::config_get::tree_at;
-use crate::configuration::app_section::commitment;
-use crate::error::within;
+use crate::configuration::app_section::commitment_digest;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
@@ -22,8 +22,8 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"from": 17}"#, r#"{"from": 17, "to": 20}"#],
         precheck: |params| {
-            within(params, "from", 1..=i64::MAX)?;
-            within(params, "to", 1..=i64::MAX)
+            check_range(params, "from", 1..=i64::MAX)?;
+            check_range(params, "to", 1..=i64::MAX)
         },
         ..Declaration::READ
     },
@@ -31,25 +31,26 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_diff(run: Run) -> Result<Value, JobError> {
-    let revision = |name: &str| run.int(name).and_then(|number| u64::try_from(number).ok());
-    let old = comparable(&tree_at(&run, revision("from"))?)?;
-    let new = comparable(&tree_at(&run, revision("to"))?)?;
+    let revision = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
+    let old = normalize_secrets(&tree_at(&run, revision("from"))?)?;
+    let new = normalize_secrets(&tree_at(&run, revision("to"))?)?;
     Ok(json!(diff::between(&old, &new, &Path::root())))
 }
 
 /// The tree with commitments as leaves in the place of secrets, whether it came from State, where
 /// secrets are sealed, or from the history, where they are maps.
-fn comparable(from: &Tree) -> Result<Tree, JobError> {
-    Ok(Tree::new().set(&Path::root(), &as_leaves(from.root().to_value()), 0)?)
+fn normalize_secrets(from: &Tree) -> Result<Tree, JobError> {
+    Ok(Tree::new().set(&Path::root(), &commitments_to_leaves(from.root().to_value()), 0)?)
 }
 
-fn as_leaves(value: Value) -> Value {
-    if let Some(digest) = commitment(&value) {
-        return tree::sealed("", digest);
+fn commitments_to_leaves(value: Value) -> Value {
+    if let Some(digest) = commitment_digest(&value) {
+        return tree::sealed_value("", digest);
     }
     match value {
         Value::Object(object) => {
-            let children = object.into_iter().map(|(name, value)| (name, as_leaves(value)));
+            let children =
+                object.into_iter().map(|(name, value)| (name, commitments_to_leaves(value)));
             Value::Object(children.collect())
         }
         other => other,

@@ -1,6 +1,6 @@
 //! `config_get`: the configuration or a part of it, now or at a kept revision.
 
-use crate::error::within;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
@@ -20,17 +20,17 @@ pub(crate) static JOB: Job = Job {
             Param::optional("revision", ParamType::Int, "a kept revision; the newest if not given"),
         ],
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
-        precheck: |params| within(params, "revision", 1..=i64::MAX),
+        precheck: |params| check_range(params, "revision", 1..=i64::MAX),
         ..Declaration::READ
     },
     run: |run| Box::pin(config_get(run)),
 };
 
 async fn config_get(run: Run) -> Result<Value, JobError> {
-    let path = run.path("path");
-    let revision = run.int("revision").and_then(|number| u64::try_from(number).ok());
+    let path = run.path_param("path");
+    let revision = run.int_param("revision").and_then(|number| u64::try_from(number).ok());
     let value = tree_at(&run, revision)?.value(&path);
-    value.ok_or_else(|| nothing_at(&path, revision))
+    value.ok_or_else(|| missing_path_error(&path, revision))
 }
 
 /// The configuration now, or at a kept revision (then with commitments in the place of secrets).
@@ -52,7 +52,7 @@ pub(crate) fn values_at(run: &Run, revision: Option<u64>) -> Result<Tree, JobErr
     Ok(Tree::new().set(&Path::root(), &values, 0)?)
 }
 
-fn nothing_at(path: &Path, revision: Option<u64>) -> JobError {
+fn missing_path_error(path: &Path, revision: Option<u64>) -> JobError {
     let at = revision.map(|number| format!(" at revision {number}")).unwrap_or_default();
     JobError::Failed(format!("there is nothing at {path}{at}; config_log shows its changes"))
 }

@@ -1,7 +1,7 @@
 //! `config_log`: lists revisions with author, time and reason.
 
-use crate::error::{invalid, within};
-use crate::reader::{ChangeQuery, Coverage, HistoryReader};
+use crate::error::{check_range, invalid};
+use crate::reader::{ChangeQuery, HistoryReader, ScanCoverage};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
@@ -35,7 +35,7 @@ pub(crate) static JOB: Job = Job {
             Param::optional("before", ParamType::Int, "only revisions below this one"),
         ],
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
-        precheck: check,
+        precheck: check_params,
         ..Declaration::READ
     },
     run: |run| run.read_history(config_log),
@@ -48,12 +48,12 @@ enum Since {
 }
 
 impl Since {
-    fn read(text: &str) -> Option<Since> {
+    fn parse(text: &str) -> Option<Since> {
         let revision = text.parse().ok().map(Since::Revision);
         revision.or_else(|| Time::parse(text).map(Since::Time))
     }
 
-    fn admits(self, revision: u64, time: Option<Time>) -> bool {
+    fn includes(self, revision: u64, time: Option<Time>) -> bool {
         match self {
             Since::Revision(first) => revision >= first,
             Since::Time(first) => time.is_none_or(|time| time >= first),
@@ -61,21 +61,21 @@ impl Since {
     }
 }
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     let since = params.get("since").and_then(Value::as_str);
-    if since.is_some_and(|text| Since::read(text).is_none()) {
+    if since.is_some_and(|text| Since::parse(text).is_none()) {
         let error = invalid("since", "`since` must be a revision or an RFC 3339 time");
         return Err(error.hint("for example 17 or 2026-11-20T04:00:00Z"));
     }
-    within(params, "before", 1..=i64::MAX)?;
-    within(params, "limit", 1..=1000)
+    check_range(params, "before", 1..=i64::MAX)?;
+    check_range(params, "limit", 1..=1000)
 }
 
 fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError> {
-    let path = run.path("path");
-    let limit = run.int("limit").and_then(|n| usize::try_from(n).ok()).unwrap_or(50);
-    let since = run.text("since").and_then(Since::read).unwrap_or(Since::Revision(0));
-    let before = run.int("before").map(|revision| revision.unsigned_abs() - 1);
+    let path = run.path_param("path");
+    let limit = run.int_param("limit").and_then(|n| usize::try_from(n).ok()).unwrap_or(50);
+    let since = run.str_param("since").and_then(Since::parse).unwrap_or(Since::Revision(0));
+    let before = run.int_param("before").map(|revision| revision.unsigned_abs() - 1);
     let mut query = ChangeQuery {
         path: path.clone(),
         last_revision: run.state().config.revision_at(&path).into_iter().chain(before).min(),
@@ -89,23 +89,23 @@ fn config_log(run: &Run, history: &dyn HistoryReader) -> Result<Value, JobError>
     let coverage = history.changes(&query, &mut |found| {
         if let Ok(record) = serde_json::from_slice::<JobRecord>(found.canonical) {
             let revision = record.result.result_revision.unwrap_or(0);
-            if since.admits(revision, record.stages.finished) {
-                lines.push(line(revision, &record, run.flag("values", false)));
+            if since.includes(revision, record.stages.finished) {
+                lines.push(log_entry(revision, &record, run.bool_param("values", false)));
             }
         }
         if lines.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    if let Coverage::Limit { revision: Some(revision), .. } = coverage {
+    if let ScanCoverage::Limit { revision: Some(revision), .. } = coverage {
         run.warn(format!("looked back to revision {revision} only; go on with before: {revision}"));
         return Ok(json!(lines));
     }
     coverage.caveat().into_iter().for_each(|caveat| run.warn(caveat));
-    let first = first_line(&run.state(), &path).filter(|(time, _)| since.admits(1, *time));
+    let first = init_entry(&run.state(), &path).filter(|(time, _)| since.includes(1, *time));
     lines.extend(first.filter(|_| lines.len() < limit && before != Some(0)).map(|(_, line)| line));
     Ok(json!(lines))
 }
 
-fn line(revision: u64, record: &JobRecord, has_values: bool) -> Value {
+fn log_entry(revision: u64, record: &JobRecord, has_values: bool) -> Value {
     json!({
         "revision": revision,
         "time": record.stages.finished,
@@ -113,12 +113,12 @@ fn line(revision: u64, record: &JobRecord, has_values: bool) -> Value {
         "job": record.job,
         "name": record.name,
         "reason": record.reason,
-        "summary": if has_values { rows::changes(&record.change) } else { summary(&record.change) },
+        "summary": if has_values { rows::changes(&record.change) } else { summarize_changes(&record.change) },
     })
 }
 
 /// The first changes in words.
-fn summary(changes: &[Change]) -> String {
+fn summarize_changes(changes: &[Change]) -> String {
     let word = |change: &Change| match change.op {
         ChangeOp::Add => format!("add {}", change.path),
         ChangeOp::Remove => format!("remove {}", change.path),
@@ -132,7 +132,7 @@ fn summary(changes: &[Change]) -> String {
 }
 
 /// Revision 1, which no job made, if it has something to do with `path`.
-fn first_line(state: &State, path: &Path) -> Option<(Option<Time>, Value)> {
+fn init_entry(state: &State, path: &Path) -> Option<(Option<Time>, Value)> {
     let old = state.config.revision_at(path) == Some(1);
     let made = ["cluster", "groups", "users", "nodes", "app"].contains(&path.section());
     if !(path.is_root() || old || (made && path.depth() == 1)) {

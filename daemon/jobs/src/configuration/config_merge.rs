@@ -1,7 +1,8 @@
 //! `config_merge`: merges a patch below `app`.
 
 use crate::configuration::app_section::{
-    child, commitment, conceal_value, expect_revision, only_app, put, refuse_reserved, write_lock,
+    check_app_path, child_path, commitment_digest, conceal_value, expect_revision, refuse_reserved,
+    write_lock, write_value,
 };
 use crate::error::invalid;
 use crate::{Job, JobError, Run};
@@ -41,44 +42,44 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
         locks: write_lock,
-        conceal: conceal_value,
-        precheck: check,
+        extra_secrets: conceal_value,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_merge(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     match params.get("nulls").and_then(Value::as_str) {
-        None | Some("keep" | "remove") => only_app(params),
+        None | Some("keep" | "remove") => check_app_path(params),
         Some(_) => Err(invalid("nulls", "`nulls` must be keep or remove")),
     }
 }
 
 async fn config_merge(run: Run) -> Result<Value, JobError> {
-    let path = run.path("path");
+    let path = run.path_param("path");
     let patch = run.param("value").cloned().unwrap_or(Value::Null);
     refuse_reserved(&patch)?;
     expect_revision(&run, &path)?;
-    let keep = run.text("nulls") == Some("keep");
-    merge(&run, &path, &patch, keep)?;
+    let keep = run.str_param("nulls") == Some("keep");
+    apply_patch(&run, &path, &patch, keep)?;
     Ok(json!(run.changes()))
 }
 
 /// Goes down only where there is a map already, so that each write is as small as the patch and
 /// never passes a secret through that it does not name.
-fn merge(run: &Run, at: &Path, patch: &Value, keep_nulls: bool) -> Result<(), JobError> {
+fn apply_patch(run: &Run, at: &Path, patch: &Value, keep_nulls: bool) -> Result<(), JobError> {
     let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
-    let object = patch.as_object().filter(|_| is_map && commitment(patch).is_none());
+    let object = patch.as_object().filter(|_| is_map && commitment_digest(patch).is_none());
     let Some(object) = object else {
-        let whole = if keep_nulls { patch.clone() } else { tree::merge_patch(None, patch) };
-        return put(run, at, whole);
+        let replacement = if keep_nulls { patch.clone() } else { tree::merge_patch(None, patch) };
+        return write_value(run, at, replacement);
     };
     for (name, value) in object {
-        let below = child(at, name)?;
+        let below = child_path(at, name)?;
         if keep_nulls || !value.is_null() {
-            merge(run, &below, value, keep_nulls)?;
-        } else if run.has(&below) {
+            apply_patch(run, &below, value, keep_nulls)?;
+        } else if run.has_path(&below) {
             run.remove(&below)?;
         }
     }

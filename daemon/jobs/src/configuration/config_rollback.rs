@@ -2,9 +2,9 @@
 //!
 //! Users, rights and secrets do not come back with it as they were: see [`rollback`].
 
-use super::rollback::{self, denied};
+use super::rollback::{self, denial_reason};
 use crate::configuration::rollback_rules;
-use crate::error::{invalid, within};
+use crate::error::{check_range, invalid};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
@@ -40,7 +40,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"revision": 17, "path": "app/web"}"#, r#"{"revision": 17}"#],
         locks,
-        precheck: check,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_rollback(run)),
@@ -55,8 +55,8 @@ fn locks(_: &State, params: &Params) -> Vec<Lock> {
     }
 }
 
-fn check(params: &Params) -> Result<(), RpcError> {
-    within(params, "revision", 1..=i64::MAX)?;
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    check_range(params, "revision", 1..=i64::MAX)?;
     let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
     let path = Path::parse(text).unwrap_or_default();
     let names: Vec<_> = path.names().collect();
@@ -75,7 +75,7 @@ fn check(params: &Params) -> Result<(), RpcError> {
         (section, _) if rollback == Some(Rollback::External) => {
             Err(invalid("path", format!("{section} is not rolled back; use its own jobs")))
         }
-        ("ssl", Some(name)) if rollback_rules::CERTIFICATE.contains(&&**name) => {
+        ("ssl", Some(name)) if rollback_rules::CERTIFICATE_KEYS.contains(&&**name) => {
             let error = invalid("path", "a certificate is rolled back with all of `ssl`");
             Err(error.hint("use cert_update to put another certificate in place"))
         }
@@ -89,33 +89,33 @@ fn check(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
-    let wanted = run.path("path");
-    let revision = run.int("revision").and_then(|n| u64::try_from(n).ok());
-    let then = super::config_get::values_at(&run, revision)?;
-    let mut left_out = Vec::new();
+    let wanted = run.path_param("path");
+    let revision = run.int_param("revision").and_then(|n| u64::try_from(n).ok());
+    let old = super::config_get::values_at(&run, revision)?;
+    let mut skipped = Vec::new();
     for (section, jobs) in section::restorable() {
         let section = path(&[section]);
         let at = if section.covers(&wanted) { wanted.clone() } else { section.clone() };
         if !wanted.covers(&at) {
             continue;
         }
-        if let Some(why) = denied(&run, jobs) {
+        if let Some(why) = denial_reason(&run, jobs) {
             if !wanted.is_root() {
                 return Err(JobError::Declined(why));
             }
-            left_out.push(format!("{section}: {why}"));
+            skipped.push(format!("{section}: {why}"));
             continue;
         }
-        rollback::section(&run, &at, then.value(&at).as_ref(), &mut left_out)?;
+        rollback::restore_path(&run, &at, old.value(&at).as_ref(), &mut skipped)?;
     }
     if wanted.is_root() {
         let fixed =
             SECTIONS.iter().filter(|section| !matches!(section.rollback, Rollback::With(_)));
         for section in fixed.map(|section| path(&[section.name])) {
-            if run.state().config.value(&section) != then.value(&section) {
-                left_out.push(format!("{section}: is not rolled back"));
+            if run.state().config.value(&section) != old.value(&section) {
+                skipped.push(format!("{section}: is not rolled back"));
             }
         }
     }
-    rollback::end(&run, left_out)
+    rollback::finish_rollback(&run, skipped)
 }

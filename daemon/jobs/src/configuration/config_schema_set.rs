@@ -1,6 +1,6 @@
 //! `config_schema_set`: sets the JSON Schema of a path below `app`.
 
-use crate::configuration::app_section::{child, only_app};
+use crate::configuration::app_section::{check_app_path, child_path};
 use crate::error::invalid;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -42,14 +42,14 @@ pub(crate) static JOB: Job = Job {
             let covered = params.get("path").and_then(Value::as_str).unwrap_or_default();
             vec![Lock::read(covered), Lock::write("schemas")]
         },
-        precheck: check,
+        precheck: check_params,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_schema_set(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
-    only_app(params)?;
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    check_app_path(params)?;
     match params.get("schema") {
         Some(Value::Null | Value::Bool(_) | Value::Object(_)) | None => Ok(()),
         Some(_) => Err(invalid("schema", "`schema` must be a JSON Schema (a map) or null")),
@@ -57,26 +57,26 @@ fn check(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_schema_set(run: Run) -> Result<Value, JobError> {
-    let covered = run.path("path");
-    let place = child(&path(&["schemas"]), covered.as_str())?;
+    let covered = run.path_param("path");
+    let schema_path = child_path(&path(&["schemas"]), covered.as_str())?;
     let wanted = run.param("schema").cloned().unwrap_or(Value::Null);
     if wanted.is_null() {
-        if run.has(&place) {
-            run.remove(&place)?;
+        if run.has_path(&schema_path) {
+            run.remove(&schema_path)?;
         } else {
             run.warn(format!("there was no schema for {covered}"));
         }
         return Ok(json!(run.changes()));
     }
     schema::check_schema(&covered, &wanted).map_err(|why| JobError::failed(why.to_string()))?;
-    if has_hidden_mark(&wanted) {
+    if has_ignored_secret_mark(&wanted) {
         return Err(JobError::failed(
             "a secret can only be marked at the top of the schema and below `properties` and \
              `additionalProperties`: elsewhere the mark would not be seen",
         ));
     }
     if let Some(value) = run.get(&covered) {
-        let clear = clear_secrets(&run.config(), &covered, &wanted);
+        let clear = plaintext_secrets(&run.config(), &covered, &wanted);
         if let Some(first) = clear.first() {
             return Err(JobError::Failed(format!(
                 "{first} holds a value in clear, and the history keeps it: take it out with \
@@ -85,15 +85,15 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
         }
         schema::check_value(&covered, &wanted, &value)?;
     }
-    run.set(&place, Value::String(wanted.to_string()))?;
+    run.set(&schema_path, Value::String(wanted.to_string()))?;
     Ok(json!(run.changes()))
 }
 
 /// Places that a schema for `covered` marks as secret and that hold a value in clear.
-pub(crate) fn clear_secrets(config: &Tree, covered: &Path, wanted: &Value) -> Vec<Path> {
+pub(crate) fn plaintext_secrets(config: &Tree, covered: &Path, wanted: &Value) -> Vec<Path> {
     let Some(value) = config.value(covered) else { return Vec::new() };
     let mut places = Vec::new();
-    schema::secret_places(wanted, &value, covered, &mut places);
+    schema::collect_secret_paths(wanted, &value, covered, &mut places);
     places.retain(|place| {
         let stored = config.get(place).map(|node| node.to_sealed_value());
         stored.is_some_and(|stored| sealed_digest(&stored).is_none())
@@ -102,22 +102,24 @@ pub(crate) fn clear_secrets(config: &Tree, covered: &Path, wanted: &Value) -> Ve
 }
 
 /// Whether a mark stands where [`schema::secret_places`] does not look.
-fn has_hidden_mark(wanted: &Value) -> bool {
+fn has_ignored_secret_mark(wanted: &Value) -> bool {
     let Some(object) = wanted.as_object().filter(|_| !schema::is_secret(wanted)) else {
         return false;
     };
     object.iter().any(|(keyword, below)| match keyword.as_str() {
-        "properties" => below.as_object().is_some_and(|all| all.values().any(has_hidden_mark)),
-        "additionalProperties" => has_hidden_mark(below),
+        "properties" => {
+            below.as_object().is_some_and(|all| all.values().any(has_ignored_secret_mark))
+        }
+        "additionalProperties" => has_ignored_secret_mark(below),
         "default" | "const" | "enum" | "examples" => false,
-        _ => has_mark(below),
+        _ => has_secret_mark(below),
     })
 }
 
-fn has_mark(value: &Value) -> bool {
+fn has_secret_mark(value: &Value) -> bool {
     match value {
-        Value::Object(object) => schema::is_secret(value) || object.values().any(has_mark),
-        Value::Array(list) => list.iter().any(has_mark),
+        Value::Object(object) => schema::is_secret(value) || object.values().any(has_secret_mark),
+        Value::Array(list) => list.iter().any(has_secret_mark),
         _ => false,
     }
 }

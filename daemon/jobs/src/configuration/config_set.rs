@@ -1,7 +1,7 @@
 //! `config_set`: sets a value below `app`.
 
 use crate::configuration::app_section::{
-    conceal_value, expect_revision, only_app, put, refuse_reserved, write_lock,
+    check_app_path, conceal_value, expect_revision, refuse_reserved, write_lock, write_value,
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -32,18 +32,18 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
         locks: write_lock,
-        conceal: conceal_value,
-        precheck: only_app,
+        extra_secrets: conceal_value,
+        precheck: check_app_path,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_set(run)),
 };
 
 async fn config_set(run: Run) -> Result<Value, JobError> {
-    let path = run.path("path");
+    let path = run.path_param("path");
     let value = run.param("value").cloned().unwrap_or(Value::Null);
     refuse_reserved(&value)?;
     expect_revision(&run, &path)?;
-    put(&run, &path, value)?;
+    write_value(&run, &path, value)?;
     Ok(json!(run.changes()))
 }

@@ -1,9 +1,9 @@
 //! `config_undo`: reverts one revision, and keeps the later ones.
 
 use super::config_get::values_at;
-use super::rollback::{self, denied};
+use super::rollback::{self, denial_reason};
 use crate::configuration::rollback_rules;
-use crate::error::within;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub(crate) static JOB: Job = Job {
         )],
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| section::restorable().map(|(section, _)| Lock::write(section)).collect(),
-        precheck: |params| within(params, "revision", 1..=i64::MAX),
+        precheck: |params| check_range(params, "revision", 1..=i64::MAX),
         since_level: level::PER_NODE,
         ..Declaration::MODIFY
     },
@@ -38,7 +38,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_undo(run: Run) -> Result<Value, JobError> {
-    let revision = run.int("revision").and_then(|n| u64::try_from(n).ok()).unwrap_or_default();
+    let revision =
+        run.int_param("revision").and_then(|n| u64::try_from(n).ok()).unwrap_or_default();
     let after = values_at(&run, Some(revision))?;
     let Some(record) = run.history().revision(revision)? else {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
@@ -46,12 +47,12 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     };
     let before = diff::undo(&after, &record.change, 0)?;
     let mut left_out = Vec::new();
-    for at in places(&record.change) {
+    for at in paths_to_revert(&record.change) {
         let Some((_, jobs)) = section::restorable().find(|(name, _)| *name == at.section()) else {
             left_out.push(format!("{at}: is not taken back"));
             continue;
         };
-        if let Some(why) = denied(&run, jobs) {
+        if let Some(why) = denial_reason(&run, jobs) {
             return Err(JobError::Declined(why));
         }
         if run.state().config.value(&at) != after.value(&at) {
@@ -59,27 +60,29 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
             let text = format!("{at} was changed again since{}", later.unwrap_or_default());
             return Err(JobError::Conflict(text));
         }
-        rollback::section(&run, &at, before.value(&at).as_ref(), &mut left_out)?;
+        rollback::restore_path(&run, &at, before.value(&at).as_ref(), &mut left_out)?;
     }
-    rollback::end(&run, left_out)
+    rollback::finish_rollback(&run, left_out)
 }
 
 /// The paths to revert, in the order of the sections. A user and a certificate are reverted only as
 /// a whole.
-fn places(changes: &[Change]) -> Vec<Path> {
-    let changed = changes.iter().map(|change| Path::of_change(&change.path));
-    let whole = |at: Path| -> Path {
+fn paths_to_revert(changes: &[Change]) -> Vec<Path> {
+    let changed = changes.iter().map(|change| Path::from_change(&change.path));
+    let revert_unit = |at: Path| -> Path {
         let names: Vec<_> = at.names().collect();
         match (at.section(), names.get(1)) {
             ("users", Some(name)) => path(&["users", name]),
-            ("ssl", Some(name)) if rollback_rules::CERTIFICATE.contains(&&**name) => path(&["ssl"]),
+            ("ssl", Some(name)) if rollback_rules::CERTIFICATE_KEYS.contains(&&**name) => {
+                path(&["ssl"])
+            }
             _ => at.clone(),
         }
     };
-    let wanted: BTreeSet<Path> = changed.map(whole).collect();
+    let wanted: BTreeSet<Path> = changed.map(revert_unit).collect();
     let order = |at: &Path| section::restorable().position(|(section, _)| section == at.section());
     let inner = |at: &Path| wanted.iter().any(|other| other != at && other.covers(at));
-    let mut places: Vec<Path> = wanted.iter().filter(|at| !inner(at)).cloned().collect();
-    places.sort_by_key(order);
-    places
+    let mut paths: Vec<Path> = wanted.iter().filter(|at| !inner(at)).cloned().collect();
+    paths.sort_by_key(order);
+    paths
 }

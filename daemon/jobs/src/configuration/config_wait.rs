@@ -1,7 +1,7 @@
 //! `config_wait`: waits until nodes have published a revision.
 
-use crate::error::within;
-use crate::select;
+use crate::error::check_range;
+use crate::node_selector;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ pub(crate) static JOB: Job = Job {
                       `config/cluster.yaml`. This waits for the file: for programs that read it. \
                       Returns `{published: [node], pending: [node]}`; if a node has not published \
                       the revision after `timeout_s`, the outcome is timeout.",
-        way: ExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: &[
             Param::mandatory(
                 "revision",
@@ -30,8 +30,8 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"revision": 18}"#, r#"{"revision": 18, "nodes": [11], "timeout_s": 5}"#],
         deadline_s: Some(3700),
         precheck: |params| {
-            within(params, "revision", 1..=i64::MAX)?;
-            within(params, "timeout_s", 1..=3600)
+            check_range(params, "revision", 1..=i64::MAX)?;
+            check_range(params, "timeout_s", 1..=3600)
         },
         ..Declaration::READ
     },
@@ -39,20 +39,23 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_wait(run: Run) -> Result<Value, JobError> {
-    let number = |name: &str| run.int(name).and_then(|number| u64::try_from(number).ok());
+    let number = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
     let revision = number("revision").unwrap_or(1);
     let timeout_s = number("timeout_s").unwrap_or(30);
-    let nodes = select::find_nodes(&run, "nodes")?;
+    let nodes = node_selector::find_nodes(&run, "nodes")?;
     let waits = nodes.iter().map(|node| run.cluster().wait_published(*node, revision, timeout_s));
     let ends = join_all(waits).await;
-    let with = |end: bool| -> Vec<u32> {
+    let nodes_where = |end: bool| -> Vec<u32> {
         nodes.iter().zip(&ends).filter(|(_, e)| **e == end).map(|(node, _)| *node).collect()
     };
-    let (published, pending) = (with(true), with(false));
+    let (published, pending) = (nodes_where(true), nodes_where(false));
     let output = json!({"published": published, "pending": pending});
     if pending.is_empty() {
         return Ok(output);
     }
-    let text = format!("revision {revision} is not published by {}", select::listed(&pending));
+    let text = format!(
+        "revision {revision} is not published by {}",
+        node_selector::format_nodes(&pending)
+    );
     Err(JobError::Partly { outcome: Outcome::Timeout, text, output })
 }

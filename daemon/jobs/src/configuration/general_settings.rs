@@ -27,32 +27,32 @@ pub(crate) static JOB: Job = Job {
             r#"{"changes": {"jobs": {"commit_wait_ms": null}}}"#,
         ],
         locks: |_, params| {
-            let wanted = changes(params).unwrap_or_default();
+            let wanted = parse_changes(params).unwrap_or_default();
             wanted.iter().map(|(setting, _)| Lock::write(setting.path().as_str())).collect()
         },
-        precheck: |params| changes(params).map(drop),
+        precheck: |params| parse_changes(params).map(drop),
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(general_settings(run)),
 };
 
 /// The settings to change with their values; the error names the place in the parameter.
-fn changes(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
+fn parse_changes(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
     let mut wanted = Vec::new();
     let sections = params.get("changes").and_then(Value::as_object).into_iter().flatten();
     for (section, keys) in sections {
-        let field = format!("changes.{}", name_shown(section));
+        let field = format!("changes.{}", sanitize_key(section));
         let Some(keys) = keys.as_object() else {
             return Err(invalid(field, "a section's changes must be a map {key: value}"));
         };
         for (key, value) in keys {
-            let field = format!("{field}.{}", name_shown(key));
+            let field = format!("{field}.{}", sanitize_key(key));
             let setting = Setting::find(section, key).map_err(|_| {
                 invalid(&field, format!("there is no setting {}", &field["changes.".len()..]))
                     .hint("settings_list shows them all")
             })?;
             if !value.is_null() {
-                setting.check(value).map_err(|error| wrong(&field, &error))?;
+                setting.check(value).map_err(|error| setting_error(&field, &error))?;
             }
             wanted.push((setting, value.clone()));
         }
@@ -65,22 +65,22 @@ fn changes(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> 
     Ok(wanted)
 }
 
-fn wrong(field: &str, error: &SettingError) -> RpcError {
+fn setting_error(field: &str, error: &SettingError) -> RpcError {
     invalid(field, error.to_string())
 }
 
 /// A key of the caller's as an error may show it.
-fn name_shown(name: &str) -> String {
+fn sanitize_key(name: &str) -> String {
     name.chars().filter(|c| !c.is_control()).take(64).collect()
 }
 
 async fn general_settings(run: Run) -> Result<Value, JobError> {
-    let wanted = changes(run.params()).map_err(|error| JobError::failed(error.message))?;
+    let wanted = parse_changes(run.params()).map_err(|error| JobError::failed(error.message))?;
     for (setting, value) in wanted {
         let at = setting.path();
         if !value.is_null() {
             run.set(&at, value)?;
-        } else if run.has(&at) {
+        } else if run.has_path(&at) {
             run.remove(&at)?;
         }
     }

@@ -3,8 +3,8 @@
 //! The values to restore are chosen in [`crate::configuration::rollback_rules`]; here they go into
 //! the draft, as one value per part, and only where it differs from what is there.
 
-use crate::configuration::app_section::{secret_places, value_at, without};
-use crate::configuration::config_schema_set::clear_secrets;
+use crate::configuration::app_section::{secret_paths, value_at, without_secrets};
+use crate::configuration::config_schema_set::plaintext_secrets;
 use crate::configuration::rollback_rules;
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
@@ -15,10 +15,10 @@ use tiebeam_core::tree::sealed_digest;
 use tiebeam_core::{Path, schema};
 
 /// The reason why the caller may not run these jobs, if there is one.
-pub(crate) fn denied(run: &Run, jobs: &[&str]) -> Option<String> {
+pub(crate) fn denial_reason(run: &Run, jobs: &[&str]) -> Option<String> {
     jobs.iter().find_map(|name| {
-        let declaration = &crate::find(name)?.declaration;
-        let needs = crate::needs(declaration, &Params::new());
+        let declaration = &crate::find_job(name)?.declaration;
+        let needs = crate::declared_rights(declaration, &Params::new());
         let denied = run.state().authorize(run.caller(), &needs).err()?;
         Some(format!("{name}: {denied}"))
     })
@@ -26,24 +26,24 @@ pub(crate) fn denied(run: &Run, jobs: &[&str]) -> Option<String> {
 
 /// The last step of rollback and undo: check for plaintext secrets, warn about skipped paths, and
 /// return the diff.
-pub(crate) fn end(run: &Run, left_out: Vec<String>) -> Result<Value, JobError> {
-    refuse_clear_secrets(run)?;
+pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value, JobError> {
+    refuse_plaintext_secrets(run)?;
     left_out.into_iter().for_each(|line| run.warn(format!("left out: {line}")));
     Ok(json!(run.changes()))
 }
 
 /// The backstop: no schema of the result may mark what is in clear in the result.
-fn refuse_clear_secrets(run: &Run) -> Result<(), JobError> {
+fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
     run.revision_at(&path(&["schemas"]));
     let config = run.config();
-    let before = schema::schema_of(&run.state().config, &Path::root());
-    for (covered, schema) in schema::schema_of(&config, &Path::root()) {
+    let before = schema::overlapping_schemas(&run.state().config, &Path::root());
+    for (covered, schema) in schema::overlapping_schemas(&config, &Path::root()) {
         if !before.iter().any(|(at, known)| *at == covered && *known == schema) {
             // Record a read, because a value that the restored schema marks could be set in
             // plaintext meanwhile.
             run.revision_at(&covered);
         }
-        if let Some(place) = clear_secrets(&config, &covered, &schema).first() {
+        if let Some(place) = plaintext_secrets(&config, &covered, &schema).first() {
             let text = format!("{place} is in clear and would be marked as secret by a schema");
             return Err(JobError::Failed(text));
         }
@@ -52,23 +52,23 @@ fn refuse_clear_secrets(run: &Run) -> Result<(), JobError> {
 }
 
 /// Rolls back what is at `at`, a section or a part of one; what stays out goes into `left_out`.
-pub(crate) fn section(
+pub(crate) fn restore_path(
     run: &Run,
     at: &Path,
-    then: Option<&Value>,
+    old: Option<&Value>,
     left_out: &mut Vec<String>,
 ) -> Result<(), JobError> {
     let now = run.get(at).and(run.config().get(at).map(|node| node.to_sealed_value()));
     let now = now.as_ref();
     let restored = match at.section() {
-        "users" => return all_users(run, at, then, now, left_out),
-        "ssl" if at.depth() == 1 => rollback_rules::ssl(at, then, now, left_out),
+        "users" => return restore_users(run, at, old, now, left_out),
+        "ssl" if at.depth() == 1 => rollback_rules::restored_ssl(at, old, now, left_out),
         "app" => {
-            let restored = rollback_rules::value(at, then, now, left_out);
-            let restored = restored.and_then(|value| hide_secrets(run, at, value, left_out));
+            let restored = rollback_rules::restored_value(at, old, now, left_out);
+            let restored = restored.and_then(|value| strip_new_secrets(run, at, value, left_out));
             if at.depth() == 1 { restored.or_else(|| Some(json!({}))) } else { restored }
         }
-        _ => rollback_rules::value(at, then, now, left_out),
+        _ => rollback_rules::restored_value(at, old, now, left_out),
     };
     match restored {
         Some(value) if now != Some(&value) => run.set(at, value),
@@ -78,19 +78,24 @@ pub(crate) fn section(
 }
 
 /// Takes out what was in clear then and is marked as secret now.
-fn hide_secrets(run: &Run, at: &Path, value: Value, left_out: &mut Vec<String>) -> Option<Value> {
-    let mut places = secret_places(&run.config(), at, &value);
+fn strip_new_secrets(
+    run: &Run,
+    at: &Path,
+    value: Value,
+    left_out: &mut Vec<String>,
+) -> Option<Value> {
+    let mut places = secret_paths(&run.config(), at, &value);
     places.retain(|place| {
         value_at(&value, at, place).is_some_and(|part| sealed_digest(&part).is_none())
     });
     let lines =
         places.iter().map(|place| format!("{place}: is marked as secret now; set it again"));
     left_out.extend(lines);
-    let whole = places.iter().any(|place| place.covers(at));
-    (!whole).then(|| without(&value, at, &places))
+    let is_all_secret = places.iter().any(|place| place.covers(at));
+    (!is_all_secret).then(|| without_secrets(&value, at, &places))
 }
 
-fn all_users(
+fn restore_users(
     run: &Run,
     at: &Path,
     then: Option<&Value>,
@@ -111,7 +116,7 @@ fn all_users(
     }
     for (name, then) in &then {
         let at = path(&["users", name]);
-        let restored = rollback_rules::user(&at, then, now.get(name), left_out);
+        let restored = rollback_rules::restored_user(&at, then, now.get(name), left_out);
         if restored.as_ref() == now.get(name) {
             continue;
         }

@@ -5,16 +5,16 @@
 //! writes; every part that stays as it is goes into `left_out`, for the job's warnings. A value
 //! `then` has commitments in the place of secrets, a value `now` the sealed secrets themselves.
 
-use crate::configuration::app_section::commitment;
+use crate::configuration::app_section::commitment_digest;
 use serde_json::{Map, Value, json};
 use tiebeam_core::Path;
 use tiebeam_core::tree::sealed_digest;
 
 /// The keys of `ssl` that are restored together.
-pub(crate) const CERTIFICATE: [&str; 3] = ["certificate", "authority", "key"];
+pub(crate) const CERTIFICATE_KEYS: [&str; 3] = ["certificate", "authority", "key"];
 
 /// The restored value for `at`; `None` to delete it.
-pub(crate) fn value(
+pub(crate) fn restored_value(
     at: &Path,
     then: Option<&Value>,
     now: Option<&Value>,
@@ -22,7 +22,7 @@ pub(crate) fn value(
 ) -> Option<Value> {
     let then = then?;
     let sealed = now.filter(|now| sealed_digest(now).is_some());
-    match (commitment(then), sealed) {
+    match (commitment_digest(then), sealed) {
         (Some(digest), Some(sealed)) => {
             if sealed_digest(sealed) != Some(digest) {
                 left_out.push(format!("{at}: the secret stays the one of now"));
@@ -43,32 +43,33 @@ pub(crate) fn value(
     let Some(object) = then.as_object() else { return Some(then.clone()) };
     let children = object.iter().filter_map(|(name, then)| {
         let now = now.and_then(|now| now.get(name));
-        value(&at.child(name), Some(then), now, left_out).map(|value| (name.clone(), value))
+        restored_value(&at.child(name), Some(then), now, left_out)
+            .map(|value| (name.clone(), value))
     });
     Some(Value::Object(children.collect()))
 }
 
 /// The restored value for `ssl`. A certificate is restored only if its key is still the current
 /// one.
-pub(crate) fn ssl(
+pub(crate) fn restored_ssl(
     at: &Path,
     then: Option<&Value>,
     now: Option<&Value>,
     left_out: &mut Vec<String>,
 ) -> Option<Value> {
-    let key_then = then.and_then(|then| commitment(then.get("key")?));
+    let key_then = then.and_then(|then| commitment_digest(then.get("key")?));
     let key_now = now.and_then(|now| sealed_digest(now.get("key")?));
     if key_then.is_none() || key_then == key_now {
-        return value(at, then, now, left_out);
+        return restored_value(at, then, now, left_out);
     }
     left_out.push(format!("{at}: the certificate of then, whose key is not brought back"));
     let mut then = then.and_then(Value::as_object).cloned().unwrap_or_default();
-    CERTIFICATE.iter().for_each(|name| drop(then.remove(*name)));
-    let mut restored = match value(at, Some(&Value::Object(then)), now, left_out) {
+    CERTIFICATE_KEYS.iter().for_each(|name| drop(then.remove(*name)));
+    let mut restored = match restored_value(at, Some(&Value::Object(then)), now, left_out) {
         Some(Value::Object(object)) => object,
         _ => Map::new(),
     };
-    for name in CERTIFICATE {
+    for name in CERTIFICATE_KEYS {
         if let Some(kept) = now.and_then(|now| now.get(name)) {
             restored.insert(name.to_owned(), kept.clone());
         }
@@ -78,7 +79,7 @@ pub(crate) fn ssl(
 
 /// The restored entry of a user. It grants no access that is revoked now: a restored user cannot
 /// log in, and removed keys stay removed.
-pub(crate) fn user(
+pub(crate) fn restored_user(
     at: &Path,
     then: &Value,
     now: Option<&Value>,
@@ -119,19 +120,19 @@ pub(crate) fn user(
 mod tests {
     use super::*;
     use tiebeam_core::path::path;
-    use tiebeam_core::tree::sealed;
+    use tiebeam_core::tree::sealed_value;
 
     #[test]
     fn no_secret_comes_back_and_none_is_lost() {
         let at = path(&["app", "db"]);
         let shown = |digest: &str| json!({"secret": format!("sha256:{digest}")});
-        let held = |digest: &str| sealed("sealed text", &format!("sha256:{digest}"));
+        let held = |digest: &str| sealed_value("sealed text", &format!("sha256:{digest}"));
         let then = json!({"same": shown("a"), "other": shown("b"), "gone": shown("c"),
             "clear": 5, "host": "h"});
         let now =
             json!({"same": held("a"), "other": held("x"), "clear": held("y"), "new": held("z")});
         let mut left_out = Vec::new();
-        let restored = value(&at, Some(&then), Some(&now), &mut left_out).unwrap();
+        let restored = restored_value(&at, Some(&then), Some(&now), &mut left_out).unwrap();
         let expected =
             json!({"same": held("a"), "other": held("x"), "clear": held("y"), "host": "h"});
         assert_eq!(restored, expected);
@@ -143,17 +144,16 @@ mod tests {
     fn a_certificate_comes_back_only_with_its_key() {
         let at = path(&["ssl"]);
         let shown = |digest: &str| json!({"secret": digest});
-        let now =
-            json!({"certificate": "NEW", "key": sealed("t", "sha256:n"), "cert_verify": "none"});
+        let now = json!({"certificate": "NEW", "key": sealed_value("t", "sha256:n"), "cert_verify": "none"});
         let then = json!({"certificate": "OLD", "authority": "A", "key": shown("sha256:o"),
             "cert_verify": "optional"});
         let mut left_out = Vec::new();
-        let restored = ssl(&at, Some(&then), Some(&now), &mut left_out).unwrap();
+        let restored = restored_ssl(&at, Some(&then), Some(&now), &mut left_out).unwrap();
         assert_eq!(restored["certificate"], "NEW");
         assert_eq!(restored["cert_verify"], "optional");
         assert_eq!((restored.get("authority"), left_out.len()), (None, 1));
         let same_key = json!({"certificate": "OLD", "key": shown("sha256:n")});
-        let restored = ssl(&at, Some(&same_key), Some(&now), &mut left_out).unwrap();
-        assert_eq!(restored, json!({"certificate": "OLD", "key": sealed("t", "sha256:n")}));
+        let restored = restored_ssl(&at, Some(&same_key), Some(&now), &mut left_out).unwrap();
+        assert_eq!(restored, json!({"certificate": "OLD", "key": sealed_value("t", "sha256:n")}));
     }
 }

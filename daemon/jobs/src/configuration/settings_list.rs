@@ -22,13 +22,13 @@ pub(crate) static JOB: Job = Job {
             "only these sections: [jobs, ssl]",
         )],
         examples: &["{}", r#"{"sections": ["jobs"]}"#],
-        precheck: check,
+        precheck: check_params,
         ..Declaration::READ
     },
     run: |run| Box::pin(settings_list(run)),
 };
 
-fn check(params: &Params) -> Result<(), RpcError> {
+fn check_params(params: &Params) -> Result<(), RpcError> {
     let wanted = params.get("sections").and_then(Value::as_array).into_iter().flatten();
     for section in wanted.filter_map(Value::as_str) {
         if SETTINGS.iter().all(|setting| setting.section != section) {
@@ -43,7 +43,7 @@ fn check(params: &Params) -> Result<(), RpcError> {
 
 async fn settings_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let wanted = run.texts("sections");
+    let wanted = run.list_param("sections");
     let mut listed: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     for setting in &SETTINGS {
         if wanted.is_empty() || wanted.iter().any(|section| section == setting.section) {

@@ -1,32 +1,35 @@
 //! Adds the last action and the advice to the rows of `device_status`.
 
 use super::act::params::ActParams;
-use super::act::too_often;
-use super::rights::Rights;
+use super::act::restart_limit_reason;
+use super::rights::DeviceRights;
 use super::survey;
 use crate::Run;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::account::Viewer;
+use tiebeam_core::account::JobViewer;
 use tiebeam_core::act::PastAct;
-use tiebeam_core::admit::check_params;
 use tiebeam_core::declaration::{Params, Principal};
-use tiebeam_devices::advice::Rule;
+use tiebeam_core::validate_call::check_params;
+use tiebeam_devices::advice::AdviceRule;
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::probe_protocol::Survey;
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::table::Query;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::probe_protocol::DeviceSurvey;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::table::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// Seconds for which the table that a person has just read counts as the reason for an act.
-const JUST_READ_S: u64 = 30;
+const ADVICE_MAX_AGE_S: u64 = 30;
 
 /// The call that a rule advises for a device, if the rule names a job.
-pub(super) fn call_of(rule: &Rule, device: &str) -> Result<Option<(ActParams, Params)>, RpcError> {
+pub(super) fn advised_call(
+    rule: &AdviceRule,
+    device: &str,
+) -> Result<Option<(ActParams, Params)>, RpcError> {
     let Some(job) = &rule.job else { return Ok(None) };
-    let job = crate::find(job).filter(|job| job.declaration.previews);
+    let job = crate::find_job(job).filter(|job| job.declaration.supports_dry_run);
     let job = job
         .ok_or_else(|| RpcError::invalid("do", "give device_reboot, device_power or device_run"))?;
     let mut params = rule.with.clone();
@@ -37,74 +40,87 @@ pub(super) fn call_of(rule: &Rule, device: &str) -> Result<Option<(ActParams, Pa
     if let Some(is_on) = params.get("to").and_then(Value::as_bool) {
         params.insert("to".to_owned(), json!(if is_on { "on" } else { "off" }));
     }
-    Ok(Some((ActParams::read(&check_params(&job.declaration, &params)?)?, params)))
+    Ok(Some((ActParams::parse(&check_params(&job.declaration, &params)?)?, params)))
 }
 
 /// The checks that rules ask about.
-pub(super) fn checks(rules: &[Rule]) -> Vec<Check> {
+pub(super) fn required_checks(rules: &[AdviceRule]) -> Vec<Check> {
     rules.iter().flat_map(|rule| rule.filter.checks.clone()).collect()
 }
 
 /// The name of the rule that advises this call now.
-pub(super) async fn followed(
+pub(super) async fn followed_rule(
     run: &Run,
-    registry: &Registry,
+    registry: &DeviceRegistry,
     call: &ActParams,
     device: &Device,
 ) -> Option<String> {
-    let rules = registry.rules();
-    let is_same = |(own, _): (ActParams, Params)| (own.job, &own.word) == (call.job, &call.word);
-    let advises =
-        |rule: &Rule| call_of(rule, &device.target.name).ok().flatten().is_some_and(is_same);
+    let rules = registry.advice_rules();
+    let is_same =
+        |(own, _): (ActParams, Params)| (own.job, &own.verb_name) == (call.job, &call.verb_name);
+    let advises = |rule: &AdviceRule| {
+        advised_call(rule, &device.target.name).ok().flatten().is_some_and(is_same)
+    };
     if !rules.iter().any(advises) {
         return None;
     }
-    let mut query = Query::read(registry, &[], &Value::Null).ok()?;
-    query.unlisted = checks(&rules);
-    let base = Survey { timeout_s: JUST_READ_S, max_age_s: JUST_READ_S, ..Survey::default() };
+    let mut query = StatusQuery::parse(registry, &[], &Value::Null).ok()?;
+    query.hidden_checks = required_checks(&rules);
+    let base = DeviceSurvey {
+        timeout_s: ADVICE_MAX_AGE_S,
+        max_age_s: ADVICE_MAX_AGE_S,
+        ..DeviceSurvey::default()
+    };
     let devices = std::slice::from_ref(device);
     let findings =
-        survey::for_table(run, registry, (&query, devices), &base, BTreeMap::new()).await;
-    let table = query.table(devices, findings, |_, _| ());
-    let first = rules.into_iter().find(|rule| rule.filter.keeps(&table["rows"][0]));
+        survey::table_reports(run, registry, (&query, devices), &base, BTreeMap::new()).await;
+    let table = query.build_table(devices, findings, |_, _| ());
+    let first = rules.into_iter().find(|rule| rule.filter.matches(&table["rows"][0]));
     first.filter(advises).map(|rule| rule.name)
 }
 
 /// Adds to the rows of one caller.
-pub(super) struct Adviser<'a> {
+pub(super) struct StatusAdviser<'a> {
     state: &'a State,
     caller: Principal<'a>,
-    viewer: Viewer,
-    rights: Rights<'a>,
+    viewer: JobViewer,
+    rights: DeviceRights<'a>,
     /// Each with how often it has worked, and how often it was followed.
-    rules: Vec<(Rule, (usize, usize))>,
+    rules: Vec<(AdviceRule, (usize, usize))>,
 }
 
-impl<'a> Adviser<'a> {
+impl<'a> StatusAdviser<'a> {
     /// `visible` is the caller's registry: acts on the devices of others are not counted.
-    pub fn new(state: &'a State, run: &'a Run, visible: &Registry) -> Adviser<'a> {
+    pub fn new(state: &'a State, run: &'a Run, visible: &DeviceRegistry) -> StatusAdviser<'a> {
         let caller = run.principal();
         let viewer = run.viewer();
-        let counted = |rule: Rule| {
-            let record = rule.record(visible.devices.keys().map(|name| state.acts_on(name)));
+        let counted = |rule: AdviceRule| {
+            let record =
+                rule.success_counts(visible.devices.keys().map(|name| state.acts_on(name)));
             (rule, record)
         };
-        let rules = visible.rules().into_iter().map(counted).collect();
-        Adviser { state, caller, viewer, rights: Rights::of(state, caller, visible), rules }
+        let rules = visible.advice_rules().into_iter().map(counted).collect();
+        StatusAdviser {
+            state,
+            caller,
+            viewer,
+            rights: DeviceRights::for_caller(state, caller, visible),
+            rules,
+        }
     }
 
     /// Adds the last act, or with `lists_acts` all that are kept, and the advice.
     pub fn annotate(&self, device: &Device, row: &mut Value, lists_acts: bool) {
         let acts = self.state.acts_on(&device.target.name);
         if let Some(last) = acts.last() {
-            row["last_act"] = json!(in_words(last, self.caller.now.clock_us));
+            row["last_act"] = json!(describe_act(last, self.caller.now.clock_us));
         }
         if lists_acts && !acts.is_empty() {
-            row["acts"] = acts.iter().rev().map(|act| self.listed(act)).collect();
+            row["acts"] = acts.iter().rev().map(|act| self.act_to_json(act)).collect();
         }
         let hold = device.entry.held.as_ref();
         hold.iter().for_each(|hold| row["advice"] = json!(hold.to_string()));
-        let fitting = self.rules.iter().find(|(rule, _)| rule.filter.keeps(row));
+        let fitting = self.rules.iter().find(|(rule, _)| rule.filter.matches(row));
         if let Some((rule, record)) =
             fitting.filter(|_| hold.is_none_or(|h| h.by == self.caller.user))
         {
@@ -114,34 +130,45 @@ impl<'a> Adviser<'a> {
         }
     }
 
-    fn advise(&self, device: &Device, rule: &Rule, (worked, all): (usize, usize), row: &mut Value) {
-        let Ok(Some((call, params))) = call_of(rule, &device.target.name) else {
-            return row["advice"] = json!(rule.say.as_deref().map(tiebeam_devices::cell::line));
+    fn advise(
+        &self,
+        device: &Device,
+        rule: &AdviceRule,
+        (worked, all): (usize, usize),
+        row: &mut Value,
+    ) {
+        let Ok(Some((call, params))) = advised_call(rule, &device.target.name) else {
+            return row["advice"] =
+                json!(rule.say.as_deref().map(tiebeam_devices::check_result::sanitize_line));
         };
-        let spent =
-            too_often(self.state, device, self.caller.now.clock_us).filter(|_| call.restarts());
-        let spent = spent.map(|why| format!("a person should look: {why}"));
-        if let Some(why) = self.state.taken(&device.target.name).or(spent) {
+        let over_limit = restart_limit_reason(self.state, device, self.caller.now.clock_us)
+            .filter(|_| call.is_restart());
+        let over_limit = over_limit.map(|why| format!("a person should look: {why}"));
+        if let Some(why) = self.state.busy_reason(&device.target.name).or(over_limit) {
             return row["advice"] = json!(why);
         }
-        let verb =
-            if call.job == "device_reboot" { String::new() } else { format!(" {}", call.word) };
+        let verb = if call.job == "device_reboot" {
+            String::new()
+        } else {
+            format!(" {}", call.verb_name)
+        };
         let record =
             if all == 0 { String::new() } else { format!(": worked {worked} of {all} times") };
         row["advice"] = json!(format!("{}{verb}{record}", call.job));
-        let has_permit = || !call.permits(&self.rights, std::slice::from_ref(device)).is_empty();
+        let has_permit =
+            || !call.covering_permits(&self.rights, std::slice::from_ref(device)).is_empty();
         if self.state.is_issuer(self.caller.user) || has_permit() {
             row["advice.call"] = json!({"job": call.job, "params": params});
         }
     }
 
-    fn listed(&self, act: &PastAct) -> Value {
-        let job = self.viewer.sees(&act.user, &act.job).then_some(&act.job);
+    fn act_to_json(&self, act: &PastAct) -> Value {
+        let job = self.viewer.can_see(&act.user, &act.job).then_some(&act.job);
         json!({"act": act.aim.verb, "outcome": act.outcome, "time": act.time, "job": job})
     }
 }
 
-fn in_words(act: &PastAct, clock_us: u64) -> String {
+fn describe_act(act: &PastAct, clock_us: u64) -> String {
     let age = match clock_us.saturating_sub(act.ended_us) / 60_000_000 {
         minutes @ ..120 => format!("{minutes} min"),
         minutes @ ..2880 => format!("{} h", minutes / 60),

@@ -1,12 +1,12 @@
 //! `credential_remove`: deletes a credential.
 
-use super::edit::{self, Edited};
 use super::params;
+use super::registry_edit::{self, EditSummary};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::path::path;
-use tiebeam_devices::registry::{Registry, find};
+use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -18,22 +18,25 @@ pub(crate) static JOB: Job = Job {
                       rollback brings a secret back.",
         params: &[Param::mandatory("name", ParamType::Line, "its name")],
         examples: &[r#"{"name": "bmc-old"}"#],
-        state_check: |state, _, params| edit::check(state, params, remove),
-        ..edit::DECLARATION
+        state_check: |state, _, params| registry_edit::check_edit(state, params, remove_credential),
+        ..registry_edit::DECLARATION
     },
     run: |run| Box::pin(credential_remove(run)),
 };
 
-fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+fn remove_credential(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<EditSummary, RpcError> {
     let name = params::text(params, "name");
-    find(&registry.credentials, ("name", "credential"), name)?;
+    find_entry(&registry.credentials, ("name", "credential"), name)?;
     registry.credentials.remove(name);
-    edit::check_unused(registry)?;
-    Ok(Edited::of([name]))
+    registry_edit::check_unused(registry)?;
+    Ok(EditSummary::from_names([name]))
 }
 
 async fn credential_remove(run: Run) -> Result<Value, JobError> {
-    edit::plan(&run, remove)?;
+    registry_edit::plan_edit(&run, remove_credential)?;
     run.remove(&path(&["credentials", params::text(run.params(), "name")]))?;
     Ok(Value::Null)
 }

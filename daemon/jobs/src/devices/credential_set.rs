@@ -1,14 +1,14 @@
 //! `credential_set`: stores a credential for BMCs, ssh or programs.
 
-use super::edit::{self, Edited};
 use super::params;
+use super::registry_edit::{self, EditSummary};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
 use tiebeam_core::path::path;
-use tiebeam_devices::entry::check_name;
+use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::probe_protocol::DeviceCredential;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
 /// Bytes of a user's name and of a password in IPMI 2.0.
@@ -34,13 +34,13 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"name": "bmc-old", "user": "ops", "secret": "wonderland-9"}"#],
-        state_check: |state, _, params| edit::check(state, params, set),
-        ..edit::DECLARATION
+        state_check: |state, _, params| registry_edit::check_edit(state, params, set_credential),
+        ..registry_edit::DECLARATION
     },
     run: |run| Box::pin(credential_set(run)),
 };
 
-fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+fn set_credential(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
     let [name, user, secret] = ["name", "user", "secret"].map(|key| params::text(params, key));
     let ipmi = params.get("ipmi") == Some(&Value::Bool(true));
     check_name("name", name)?;
@@ -56,14 +56,14 @@ fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
     registry
         .credentials
         .insert(name.to_owned(), DeviceCredential { ipmi, ..DeviceCredential::default() });
-    Ok(Edited::of([name]))
+    Ok(EditSummary::from_names([name]))
 }
 
 async fn credential_set(run: Run) -> Result<Value, JobError> {
-    edit::plan(&run, set)?;
+    registry_edit::plan_edit(&run, set_credential)?;
     let at = path(&["credentials", params::text(run.params(), "name")]);
-    run.set(&at, json!({"user": run.text("user"), "ipmi": run.flag("ipmi", false)}))?;
+    run.set(&at, json!({"user": run.str_param("user"), "ipmi": run.bool_param("ipmi", false)}))?;
     // A new revision ends the pause after a denied login, which may have been the BMC's mistake.
-    run.replace_secret(&at.child("secret"), &json!(run.text("secret")))?;
+    run.replace_secret(&at.child("secret"), &json!(run.str_param("secret")))?;
     Ok(Value::Null)
 }

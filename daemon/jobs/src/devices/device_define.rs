@@ -1,17 +1,17 @@
 //! `device_define`: stores a profile, a program or a rule of advice.
 
-use super::edit::{self, Edited};
+use super::registry_edit::{self, EditSummary};
 use super::{advice, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_devices::advice::Rule;
-use tiebeam_devices::entry::check_name;
-use tiebeam_devices::registry::{Registry, STRING_FIELDS, numbers_as_texts};
+use tiebeam_devices::advice::AdviceRule;
+use tiebeam_devices::device_config::check_name;
+use tiebeam_devices::registry::{DeviceRegistry, STRING_FIELDS, stringify_scalars};
 use tiebeam_proto::RpcError;
 
 /// The parameter that says which kind of definition is meant.
-pub(super) const WHAT: Param =
+pub(super) const WHAT_PARAM: Param =
     Param::mandatory("what", ParamType::Line, "profile, program or advice");
 
 pub(crate) static JOB: Job = Job {
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
                       timeout_s, credential, acts, rekeys}`: a check of device_status, or with \
                       `acts` a task of device_run. Advice is `{when, do, with}` or `{when, say}`.",
         params: &[
-            WHAT,
+            WHAT_PARAM,
             Param::mandatory("name", ParamType::Line, "letters, digits, `-` and `_`"),
             Param::mandatory("as", ParamType::Dict, "the fields").strings_at(&STRING_FIELDS),
         ],
@@ -32,14 +32,14 @@ pub(crate) static JOB: Job = Job {
             r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,
             r#"{"what": "program", "name": "ib", "as": {"argv": ["check_ib"], "on": "device"}}"#,
         ],
-        state_check: |state, _, params| edit::check(state, params, define),
-        ..edit::DECLARATION
+        state_check: |state, _, params| registry_edit::check_edit(state, params, store_definition),
+        ..registry_edit::DECLARATION
     },
     run: |run| Box::pin(device_define(run)),
 };
 
 /// The section that `what` names.
-pub(super) fn section(params: &Params) -> Result<&'static str, RpcError> {
+pub(super) fn definition_section(params: &Params) -> Result<&'static str, RpcError> {
     match params::text(params, "what") {
         "profile" => Ok("profiles"),
         "advice" => Ok("advice"),
@@ -49,17 +49,21 @@ pub(super) fn section(params: &Params) -> Result<&'static str, RpcError> {
 }
 
 async fn device_define(run: Run) -> Result<Value, JobError> {
-    edit::run(run.clone(), section(run.params())?, define).await
+    registry_edit::run_edit(run.clone(), definition_section(run.params())?, store_definition).await
 }
 
-fn define(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+fn store_definition(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<EditSummary, RpcError> {
     let name = params::text(params, "name");
     check_name("name", name)?;
     let mut fields = params.get("as").cloned().unwrap_or_default();
-    numbers_as_texts(&mut fields);
-    if section(params)? == "advice" {
-        advice::call_of(&Rule::read(registry, name, &fields)?, "any")?;
+    stringify_scalars(&mut fields);
+    if definition_section(params)? == "advice" {
+        advice::advised_call(&AdviceRule::parse(registry, name, &fields)?, "any")?;
     }
-    edit::entries(registry, section(params)?).insert(name.to_owned(), fields);
-    Ok(Edited::of([name]))
+    registry_edit::section_entries(registry, definition_section(params)?)
+        .insert(name.to_owned(), fields);
+    Ok(EditSummary::from_names([name]))
 }

@@ -2,7 +2,7 @@
 
 use super::summary::ResultSummary;
 use super::{params, register, survey};
-use crate::error::within;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
@@ -12,15 +12,15 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::{State, level};
 use tiebeam_devices::address::{self, Address};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::{Bmc, Device, ProbeTarget, Protocol};
-use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, System};
-use tiebeam_devices::registry::{Registry, find};
+use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, Device, ProbeTarget};
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, SurveyKind};
+use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
 /// BMCs lock an address after a few wrong passwords.
 const CREDENTIALS_MAX: usize = 3;
 /// Seconds for one address: an enclosure is twenty slow requests.
-const ONE_S: u64 = 120;
+const ADDRESS_TIMEOUT_S: u64 = 120;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -59,33 +59,34 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"addresses": "127.0.0.[1-2]", "credentials": ["bmc-a"]}"#],
         precheck: |params| {
-            within(params, "port", 1..=65_535)?;
-            within(params, "at_once", 1..=128)
+            check_range(params, "port", 1..=65_535)?;
+            check_range(params, "at_once", 1..=128)
         },
-        state_check: |state, _, params| check(state, params),
+        state_check: |state, _, params| check_params(state, params),
         since_level: level::DEVICES,
         ..Declaration::ACT
     },
     run: |run| Box::pin(device_discover(run)),
 };
 
-fn addresses(params: &Params) -> Result<Vec<Address>, RpcError> {
-    let all = address::sweep(&params::texts(params, "addresses"));
+fn parse_addresses(params: &Params) -> Result<Vec<Address>, RpcError> {
+    let all = address::expand_addresses(&params::strings(params, "addresses"));
     let all = all.map_err(|why| RpcError::invalid("addresses", why))?;
     let port = params.get("port").and_then(|port| u16::try_from(port.as_u64()?).ok());
-    Ok(all.into_iter().map(|address| address.or_port(port)).collect())
+    Ok(all.into_iter().map(|address| address.with_default_port(port)).collect())
 }
 
-fn check(state: &State, params: &Params) -> Result<(), RpcError> {
-    addresses(params)?;
-    let names = params::texts(params, "credentials");
+fn check_params(state: &State, params: &Params) -> Result<(), RpcError> {
+    parse_addresses(params)?;
+    let names = params::strings(params, "credentials");
     if !(1..=CREDENTIALS_MAX).contains(&names.len()) {
         return Err(RpcError::invalid("credentials", "name one to three: BMCs lock accounts"));
     }
-    let Registry { credentials: stored, profiles, .. } = Registry::of(&state.config);
+    let DeviceRegistry { credentials: stored, profiles, .. } =
+        DeviceRegistry::from_config(&state.config);
     params
         .get("profile")
-        .map(|_| find(&profiles, ("profile", "profile"), params::text(params, "profile")))
+        .map(|_| find_entry(&profiles, ("profile", "profile"), params::text(params, "profile")))
         .transpose()?;
     match (
         params::flag(params, "add"),
@@ -97,34 +98,39 @@ fn check(state: &State, params: &Params) -> Result<(), RpcError> {
         (false, Some(key)) => return Err(RpcError::invalid(key, "give `add: true`, too")),
         _ => {}
     }
-    names.iter().try_for_each(|name| find(&stored, ("credentials", "credential"), name).map(drop))
+    names
+        .iter()
+        .try_for_each(|name| find_entry(&stored, ("credentials", "credential"), name).map(drop))
 }
 
 async fn device_discover(run: Run) -> Result<Value, JobError> {
-    if !run.flag("add", false) {
-        return sweep(run).await;
+    if !run.bool_param("add", false) {
+        return scan_addresses(run).await;
     }
     // If the registry changes meanwhile, the function runs again, and sends no password again.
-    let mut output = run.memoize("found", sweep(run.clone())).await?;
+    let mut output = run.memoize("found", scan_addresses(run.clone())).await?;
     run.acquire(Lock::write("devices")).await?;
-    register::add(&run, &mut output)?;
+    register::register_systems(&run, &mut output)?;
     Ok(output)
 }
 
-async fn sweep(run: Run) -> Result<Value, JobError> {
-    let registry = Registry::of(&run.state().config);
-    let devices = registered(&run, &registry).await?;
-    let addresses = addresses(run.params())?;
-    let credentials = run.texts("credentials");
+async fn scan_addresses(run: Run) -> Result<Value, JobError> {
+    let registry = DeviceRegistry::from_config(&run.state().config);
+    let devices = resolved_devices(&run, &registry).await?;
+    let addresses = parse_addresses(run.params())?;
+    let credentials = run.list_param("credentials");
     let count = addresses.len();
-    let logins = registry.logins(&credentials);
+    let logins = registry.select_credentials(&credentials);
     let question = SurveyKind::Discover(credentials);
-    let base = Survey { question, logins, timeout_s: ONE_S, ..Survey::default() };
-    let at_once = run.int("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
-    let looks = addresses.into_iter().map(|address| look(&run, &base, target(address, &devices)));
-    let mut looks = stream::iter(looks).buffer_unordered(at_once);
+    let base =
+        DeviceSurvey { question, logins, timeout_s: ADDRESS_TIMEOUT_S, ..DeviceSurvey::default() };
+    let at_once = run.int_param("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
+    let probes = addresses
+        .into_iter()
+        .map(|address| probe_address(&run, &base, probe_target(address, &devices)));
+    let mut probes = stream::iter(probes).buffer_unordered(at_once);
     let mut findings = BTreeMap::new();
-    while let Some(found) = looks.next().await {
+    while let Some(found) = probes.next().await {
         findings.extend(found?);
         let percent = u8::try_from(100 * findings.len() / count).unwrap_or(100);
         run.world().progress(percent, &format!("{} of {count} addresses", findings.len()));
@@ -132,9 +138,11 @@ async fn sweep(run: Run) -> Result<Value, JobError> {
     let mut tally = ResultSummary::default();
     let mut rows = Vec::new();
     for (address, finding) in &findings {
-        if !tally.note_misses(address, finding.misses()) {
-            tally.note("found", address);
-            rows.extend(finding.systems.iter().map(|one| row(address, finding, one, &devices)));
+        if !tally.add_failures(address, finding.failures()) {
+            tally.add("found", address);
+            rows.extend(
+                finding.systems.iter().map(|one| system_row(address, finding, one, &devices)),
+            );
         }
     }
     let mut output = tally.output();
@@ -144,8 +152,8 @@ async fn sweep(run: Run) -> Result<Value, JobError> {
 
 /// The devices, and each once more for every IP address behind the name of its BMC: a
 /// sweep finds addresses.
-async fn registered(run: &Run, registry: &Registry) -> Result<Vec<Device>, JobError> {
-    let mut devices = params::devices(registry, &Params::new())?;
+async fn resolved_devices(run: &Run, registry: &DeviceRegistry) -> Result<Vec<Device>, JobError> {
+    let mut devices = params::selected_devices(registry, &Params::new())?;
     let bmc_as_host = |Device { entry, target }: &Device| {
         let name = target.name.clone();
         let address = target.bmc.as_ref()?.address.clone();
@@ -155,8 +163,13 @@ async fn registered(run: &Run, registry: &Registry) -> Result<Vec<Device>, JobEr
         })
     };
     let hosts: Vec<Device> = devices.iter().filter_map(bmc_as_host).collect();
-    let base = Survey { question: SurveyKind::Machine, timeout_s: ONE_S, ..Survey::default() };
-    for (name, found) in survey::devices(run, registry, &hosts, &base, &|_| Vec::new()).await {
+    let base = DeviceSurvey {
+        question: SurveyKind::Machine,
+        timeout_s: ADDRESS_TIMEOUT_S,
+        ..DeviceSurvey::default()
+    };
+    for (name, found) in survey::probe_devices(run, registry, &hosts, &base, &|_| Vec::new()).await
+    {
         for ip in found.addresses {
             let mut device = registry.device(&name)?;
             device.target.bmc.iter_mut().for_each(|bmc| bmc.address.host = ip.to_string());
@@ -166,31 +179,38 @@ async fn registered(run: &Run, registry: &Registry) -> Result<Vec<Device>, JobEr
     Ok(devices)
 }
 
-async fn look(
+async fn probe_address(
     run: &Run,
-    base: &Survey,
+    base: &DeviceSurvey,
     target: ProbeTarget,
 ) -> Result<BTreeMap<String, DeviceReport>, JobError> {
-    let survey = Survey { targets: vec![(target, vec![Check::Bmc])], ..base.clone() };
-    survey::query(run, &run.texts("via"), survey)
+    let survey = DeviceSurvey { targets: vec![(target, vec![Check::Bmc])], ..base.clone() };
+    survey::query(run, &run.list_param("via"), survey)
         .await
         .map_err(|failure| JobError::Failed(failure.why))
 }
 
 /// The probe target for an address. It has the pin of the device that is registered there, if any.
-fn target(address: Address, devices: &[Device]) -> ProbeTarget {
+fn probe_target(address: Address, devices: &[Device]) -> ProbeTarget {
     let mut target = ProbeTarget { name: address.to_string(), ..ProbeTarget::default() };
-    let address = address.or_port(Some(Protocol::Redfish.port()));
+    let address = address.with_default_port(Some(BmcProtocol::Redfish.default_port()));
     let is_there =
         |known: &&ProbeTarget| known.bmc.as_ref().is_some_and(|bmc| bmc.address == address);
     let mut known = devices.iter().map(|device| &device.target).filter(is_there);
     target.pins.bmc = known.find_map(|known| known.pins.bmc.clone());
-    ProbeTarget { bmc: Some(Bmc { address, ..Bmc::default() }), ..target }
+    ProbeTarget { bmc: Some(BmcConnection { address, ..BmcConnection::default() }), ..target }
 }
 
-fn row(address: &str, finding: &DeviceReport, system: &System, devices: &[Device]) -> Value {
-    let here = Address::parse(address).ok().map(|a| a.or_port(Some(Protocol::Redfish.port())));
-    let is_it = |known: &&ProbeTarget| {
+fn system_row(
+    address: &str,
+    finding: &DeviceReport,
+    system: &BmcSystem,
+    devices: &[Device],
+) -> Value {
+    let here = Address::parse(address)
+        .ok()
+        .map(|a| a.with_default_port(Some(BmcProtocol::Redfish.default_port())));
+    let is_same_device = |known: &&ProbeTarget| {
         let Some(bmc) = &known.bmc else { return false };
         // Many BMCs of one maker share a key, so the key alone names no device.
         let is_trusted = known.pins.bmc == finding.pins.bmc && known.is == system.is;
@@ -201,6 +221,7 @@ fn row(address: &str, finding: &DeviceReport, system: &System, devices: &[Device
     row["address"] = json!(address);
     row["pin"] = json!(finding.pins.bmc);
     row["credential"] = json!(finding.credential);
-    row["device"] = json!(devices.iter().map(|one| &one.target).find(is_it).map(|one| &one.name));
+    row["device"] =
+        json!(devices.iter().map(|one| &one.target).find(is_same_device).map(|one| &one.name));
     row
 }

@@ -8,9 +8,9 @@ use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::device_config::Device;
 use tiebeam_devices::hold::Hold;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
 
@@ -40,15 +40,16 @@ async fn device_hold(run: Run) -> Result<Value, JobError> {
     let why = params::text(run.params(), "why").trim().to_owned();
     let hold = Hold { by: run.caller().to_owned(), why, ..Hold::default() };
     let mut tally = ResultSummary::default();
-    for Device { target, .. } in params::devices(&Registry::of(&run.state().config), run.params())?
+    for Device { target, .. } in
+        params::selected_devices(&DeviceRegistry::from_config(&run.state().config), run.params())?
     {
-        let held = Hold::on(&run.state().config, &target.name);
-        if let Some(other) = held.filter(|other| !other.admits(&hold.by, None)) {
+        let held = Hold::for_device(&run.state().config, &target.name);
+        if let Some(other) = held.filter(|other| !other.allows_action(&hold.by, None)) {
             let name = target.name;
             return Err(JobError::Declined(format!("{name} is {other}; see device_release")));
         }
         run.set(&path(&["devices", &target.name, "held"]), json!(hold))?;
-        tally.note("held", &target.name);
+        tally.add("held", &target.name);
     }
     Ok(tally.output())
 }

@@ -1,15 +1,15 @@
 //! `device_import`: registers the machines of an inventory file.
 
-use super::edit::{self, Edited};
 use super::params;
+use super::registry_edit::{self, EditSummary};
 use crate::Job;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::hostlist::fold;
-use tiebeam_devices::inventory::{self, Inventory, fields::fill_in};
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::select::{Selector, texts};
+use tiebeam_devices::inventory::{self, Inventory, fields::merge_missing};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::select::{DeviceSelector, string_items};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -43,53 +43,54 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
         // Inventories often have passwords, and the record keeps the parameters.
-        conceal: |_, params| {
+        extra_secrets: |_, params| {
             if inventory::may_hold_secret(params::text(params, "text")) {
                 vec!["text"]
             } else {
                 vec![]
             }
         },
-        state_check: |state, _, params| edit::check(state, params, add),
-        ..edit::DECLARATION
+        state_check: |state, _, params| registry_edit::check_edit(state, params, import_devices),
+        ..registry_edit::DECLARATION
     },
-    run: |run| Box::pin(edit::run(run, "devices", add)),
+    run: |run| Box::pin(registry_edit::run_edit(run, "devices", import_devices)),
 };
 
 /// Renames a listed device that is stored under one of its other names. A hosts file has the long
 /// name first, and genders knows the short one.
-fn under_stored_name(known: &Selector<'_>, name: String, mut fields: Value) -> (String, Value) {
-    let aliases: Vec<&str> = [name.as_str()].into_iter().chain(texts(&fields["also"])).collect();
-    let stored = aliases.iter().find_map(|alias| known.own_name(alias));
+fn use_stored_name(known: &DeviceSelector<'_>, name: String, mut fields: Value) -> (String, Value) {
+    let aliases: Vec<&str> =
+        [name.as_str()].into_iter().chain(string_items(&fields["also"])).collect();
+    let stored = aliases.iter().find_map(|alias| known.canonical_name(alias));
     let Some(own) = stored.filter(|own| *own != name) else { return (name, fields) };
     let also: Vec<_> = aliases.iter().filter(|alias| !alias.eq_ignore_ascii_case(own)).collect();
     fields["also"] = json!((!also.is_empty()).then_some(also));
     (own.to_owned(), fields)
 }
 
-fn add(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+fn import_devices(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
     let format = params.get("format").and_then(Value::as_str);
     let Inventory { devices: mut listed, lines, mut warnings, .. } =
         inventory::read(format, params::text(params, "text"))?;
     if params.contains_key("only") {
-        let mut selector = Selector::new(&listed);
+        let mut selector = DeviceSelector::new(&listed);
         selector.field = "only";
-        let wanted = selector.choose(&params::texts(params, "only"))?;
+        let wanted = selector.select(&params::strings(params, "only"))?;
         listed.retain(|name, _| wanted.contains(name));
     }
     let shared = json!({"profile": params.get("profile"), "groups": params.get("groups")});
-    edit::check_room(listed.len(), &shared)?;
-    let known = Selector::new(&registry.devices);
+    registry_edit::check_size(listed.len(), &shared)?;
+    let known = DeviceSelector::new(&registry.devices);
     let named = |(name, mut fields): (String, Value)| {
-        fill_in(&mut fields, &shared);
-        under_stored_name(&known, name, fields)
+        merge_missing(&mut fields, &shared);
+        use_stored_name(&known, name, fields)
     };
     let listed = Vec::from_iter(listed.into_iter().map(named));
     let mut names = BTreeSet::new();
-    let mut kept = BTreeMap::<String, Vec<String>>::new();
+    let mut conflicts = BTreeMap::<String, Vec<String>>::new();
     for (own, fields) in listed {
-        for field in fill_in(registry.devices.entry(own.clone()).or_default(), &fields) {
-            kept.entry(field).or_default().push(own.clone());
+        for field in merge_missing(registry.devices.entry(own.clone()).or_default(), &fields) {
+            conflicts.entry(field).or_default().push(own.clone());
         }
         names.insert(own);
     }
@@ -99,6 +100,6 @@ fn add(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
             "{names}: the stored {field} differs from the file and stays; device_set changes it"
         )
     };
-    warnings.extend(kept.into_iter().map(warning));
-    Ok(Edited { warnings, lines, ..Edited::of(names) })
+    warnings.extend(conflicts.into_iter().map(warning));
+    Ok(EditSummary { warnings, lines, ..EditSummary::from_names(names) })
 }

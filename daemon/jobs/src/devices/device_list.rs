@@ -1,13 +1,13 @@
 //! `device_list`: lists registered devices, without contacting them.
 
 use super::params::{self, DEVICES_OR_ALL};
-use super::rights::{self, LOOKERS};
+use super::rights::{self, VIEWER_GROUPS};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::device_config::Device;
 use tiebeam_devices::hostlist::fold;
 use tiebeam_proto::RpcError;
 
@@ -21,14 +21,14 @@ pub(crate) static JOB: Job = Job {
             DEVICES_OR_ALL,
             Param::optional("by", ParamType::Line, "device or group; device"),
         ],
-        groups: LOOKERS,
+        groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"by": "group"}"#],
         precheck: |params| match params::text(params, "by") {
             "" | "device" | "group" => Ok(()),
             _ => Err(RpcError::invalid("by", "give device or group")),
         },
         state_check: params::check_devices,
-        scope: Some(rights::scope_of_survey),
+        scope: Some(rights::survey_scope),
         since_level: level::DEVICES,
         ..Declaration::READ
     },
@@ -36,15 +36,18 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_list(run: Run) -> Result<Value, JobError> {
-    let devices = params::devices(&rights::visible(&run.state(), run.principal()), run.params())?;
-    if run.text("by") == Some("group") {
-        return Ok(groups(&devices));
+    let devices = params::selected_devices(
+        &rights::visible_registry(&run.state(), run.principal()),
+        run.params(),
+    )?;
+    if run.str_param("by") == Some("group") {
+        return Ok(group_table(&devices));
     }
     let columns = ["device", "address", "bmc", "profile", "groups", "maker", "model", "serial"];
-    Ok(json!({"columns": columns, "rows": Value::from_iter(devices.iter().map(row))}))
+    Ok(json!({"columns": columns, "rows": Value::from_iter(devices.iter().map(device_row))}))
 }
 
-fn row(Device { entry, target }: &Device) -> Value {
+fn device_row(Device { entry, target }: &Device) -> Value {
     json!({
         "device": target.name,
         "address": target.address.to_string(),
@@ -57,7 +60,7 @@ fn row(Device { entry, target }: &Device) -> Value {
     })
 }
 
-fn groups(devices: &[Device]) -> Value {
+fn group_table(devices: &[Device]) -> Value {
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for Device { entry, target } in devices {
         entry.groups.iter().for_each(|group| groups.entry(group).or_default().push(&target.name));

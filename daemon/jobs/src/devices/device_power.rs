@@ -24,8 +24,10 @@ pub(crate) static JOB: Job = Job {
             FORCE,
         ],
         examples: &[r#"{"devices": "n0300", "to": "on"}"#],
-        scope: Some(|state, caller, params| params::scope("device_power", state, caller, params)),
+        scope: Some(|state, caller, params| {
+            params::action_scope("device_power", state, caller, params)
+        }),
         ..params::DECLARATION
     },
-    run: |run| Box::pin(act::run(run)),
+    run: |run| Box::pin(act::run_device_action(run)),
 };

@@ -43,8 +43,10 @@ pub(crate) static JOB: Job = Job {
             r#"{"devices": "n0017"}"#,
             r#"{"devices": "group:compute", "drain": true, "resume": true, "batch": "5%"}"#,
         ],
-        scope: Some(|state, caller, params| params::scope("device_reboot", state, caller, params)),
+        scope: Some(|state, caller, params| {
+            params::action_scope("device_reboot", state, caller, params)
+        }),
         ..params::DECLARATION
     },
-    run: |run| Box::pin(act::run(run)),
+    run: |run| Box::pin(act::run_device_action(run)),
 };

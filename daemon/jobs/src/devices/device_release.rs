@@ -8,7 +8,7 @@ use tiebeam_core::declaration::Declaration;
 use tiebeam_core::level;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -30,7 +30,9 @@ pub(crate) static JOB: Job = Job {
 async fn device_release(run: Run) -> Result<Value, JobError> {
     run.revision_at(&path(&["devices"]));
     let mut tally = ResultSummary::default();
-    for device in params::devices(&Registry::of(&run.state().config), run.params())? {
+    for device in
+        params::selected_devices(&DeviceRegistry::from_config(&run.state().config), run.params())?
+    {
         let name = &device.target.name;
         if let Some(hold) = device.entry.held.as_ref().filter(|hold| hold.job.is_some()) {
             return Err(JobError::Declined(format!("{name} is {hold}; device_return ends that")));
@@ -38,7 +40,7 @@ async fn device_release(run: Run) -> Result<Value, JobError> {
         if device.entry.held.is_some() {
             run.remove(&path(&["devices", name, "held"]))?;
         }
-        tally.note(device.entry.held.map_or("kept", |_| "released"), name);
+        tally.add(device.entry.held.map_or("kept", |_| "released"), name);
     }
     Ok(tally.output())
 }

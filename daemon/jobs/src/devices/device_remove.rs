@@ -1,11 +1,11 @@
 //! `device_remove`: unregisters devices.
 
-use super::edit::{self, Edited};
 use super::params::{self, DEVICES};
+use super::registry_edit::{self, EditSummary};
 use crate::Job;
 use tiebeam_core::declaration::{Declaration, Params};
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::select::Selector;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::select::DeviceSelector;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -17,18 +17,18 @@ pub(crate) static JOB: Job = Job {
                       device_import can bring those back. Returns `{removed, summary}`.",
         params: &[DEVICES],
         examples: &[r#"{"devices": "n[0003-0004]"}"#],
-        state_check: |state, _, params| edit::check(state, params, remove),
-        ..edit::DECLARATION
+        state_check: |state, _, params| registry_edit::check_edit(state, params, remove_devices),
+        ..registry_edit::DECLARATION
     },
-    run: |run| Box::pin(edit::run(run, "devices", remove)),
+    run: |run| Box::pin(registry_edit::run_edit(run, "devices", remove_devices)),
 };
 
-fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
-    let names = Selector::new(&registry.devices).choose(&params::selectors(params))?;
+fn remove_devices(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
+    let names = DeviceSelector::new(&registry.devices).select(&params::selectors(params))?;
     if let Some(name) = names.iter().find(|name| registry.devices[*name]["held"]["job"].is_string())
     {
         return Err(RpcError::invalid("devices", format!("a job holds {name}; see device_return")));
     }
     registry.devices.retain(|name, _| !names.contains(name));
-    Ok(Edited::of(names))
+    Ok(EditSummary::from_names(names))
 }

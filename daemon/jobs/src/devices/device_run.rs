@@ -22,8 +22,10 @@ pub(crate) static JOB: Job = Job {
             FORCE,
         ],
         examples: &[r#"{"devices": "n0017", "program": "reimage"}"#],
-        scope: Some(|state, caller, params| params::scope("device_run", state, caller, params)),
+        scope: Some(|state, caller, params| {
+            params::action_scope("device_run", state, caller, params)
+        }),
         ..params::DECLARATION
     },
-    run: |run| Box::pin(act::run(run)),
+    run: |run| Box::pin(act::run_device_action(run)),
 };

@@ -1,13 +1,13 @@
 //! `device_set`: registers devices, or changes their fields.
 
-use super::edit::{self, Edited};
 use super::params::{self, DEVICES};
+use super::registry_edit::{self, EditSummary};
 use crate::Job;
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::tree::merge_patch;
-use tiebeam_devices::registry::{Registry, numbers_as_texts};
-use tiebeam_devices::select::Selector;
+use tiebeam_devices::registry::{DeviceRegistry, stringify_scalars};
+use tiebeam_devices::select::DeviceSelector;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -83,33 +83,33 @@ pub(crate) static JOB: Job = Job {
         examples: &[
             r#"{"devices": "n[0001-0004]", "address": "127.0.0.1", "groups": ["compute"]}"#,
         ],
-        state_check: |state, _, params| edit::check(state, params, set),
-        ..edit::DECLARATION
+        state_check: |state, _, params| registry_edit::check_edit(state, params, set_fields),
+        ..registry_edit::DECLARATION
     },
-    run: |run| Box::pin(edit::run(run, "devices", set)),
+    run: |run| Box::pin(registry_edit::run_edit(run, "devices", set_fields)),
 };
 
-fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+fn set_fields(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
     let is_field = |name: &&str| !["devices", "unset"].contains(name);
     let fields = params.iter().filter(|(name, _)| is_field(&name.as_str()));
     let mut patch = Value::from_iter(fields.map(|(name, value)| (name.clone(), value.clone())));
-    numbers_as_texts(&mut patch);
+    stringify_scalars(&mut patch);
     let known = JOB.declaration.params.iter().map(|param| param.name).filter(is_field);
     let known: Vec<&str> = known.chain(["is"]).collect();
     let mut removal = serde_json::json!({});
-    for field in params::texts(params, "unset") {
+    for field in params::strings(params, "unset") {
         if !known.contains(&field.as_str()) {
             return Err(RpcError::no_such("unset", "field", &field, known));
         }
         removal[field] = Value::Null;
     }
-    let mut selector = Selector::new(&registry.devices);
-    selector.takes_new = true;
-    let names = selector.choose(&params::selectors(params))?;
-    edit::check_room(names.len(), &patch)?;
+    let mut selector = DeviceSelector::new(&registry.devices);
+    selector.accepts_new = true;
+    let names = selector.select(&params::selectors(params))?;
+    registry_edit::check_size(names.len(), &patch)?;
     for name in &names {
         let rest = merge_patch(registry.devices.remove(name), &removal);
         registry.devices.insert(name.clone(), merge_patch(Some(rest), &patch));
     }
-    Ok(Edited::of(names))
+    Ok(EditSummary::from_names(names))
 }

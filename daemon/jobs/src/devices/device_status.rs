@@ -1,28 +1,28 @@
 //! `device_status`: probes devices and returns one table.
 
-use super::advice::{self, Adviser};
+use super::advice::{self, StatusAdviser};
 use super::params::{self, DEVICES_OR_ALL};
-use super::rights::{self, LOOKERS};
+use super::rights::{self, VIEWER_GROUPS};
 use super::survey;
-use crate::error::within;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
 use tiebeam_core::{State, level};
-use tiebeam_devices::cell::CheckFailure;
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::probe_protocol::{DeviceReport, Survey};
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::select::{self, SINFO, Selector};
-use tiebeam_devices::table::Query;
+use tiebeam_devices::check_result::CheckFailure;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::select::{self, DeviceSelector, SINFO};
+use tiebeam_devices::table::StatusQuery;
 use tiebeam_proto::RpcError;
 
 /// Seconds for a poll without logins and programs.
-const QUICK_S: i64 = 20;
+const QUICK_TIMEOUT_S: i64 = 20;
 /// Seconds for any look: clients wait a minute for an answer.
-const SLOW_S: i64 = 55;
+const SLOW_TIMEOUT_S: i64 = 55;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -57,39 +57,43 @@ pub(crate) static JOB: Job = Job {
                 "seconds for all; 20, with ssh or programs 55",
             ),
         ],
-        groups: LOOKERS,
+        groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"devices": "all", "checks": ["load"], "where": {"load": ">8"}}"#],
         precheck: |params| {
-            within(params, "max_age_s", 0..=3600)?;
-            within(params, "timeout_s", 1..=SLOW_S)
+            check_range(params, "max_age_s", 0..=3600)?;
+            check_range(params, "timeout_s", 1..=SLOW_TIMEOUT_S)
         },
-        state_check: check,
-        scope: Some(rights::scope_of_survey),
+        state_check: check_params,
+        scope: Some(rights::survey_scope),
         since_level: level::DEVICES,
         ..Declaration::READ
     },
     run: |run| Box::pin(device_status(run)),
 };
 
-fn query(registry: &Registry, params: &Params) -> Result<Query, RpcError> {
+fn parse_query(registry: &DeviceRegistry, params: &Params) -> Result<StatusQuery, RpcError> {
     let filter = params.get("where").unwrap_or(&Value::Null);
-    Query::read(registry, &params::texts(params, "checks"), filter)
+    StatusQuery::parse(registry, &params::strings(params, "checks"), filter)
 }
 
-fn choose(registry: &Registry, params: &Params, sinfo: Vec<&str>) -> Result<Vec<String>, RpcError> {
-    let mut selector = Selector::new(&registry.devices);
+fn select_names(
+    registry: &DeviceRegistry,
+    params: &Params,
+    sinfo: Vec<&str>,
+) -> Result<Vec<String>, RpcError> {
+    let mut selector = DeviceSelector::new(&registry.devices);
     selector.sinfo = Some(sinfo);
-    selector.choose(&params::selectors(params)).map(Vec::from_iter)
+    selector.select(&params::selectors(params)).map(Vec::from_iter)
 }
 
-fn check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
-    let registry = rights::visible(state, caller);
-    query(&registry, params)?;
-    choose(&registry, params, Vec::new()).map(drop)
+fn check_params(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
+    let registry = rights::visible_registry(state, caller);
+    parse_query(&registry, params)?;
+    select_names(&registry, params, Vec::new()).map(drop)
 }
 
 /// The devices for which Slurm has a reason. A dead controller is an error, not an empty table.
-fn with_reason(
+fn drained_devices(
     reports: &BTreeMap<String, Result<DeviceReport, CheckFailure>>,
 ) -> Result<Vec<&str>, JobError> {
     let mut names = Vec::new();
@@ -101,32 +105,32 @@ fn with_reason(
 }
 
 async fn device_status(run: Run) -> Result<Value, JobError> {
-    let registry = rights::visible(&run.state(), run.principal());
+    let registry = rights::visible_registry(&run.state(), run.principal());
     let params = run.params();
-    let mut query = query(&registry, params)?;
+    let mut query = parse_query(&registry, params)?;
     if query.is_overview() {
-        query.unlisted = advice::checks(&registry.rules());
+        query.hidden_checks = advice::required_checks(&registry.advice_rules());
     }
-    let limits = |usual_s: i64| Survey {
-        timeout_s: run.int("timeout_s").unwrap_or(usual_s).unsigned_abs(),
-        max_age_s: run.int("max_age_s").unwrap_or(5).unsigned_abs(),
-        ..Survey::default()
+    let limits = |usual_s: i64| DeviceSurvey {
+        timeout_s: run.int_param("timeout_s").unwrap_or(usual_s).unsigned_abs(),
+        max_age_s: run.int_param("max_age_s").unwrap_or(5).unsigned_abs(),
+        ..DeviceSurvey::default()
     };
     let mut reports = BTreeMap::new();
-    if select::items(&params::selectors(params)).any(|item| item.ends_with(SINFO)) {
-        let all = params::devices(&registry, &Params::new())?;
-        reports = survey::slurm(&run, &all, &limits(QUICK_S)).await;
+    if select::split_selectors(&params::selectors(params)).any(|item| item.ends_with(SINFO)) {
+        let all = params::selected_devices(&registry, &Params::new())?;
+        reports = survey::query_slurm(&run, &all, &limits(QUICK_TIMEOUT_S)).await;
     }
-    let names = choose(&registry, params, with_reason(&reports)?)?;
+    let names = select_names(&registry, params, drained_devices(&reports)?)?;
     let devices: Vec<Device> =
         names.iter().map(|n| registry.device(n)).collect::<Result<_, _>>()?;
     let columns = query.checks(&devices);
-    let is_slow = |c: &Check| c.logs_in() || matches!(c, Check::State | Check::Program(_));
-    let base = limits(if columns.iter().any(is_slow) { SLOW_S } else { QUICK_S });
-    let findings = survey::for_table(&run, &registry, (&query, &devices), &base, reports).await;
+    let is_slow = |c: &Check| c.uses_ssh() || matches!(c, Check::State | Check::Program(_));
+    let base = limits(if columns.iter().any(is_slow) { SLOW_TIMEOUT_S } else { QUICK_TIMEOUT_S });
+    let findings = survey::table_reports(&run, &registry, (&query, &devices), &base, reports).await;
     let state = run.world().latest_state();
-    let adviser = query.is_overview().then(|| Adviser::new(&state, &run, &registry));
-    Ok(query.table(&devices, findings, |device, row| {
+    let adviser = query.is_overview().then(|| StatusAdviser::new(&state, &run, &registry));
+    Ok(query.build_table(&devices, findings, |device, row| {
         adviser.iter().for_each(|adviser| adviser.annotate(device, row, devices.len() == 1));
     }))
 }

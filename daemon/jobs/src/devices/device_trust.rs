@@ -13,13 +13,13 @@ use tiebeam_core::level;
 use tiebeam_core::path::path;
 use tiebeam_core::tree::merge_patch;
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind};
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind};
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
 /// Seconds for the poll: ten thousand key exchanges on a small member.
-const POLL_S: u64 = 900;
+const POLL_TIMEOUT_S: u64 = 900;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -44,24 +44,28 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_trust(run: Run) -> Result<Value, JobError> {
-    let registry = Registry::of(&run.state().config);
-    let mut devices = params::devices(&registry, run.params())?;
-    if run.flag("replace", false) {
+    let registry = DeviceRegistry::from_config(&run.state().config);
+    let mut devices = params::selected_devices(&registry, run.params())?;
+    if run.bool_param("replace", false) {
         for Device { target, .. } in &mut devices {
             (target.pins, target.is) = Default::default();
         }
     }
-    let base = Survey { question: SurveyKind::Trust, timeout_s: POLL_S, ..Survey::default() };
+    let base = DeviceSurvey {
+        question: SurveyKind::Trust,
+        timeout_s: POLL_TIMEOUT_S,
+        ..DeviceSurvey::default()
+    };
     let checks = |_: &Device| vec![Check::Bmc];
-    let findings = survey::devices(&run, &registry, &devices, &base, &checks).await;
+    let findings = survey::probe_devices(&run, &registry, &devices, &base, &checks).await;
     run.revision_at(&path(&["profiles"]));
     let mut tally = ResultSummary::default();
     let mut has_worked = findings.is_empty();
     for (name, finding) in &findings {
-        let is_new = store(&run, &registry, name, finding)?;
+        let is_new = store_pins(&run, &registry, name, finding)?;
         has_worked |= is_new;
-        if !tally.note_misses(name, finding.misses()) {
-            tally.note(if is_new { "pinned" } else { "kept" }, name);
+        if !tally.add_failures(name, finding.failures()) {
+            tally.add(if is_new { "pinned" } else { "kept" }, name);
             has_worked = true;
         }
     }
@@ -74,23 +78,23 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
 
 /// Writes what was seen of one device; false if nothing is new. The pin of a part that did not
 /// answer stays.
-fn store(
+fn store_pins(
     run: &Run,
-    registry: &Registry,
+    registry: &DeviceRegistry,
     name: &str,
     finding: &DeviceReport,
 ) -> Result<bool, JobError> {
     let without_nulls = |value: Value| merge_patch(None, &value);
-    let mut seen = json!({});
+    let mut patch = json!({});
     if finding.pins != Default::default() {
-        seen["pins"] = without_nulls(json!(finding.pins));
+        patch["pins"] = without_nulls(json!(finding.pins));
     }
     if let Some(system) = finding.systems.first() {
         let is = json!(system.is);
-        seen["is"] = if run.flag("replace", false) { is } else { without_nulls(is) };
+        patch["is"] = if run.bool_param("replace", false) { is } else { without_nulls(is) };
     }
     let stored = registry.devices.get(name);
-    let entry = merge_patch(stored.cloned(), &seen);
+    let entry = merge_patch(stored.cloned(), &patch);
     if stored.is_none_or(|stored| *stored == entry) {
         return Ok(false);
     }

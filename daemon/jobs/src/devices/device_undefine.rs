@@ -1,12 +1,12 @@
 //! `device_undefine`: removes a profile, a program or a rule of advice.
 
-use super::device_define::{WHAT, section};
-use super::edit::{self, Edited};
+use super::device_define::{WHAT_PARAM, definition_section};
 use super::params;
+use super::registry_edit::{self, EditSummary};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_devices::registry::{Registry, find};
+use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -15,23 +15,26 @@ pub(crate) static JOB: Job = Job {
         group: "devices",
         summary: "Remove a profile, a program or a rule of advice",
         description: "A definition that a device or a profile needs is not removed.",
-        params: &[WHAT, Param::mandatory("name", ParamType::Line, "its name")],
+        params: &[WHAT_PARAM, Param::mandatory("name", ParamType::Line, "its name")],
         examples: &[r#"{"what": "profile", "name": "r750"}"#],
-        state_check: |state, _, params| edit::check(state, params, undefine),
-        ..edit::DECLARATION
+        state_check: |state, _, params| registry_edit::check_edit(state, params, remove_definition),
+        ..registry_edit::DECLARATION
     },
     run: |run| Box::pin(device_undefine(run)),
 };
 
 async fn device_undefine(run: Run) -> Result<Value, JobError> {
-    edit::run(run.clone(), section(run.params())?, undefine).await
+    registry_edit::run_edit(run.clone(), definition_section(run.params())?, remove_definition).await
 }
 
-fn undefine(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+fn remove_definition(
+    registry: &mut DeviceRegistry,
+    params: &Params,
+) -> Result<EditSummary, RpcError> {
     let name = params::text(params, "name");
-    let entries = edit::entries(registry, section(params)?);
-    find(entries, ("name", params::text(params, "what")), name)?;
+    let entries = registry_edit::section_entries(registry, definition_section(params)?);
+    find_entry(entries, ("name", params::text(params, "what")), name)?;
     entries.remove(name);
-    edit::check_unused(registry)?;
-    Ok(Edited::of([name]))
+    registry_edit::check_unused(registry)?;
+    Ok(EditSummary::from_names([name]))
 }

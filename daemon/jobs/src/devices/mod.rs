@@ -1,4 +1,4 @@
-//! The jobs of the group `devices`. Jobs that change the registry share `edit`, jobs that probe
+//! The jobs of the group `devices`. Jobs that change the registry share `registry_edit`, jobs that probe
 //! machines share `survey`, and jobs that change machines share `act`. `summary` formats results,
 //! and `rights` checks permits.
 
@@ -20,12 +20,12 @@ pub mod device_set;
 pub mod device_status;
 pub mod device_trust;
 pub mod device_undefine;
-pub(crate) mod edit;
 pub(crate) mod params;
 pub mod permit_issue;
 pub mod permit_list;
 pub mod permit_revoke;
 mod register;
+pub(crate) mod registry_edit;
 pub(crate) mod rights;
 pub(crate) mod summary;
 pub(crate) mod survey;

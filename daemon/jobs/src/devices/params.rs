@@ -4,9 +4,9 @@ use super::rights;
 use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::declaration::{Param, ParamType, Params, Principal};
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::select::{self, Selector};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::select::{self, DeviceSelector};
 use tiebeam_proto::RpcError;
 
 /// The parameter that chooses devices.
@@ -29,18 +29,21 @@ pub(crate) fn flag(params: &Params, name: &str) -> bool {
 }
 
 /// The texts of a list parameter.
-pub(crate) fn texts(params: &Params, name: &str) -> Vec<String> {
-    params.get(name).into_iter().flat_map(select::texts).map(str::to_owned).collect()
+pub(crate) fn strings(params: &Params, name: &str) -> Vec<String> {
+    params.get(name).into_iter().flat_map(select::string_items).map(str::to_owned).collect()
 }
 
 /// The selectors of `devices`.
 pub(crate) fn selectors(params: &Params) -> Vec<String> {
-    if params.contains_key("devices") { texts(params, "devices") } else { vec!["all".to_owned()] }
+    if params.contains_key("devices") { strings(params, "devices") } else { vec!["all".to_owned()] }
 }
 
 /// The devices that `devices` chooses.
-pub(crate) fn devices(registry: &Registry, params: &Params) -> Result<Vec<Device>, RpcError> {
-    let names = Selector::new(&registry.devices).choose(&selectors(params))?;
+pub(crate) fn selected_devices(
+    registry: &DeviceRegistry,
+    params: &Params,
+) -> Result<Vec<Device>, RpcError> {
+    let names = DeviceSelector::new(&registry.devices).select(&selectors(params))?;
     names.iter().map(|name| registry.device(name)).collect()
 }
 
@@ -50,5 +53,7 @@ pub(crate) fn check_devices(
     caller: Principal<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    Selector::new(&rights::visible(state, caller).devices).choose(&selectors(params)).map(drop)
+    DeviceSelector::new(&rights::visible_registry(state, caller).devices)
+        .select(&selectors(params))
+        .map(drop)
 }

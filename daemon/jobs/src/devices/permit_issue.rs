@@ -1,9 +1,9 @@
 //! `permit_issue`: allows a user or a group some actions on some devices.
 
-use super::act::params::Verb;
+use super::act::params::ActionKind;
 use super::params::{self, DEVICES};
-use super::permit_list::shown;
-use crate::error::within;
+use super::permit_list::permit_to_json;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
@@ -11,7 +11,7 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::permit::Permit;
 use tiebeam_core::proposal::Write;
 use tiebeam_core::{State, level};
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::select;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::PERMITS_BYTES_MAX;
@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
                       by, until, uses}`.",
         params: &[
             Param::mandatory("to", ParamType::Line, "a user, or group:g for a group of users"),
-            Param::mandatory("may", ParamType::Lines, MAY),
+            Param::mandatory("may", ParamType::Lines, ACTIONS_HELP),
             DEVICES,
             Param::optional("ttl_s", ParamType::Int, "seconds that it lasts; until it is revoked"),
             Param::optional("uses", ParamType::Int, "devices that may be acted on; no limit"),
@@ -42,23 +42,27 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: |_, _| vec![Lock::write("permits")],
         precheck: |params| {
-            within(params, "ttl_s", 1..=TTL_S_MAX).and(within(params, "uses", 1..=1_000_000))
+            check_range(params, "ttl_s", 1..=TTL_S_MAX).and(check_range(
+                params,
+                "uses",
+                1..=1_000_000,
+            ))
         },
-        state_check: |state, caller, params| read(state, caller, params).map(drop),
+        state_check: |state, caller, params| parse_permit(state, caller, params).map(drop),
         since_level: level::ACTS,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(permit_issue(run)),
 };
 
-const MAY: &str =
+const ACTIONS_HELP: &str =
     "device_status, device_reboot, device_power[/TO], device_run[/PROGRAM], firmware_update";
 
-fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit, RpcError> {
+fn parse_permit(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit, RpcError> {
     let number = |name: &str| params.get(name).and_then(Value::as_u64);
     let permit = Permit {
         to: params::text(params, "to").to_owned(),
-        may: select::items(&params::texts(params, "may")).map(str::to_owned).collect(),
+        may: select::split_selectors(&params::strings(params, "may")).map(str::to_owned).collect(),
         devices: params::selectors(params),
         by: caller.user.to_owned(),
         expires_us: number("ttl_s").map(|seconds| seconds * 1_000_000),
@@ -68,21 +72,24 @@ fn read(state: &State, caller: Principal<'_>, params: &Params) -> Result<Permit,
     if state.config.at(&permit.holder()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
     }
-    let registry = Registry::of(&state.config);
+    let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {
-        Some(("device_power", to)) => Verb::of_power(to).is_some(),
-        Some(("device_run", program)) => registry.task("may", program).is_ok(),
-        _ => MAY.split([',', '[']).any(|job| job.trim() == may) && crate::find(may).is_some(),
+        Some(("device_power", to)) => ActionKind::from_power_name(to).is_some(),
+        Some(("device_run", program)) => registry.action_program("may", program).is_ok(),
+        _ => {
+            ACTIONS_HELP.split([',', '[']).any(|job| job.trim() == may)
+                && crate::find_job(may).is_some()
+        }
     };
     if permit.may.is_empty() || !permit.may.iter().all(is_known) {
-        return Err(RpcError::invalid("may", format!("give some of {MAY}")));
+        return Err(RpcError::invalid("may", format!("give some of {ACTIONS_HELP}")));
     }
-    params::devices(&registry, params)?;
+    params::selected_devices(&registry, params)?;
     Ok(permit)
 }
 
 /// The bytes that the lists of a permit take in State.
-fn weight(permit: &Permit) -> usize {
+fn permit_bytes(permit: &Permit) -> usize {
     permit.devices.iter().chain(&permit.may).map(|text| size_of::<String>() + text.len()).sum()
 }
 
@@ -93,8 +100,8 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
     if valid().count() >= PERMITS_MAX {
         return Err(JobError::Declined(format!("there are {PERMITS_MAX} permits; revoke some")));
     }
-    let mut permit = read(&state, caller, run.params())?;
-    if valid().chain([&permit]).map(weight).sum::<usize>() > PERMITS_BYTES_MAX {
+    let mut permit = parse_permit(&state, caller, run.params())?;
+    if valid().chain([&permit]).map(permit_bytes).sum::<usize>() > PERMITS_BYTES_MAX {
         return Err(JobError::Declined(format!(
             "all permits together may list {PERMITS_BYTES_MAX} bytes of `devices` and `may`; name \
              a group or a range, or revoke some"
@@ -103,7 +110,7 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
     permit.until =
         permit.expires_us.map(|us| Time(run.clock().now().0.saturating_add_unsigned(us)));
     let id = state.permits.last + 1;
-    let output = shown((&id, &permit));
+    let output = permit_to_json((&id, &permit));
     run.write(Write::Permit { id, permit: Box::new(permit) });
     Ok(output)
 }

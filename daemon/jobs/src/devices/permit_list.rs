@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// A permit in a result.
-pub(super) fn shown(
+pub(super) fn permit_to_json(
     (id, Permit { to, may, devices, by, until, uses, .. }): (&u64, &Permit),
 ) -> Value {
     json!({
@@ -36,7 +36,13 @@ async fn permit_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let Principal { user, now } = run.principal();
     if !state.is_issuer(user) {
-        return Ok(state.permits_of(user, now).map(shown).collect());
+        return Ok(state.permits_of(user, now).map(permit_to_json).collect());
     }
-    Ok(state.permits.issued.iter().filter(|(_, one)| one.is_valid(now)).map(shown).collect())
+    Ok(state
+        .permits
+        .issued
+        .iter()
+        .filter(|(_, one)| one.is_valid(now))
+        .map(permit_to_json)
+        .collect())
 }

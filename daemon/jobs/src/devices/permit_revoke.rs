@@ -1,6 +1,6 @@
 //! `permit_revoke`: ends a permit.
 
-use super::permit_list::shown;
+use super::permit_list::permit_to_json;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
@@ -30,5 +30,5 @@ async fn permit_revoke(run: Run) -> Result<Value, JobError> {
         run.param("permit").and_then(Value::as_u64).filter(|id| (1..=permits.last).contains(id));
     let id = id.ok_or_else(|| JobError::failed("there is no such `permit`; see permit_list"))?;
     run.write(Write::PermitRevoke { id });
-    Ok(permits.issued.get_key_value(&id).map(shown).unwrap_or_default())
+    Ok(permits.issued.get_key_value(&id).map(permit_to_json).unwrap_or_default())
 }

@@ -5,26 +5,26 @@ use serde_json::{Value, json};
 use tiebeam_core::path::path;
 use tiebeam_core::tree::merge_patch;
 use tiebeam_devices::address::Address;
-use tiebeam_devices::entry::check_name;
+use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::hostlist::fold;
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::select::Selector;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::select::DeviceSelector;
 
 /// Registers each system of a discovery's output that is no device yet.
-pub(super) fn add(run: &Run, output: &mut Value) -> Result<(), JobError> {
+pub(super) fn register_systems(run: &Run, output: &mut Value) -> Result<(), JobError> {
     run.revision_at(&path(&["devices"]));
-    let mut registry = Registry::of(&run.state().config);
+    let mut registry = DeviceRegistry::from_config(&run.state().config);
     let rows = output["systems"].as_array().cloned().unwrap_or_default();
     let mut added = Vec::new();
     let stored = registry.devices.clone();
-    let taken = Selector::new(&stored);
+    let taken = DeviceSelector::new(&stored);
     for (at, row) in rows.iter().enumerate().filter(|(_, row)| row["device"].is_null()) {
         let has_neighbours =
             rows.iter().filter(|other| other["address"] == row["address"]).count() > 1;
         let system = row["system"].as_str().filter(|_| has_neighbours);
-        let name = name(run.text("names").unwrap_or("bmc-{ip}"), row, system);
+        let name = device_name(run.str_param("names").unwrap_or("bmc-{ip}"), row, system);
         if check_name("names", &name).is_err()
-            || taken.own_name(&name).is_some()
+            || taken.canonical_name(&name).is_some()
             || added.contains(&name)
         {
             run.warn(format!(
@@ -43,7 +43,7 @@ pub(super) fn add(run: &Run, output: &mut Value) -> Result<(), JobError> {
             "system": system,
         });
         let entry = json!({
-            "profile": run.text("profile"),
+            "profile": run.str_param("profile"),
             "bmc": bmc,
             "pins": {"bmc": row["pin"]},
             "is": is,
@@ -59,11 +59,11 @@ pub(super) fn add(run: &Run, output: &mut Value) -> Result<(), JobError> {
     if !added.is_empty() {
         output["added"] = json!(fold(added.iter().map(String::as_str)));
     }
-    Ok(registry.check()?)
+    Ok(registry.validate()?)
 }
 
 /// A placeholder that the BMC cannot fill stays, and so makes no name.
-fn name(template: &str, row: &Value, system: Option<&str>) -> String {
+fn device_name(template: &str, row: &Value, system: Option<&str>) -> String {
     let address = Address::parse(row["address"].as_str().unwrap_or_default()).unwrap_or_default();
     let name = template.replace("{ip}", &address.host.replace(':', "-"));
     let name = name.replace("{serial}", row["serial"].as_str().unwrap_or("{serial}"));

@@ -7,43 +7,47 @@ use tiebeam_core::State;
 use tiebeam_core::act::DeviceScope;
 use tiebeam_core::declaration::{Params, Principal};
 use tiebeam_core::permit::Permit;
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::select::Selector;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::select::DeviceSelector;
 
 /// The groups that may look at all devices.
-pub(crate) const LOOKERS: &[&str] = &["root", "exaadm", "monitor"];
+pub(crate) const VIEWER_GROUPS: &[&str] = &["root", "exaadm", "monitor"];
 
 /// The devices of a permit. Permits with the same selectors share them.
-type Names = Arc<BTreeSet<String>>;
+type PermitDevices = Arc<BTreeSet<String>>;
 
 /// The valid permits of one caller, each with its number and the devices that it names now.
-pub(crate) struct Rights<'a> {
-    permits: Vec<(u64, &'a Permit, Names)>,
+pub(crate) struct DeviceRights<'a> {
+    permits: Vec<(u64, &'a Permit, PermitDevices)>,
     sees_all: bool,
 }
 
-impl<'a> Rights<'a> {
+impl<'a> DeviceRights<'a> {
     /// Reads the caller's permits against a registry.
-    pub fn of(state: &'a State, caller: Principal<'_>, registry: &Registry) -> Rights<'a> {
+    pub fn for_caller(
+        state: &'a State,
+        caller: Principal<'_>,
+        registry: &DeviceRegistry,
+    ) -> DeviceRights<'a> {
         let selector = LazyCell::new(|| {
-            let mut selector = Selector::new(&registry.devices);
+            let mut selector = DeviceSelector::new(&registry.devices);
             selector.skips_unknown = true;
             selector
         });
-        let mut chosen: BTreeMap<&[String], Names> = BTreeMap::new();
+        let mut chosen: BTreeMap<&[String], PermitDevices> = BTreeMap::new();
         let mut named = |permit: &'a Permit| {
-            let choose = || Arc::new(selector.choose(&permit.devices).unwrap_or_default());
+            let choose = || Arc::new(selector.select(&permit.devices).unwrap_or_default());
             chosen.entry(&permit.devices).or_insert_with(choose).clone()
         };
         let permits = state.permits_of(caller.user, caller.now);
-        Rights {
+        DeviceRights {
             permits: permits.map(|(id, permit)| (*id, permit, named(permit))).collect(),
-            sees_all: caller.user == "root" || state.is_in_any(caller.user, LOOKERS),
+            sees_all: caller.user == "root" || state.is_in_any_group(caller.user, VIEWER_GROUPS),
         }
     }
 
     /// The registry without the devices of others, so that not even a hint names one of those.
-    pub fn narrow(&self, mut registry: Registry) -> Registry {
+    pub fn filter_visible(&self, mut registry: DeviceRegistry) -> DeviceRegistry {
         if !self.sees_all {
             let mut sets = Vec::from_iter(self.permits.iter().map(|(.., names)| names));
             sets.sort_by_key(|names| Arc::as_ptr(names));
@@ -55,7 +59,7 @@ impl<'a> Rights<'a> {
     }
 
     /// The permits that allow a job with this verb on all of these devices.
-    pub fn covering(&self, (job, verb): (&str, &str), devices: &[&String]) -> Vec<u64> {
+    pub fn covering_permits(&self, (job, verb): (&str, &str), devices: &[&String]) -> Vec<u64> {
         let covers = |permit: &Permit, named: &BTreeSet<String>| {
             permit.may.iter().any(|may| may == job || may.split_once('/') == Some((job, verb)))
                 && devices.iter().all(|device| named.contains(*device))
@@ -67,13 +71,13 @@ impl<'a> Rights<'a> {
 }
 
 /// The registry as a caller sees it.
-pub(crate) fn visible(state: &State, caller: Principal<'_>) -> Registry {
-    let registry = Registry::of(&state.config);
-    Rights::of(state, caller, &registry).narrow(registry)
+pub(crate) fn visible_registry(state: &State, caller: Principal<'_>) -> DeviceRegistry {
+    let registry = DeviceRegistry::from_config(&state.config);
+    DeviceRights::for_caller(state, caller, &registry).filter_visible(registry)
 }
 
-/// Every permit allows a poll; the job then shows only the [`visible`] devices.
-pub(crate) fn scope_of_survey(state: &State, caller: Principal<'_>, _: &Params) -> DeviceScope {
+/// Every permit allows a poll; the job then shows only the [`visible_registry`] devices.
+pub(crate) fn survey_scope(state: &State, caller: Principal<'_>, _: &Params) -> DeviceScope {
     let permits = state.permits_of(caller.user, caller.now).map(|(id, _)| *id).collect();
     DeviceScope { permits, ..DeviceScope::default() }
 }

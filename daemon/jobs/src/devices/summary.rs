@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::hostlist::fold;
 
 /// Names by result, and by explanation.
@@ -12,29 +12,29 @@ pub(crate) struct ResultSummary {
     reasons: BTreeMap<String, Vec<String>>,
 }
 
-fn folded(names: &[String]) -> Value {
+fn to_hostlist(names: &[String]) -> Value {
     fold(names.iter().map(String::as_str)).into()
 }
 
 impl ResultSummary {
     /// Notes a result.
-    pub fn note(&mut self, result: &'static str, name: &str) {
+    pub fn add(&mut self, result: &'static str, name: &str) {
         self.results.entry(result).or_default().push(name.to_owned());
     }
 
     /// Notes a poll that did not work, under its worst fault. False if there is no miss.
-    pub fn note_misses<'a>(
+    pub fn add_failures<'a>(
         &mut self,
         name: &str,
-        misses: impl Iterator<Item = &'a CheckFailure>,
+        failures: impl Iterator<Item = &'a CheckFailure>,
     ) -> bool {
         let mut faults = Vec::new();
-        for failure in misses {
+        for failure in failures {
             self.reasons.entry(failure.why.clone()).or_default().push(name.to_owned());
             faults.push(failure.fault);
         }
         let Some(first) = faults.first() else { return false };
-        self.note(
+        self.add(
             if faults.contains(&CheckFailureKind::Changed) { "changed" } else { first.as_str() },
             name,
         );
@@ -53,10 +53,10 @@ impl ResultSummary {
     pub fn output(&self) -> Value {
         let mut output = json!({"summary": self.summary()});
         for (result, names) in &self.results {
-            output[*result] = folded(names);
+            output[*result] = to_hostlist(names);
         }
         if !self.reasons.is_empty() {
-            let reasons = self.reasons.iter().map(|(why, names)| (why.clone(), folded(names)));
+            let reasons = self.reasons.iter().map(|(why, names)| (why.clone(), to_hostlist(names)));
             output["why"] = Map::from_iter(reasons).into();
         }
         output

@@ -1,51 +1,52 @@
 //! Probes devices through the nodes that can reach them.
 
-use crate::{Run, select};
+use crate::{Run, node_selector};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::member::NodeState;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, SurveyResult};
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::table::Query;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::table::StatusQuery;
 
 /// Devices in one request to a member, whose body is limited.
 const TARGETS_MAX: usize = 1000;
 
 /// The members among `via` that answer, the master first. Without `via` that is the master alone.
-pub(crate) fn members(run: &Run, via: &[String]) -> Result<Vec<u32>, CheckFailure> {
+pub(crate) fn online_via_nodes(run: &Run, via: &[String]) -> Result<Vec<u32>, CheckFailure> {
     let (master, _) = run.cluster().master();
     if via.is_empty() {
         return Ok(vec![master]);
     }
-    let named = select::resolve(run, "via", &json!(via));
-    let mut nodes = named.map_err(|error| CheckFailureKind::Failed.because(error.to_string()))?;
+    let named = node_selector::resolve(run, "via", &json!(via));
+    let mut nodes =
+        named.map_err(|error| CheckFailureKind::Failed.with_reason(error.to_string()))?;
     nodes.retain(|node| run.cluster().node_state(*node) == NodeState::Online);
     nodes.sort_by_key(|node| *node != master);
     Ok(nodes)
 }
 
 /// The cell of a device whose members are all away.
-fn nobody() -> CheckFailure {
-    CheckFailureKind::Failed.because("no member of `via` is online")
+fn no_node_online() -> CheckFailure {
+    CheckFailureKind::Failed.with_reason("no member of `via` is online")
 }
 
 /// Asks one member after the other, until one is able to look.
-pub(crate) async fn query(run: &Run, via: &[String], survey: Survey) -> SurveyResult {
-    Ok(query_any(run, via, survey).await?.1)
+pub(crate) async fn query(run: &Run, via: &[String], survey: DeviceSurvey) -> SurveyResult {
+    Ok(query_with_node(run, via, survey).await?.1)
 }
 
 /// The same with the member that looked.
-pub(crate) async fn query_any(
+pub(crate) async fn query_with_node(
     run: &Run,
     via: &[String],
-    survey: Survey,
+    survey: DeviceSurvey,
 ) -> Result<(u32, BTreeMap<String, DeviceReport>), CheckFailure> {
     let mut first_failure = None;
-    for node in members(run, via)? {
+    for node in online_via_nodes(run, via)? {
         match run.devices().survey(node, survey.clone()).await {
             Err(failure) if failure.fault == CheckFailureKind::Failed => {
                 first_failure.get_or_insert(failure);
@@ -53,22 +54,24 @@ pub(crate) async fn query_any(
             answer => return Ok((node, answer?)),
         }
     }
-    Err(first_failure.unwrap_or_else(nobody))
+    Err(first_failure.unwrap_or_else(no_node_online))
 }
 
-fn by_via<'a>(devices: impl Iterator<Item = &'a Device>) -> BTreeMap<Vec<String>, Vec<&'a Device>> {
+fn group_by_via<'a>(
+    devices: impl Iterator<Item = &'a Device>,
+) -> BTreeMap<Vec<String>, Vec<&'a Device>> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    devices.for_each(|device| groups.entry(device.entry.members()).or_default().push(device));
+    devices.for_each(|device| groups.entry(device.entry.via_selectors()).or_default().push(device));
     groups
 }
 
 /// A survey of these devices, with the programs and credentials that it needs and no others.
-pub(crate) fn order(
-    registry: &Registry,
+pub(crate) fn build_survey(
+    registry: &DeviceRegistry,
     devices: &[&Device],
-    base: &Survey,
+    base: &DeviceSurvey,
     checks: impl Fn(&Device) -> Vec<Check>,
-) -> Survey {
+) -> DeviceSurvey {
     let mut survey = base.clone();
     survey.targets = devices.iter().map(|device| (device.target.clone(), checks(device))).collect();
     for check in survey.targets.iter().flat_map(|(_, checks)| checks) {
@@ -80,75 +83,77 @@ pub(crate) fn order(
     }
     let of_programs = survey.programs.values().flat_map(|program| &program.credential);
     let of_devices = devices.iter().flat_map(|device| device.target.credentials());
-    survey.logins = registry.logins(of_devices.chain(of_programs));
+    survey.logins = registry.select_credentials(of_devices.chain(of_programs));
     survey
 }
 
 /// A finding for each device. Where no member could look, every check says why.
-pub(crate) async fn devices(
+pub(crate) async fn probe_devices(
     run: &Run,
-    registry: &Registry,
+    registry: &DeviceRegistry,
     devices: &[Device],
-    base: &Survey,
+    base: &DeviceSurvey,
     checks: &(impl Fn(&Device) -> Vec<Check> + Sync),
 ) -> BTreeMap<String, DeviceReport> {
-    let groups = by_via(devices.iter());
-    let mut asked = Vec::new();
+    let groups = group_by_via(devices.iter());
+    let mut requests = Vec::new();
     for (via, devices) in &groups {
         for devices in devices.chunks(TARGETS_MAX) {
-            asked.push(async move {
-                let found = query(run, via, order(registry, devices, base, checks)).await;
+            requests.push(async move {
+                let found = query(run, via, build_survey(registry, devices, base, checks)).await;
                 found.unwrap_or_else(|failure| {
-                    let missed = |one: &Device| DeviceReport::missed(&checks(one), &failure);
+                    let missed = |one: &Device| DeviceReport::all_failed(&checks(one), &failure);
                     devices.iter().map(|one| (one.target.name.clone(), missed(one))).collect()
                 })
             });
         }
     }
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// The findings for a table. `said` is what Slurm has said already, if it was asked.
-pub(crate) async fn for_table(
+pub(crate) async fn table_reports(
     run: &Run,
-    registry: &Registry,
-    (query, chosen): (&Query, &[Device]),
-    base: &Survey,
+    registry: &DeviceRegistry,
+    (query, chosen): (&StatusQuery, &[Device]),
+    base: &DeviceSurvey,
     reports: BTreeMap<String, Result<DeviceReport, CheckFailure>>,
 ) -> BTreeMap<String, DeviceReport> {
-    let of_slurm: Vec<Check> = query.checks(chosen).into_iter().filter(Check::asks_slurm).collect();
-    let unasked = if of_slurm.is_empty() || !reports.is_empty() { &[] } else { chosen };
+    let slurm_checks: Vec<Check> =
+        query.checks(chosen).into_iter().filter(Check::uses_slurm).collect();
+    let unasked = if slurm_checks.is_empty() || !reports.is_empty() { &[] } else { chosen };
     let checks = |device: &Device| query.checks(std::slice::from_ref(device));
-    let looks = devices(run, registry, chosen, base, &checks);
-    let (mut findings, said_now) = join(looks, slurm(run, unasked, base)).await;
-    for (name, reports) in reports.into_iter().chain(said_now) {
-        let reports = reports.unwrap_or_else(|failure| DeviceReport::missed(&of_slurm, &failure));
+    let probes = probe_devices(run, registry, chosen, base, &checks);
+    let (mut findings, slurm_reports) = join(probes, query_slurm(run, unasked, base)).await;
+    for (name, reports) in reports.into_iter().chain(slurm_reports) {
+        let reports =
+            reports.unwrap_or_else(|failure| DeviceReport::all_failed(&slurm_checks, &failure));
         findings.entry(name).or_default().cells.extend(reports.cells);
     }
     findings
 }
 
 /// The members that are asked about Slurm. Without `via`, any that has Slurm's programs will do.
-pub(crate) fn via_slurm(via: &[String]) -> Vec<String> {
+pub(crate) fn slurm_nodes(via: &[String]) -> Vec<String> {
     if via.is_empty() { vec!["all".to_owned()] } else { via.to_vec() }
 }
 
 /// Slurm's status of each device that it manages, or the error of the query.
-pub(crate) async fn slurm(
+pub(crate) async fn query_slurm(
     run: &Run,
     devices: &[Device],
-    base: &Survey,
+    base: &DeviceSurvey,
 ) -> BTreeMap<String, Result<DeviceReport, CheckFailure>> {
-    let groups = by_via(devices.iter().filter(|device| device.entry.scheduler.is_some()));
-    let survey = Survey { question: SurveyKind::Slurm, ..base.clone() };
-    let mut asked = Vec::new();
+    let groups = group_by_via(devices.iter().filter(|device| device.entry.scheduler.is_some()));
+    let survey = DeviceSurvey { question: SurveyKind::Slurm, ..base.clone() };
+    let mut requests = Vec::new();
     for via in groups.keys() {
-        asked.push(async { query(run, &via_slurm(via), survey.clone()).await });
+        requests.push(async { query(run, &slurm_nodes(via), survey.clone()).await });
     }
-    let answers = join_all(asked).await;
-    let unknown = DeviceReport::missed(
+    let answers = join_all(requests).await;
+    let unknown = DeviceReport::all_failed(
         &[Check::Slurm],
-        &CheckFailureKind::Failed.because("Slurm has no such node"),
+        &CheckFailureKind::Failed.with_reason("Slurm has no such node"),
     );
     let mut reports = BTreeMap::new();
     for (devices, answer) in groups.values().zip(answers) {

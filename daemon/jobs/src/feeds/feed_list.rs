@@ -1,20 +1,20 @@
 //! `feed_list`: lists the feeds with their cursors.
 
-use super::entry::{self, feeds};
+use super::feed_config::{self, feeds};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::Declaration;
-use tiebeam_core::feed::SECTION;
+use tiebeam_core::feed_cursor::SECTION;
 use tiebeam_core::path::path;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "feed_list",
-        group: entry::DECLARATION.group,
+        group: feed_config::DECLARATION.group,
         summary: "List the feeds, and how far each is",
         description: "Returns `[{name, as, to, what, cursor, behind, error}]`. `behind` counts \
                       records of all kinds, and lags by up to 5 seconds.",
-        since_level: entry::DECLARATION.since_level,
+        since_level: feed_config::DECLARATION.since_level,
         ..Declaration::READ
     },
     run: |run| Box::pin(feed_list(run)),
@@ -28,8 +28,8 @@ async fn feed_list(run: Run) -> Result<Value, JobError> {
             "as": feed.form,
             "to": feed.receiver,
             "what": state.config.value(&path(&[SECTION, &name, "what"])),
-            "cursor": state.cursor_of(&name),
-            "behind": state.chain.index.saturating_sub(state.cursor_of(&name)),
+            "cursor": state.feed_cursor(&name),
+            "behind": state.chain.index.saturating_sub(state.feed_cursor(&name)),
             "error": run.cluster().last_retry_error("feed", &name),
         })
     });

@@ -1,10 +1,10 @@
 //! `feed_remove`: deletes a feed.
 
-use super::entry;
+use super::feed_config;
 use crate::Job;
 use serde_json::Value;
 use tiebeam_core::declaration::Declaration;
-use tiebeam_core::feed::SECTION;
+use tiebeam_core::feed_cursor::SECTION;
 use tiebeam_core::path::path;
 
 pub(crate) static JOB: Job = Job {
@@ -12,11 +12,11 @@ pub(crate) static JOB: Job = Job {
         name: "feed_remove",
         summary: "End a feed",
         description: "What the feed has not sent yet is never sent.",
-        ..entry::DECLARATION
+        ..feed_config::DECLARATION
     },
     run: |run| {
         Box::pin(async move {
-            run.remove(&path(&[SECTION, entry::name(run.params())])).and(Ok(Value::Null))
+            run.remove(&path(&[SECTION, feed_config::feed_name(run.params())])).and(Ok(Value::Null))
         })
     },
 };

@@ -1,11 +1,11 @@
 //! `feed_set`: creates a feed, or changes its fields.
 
-use super::entry::{self, FeedFilter, FeedFormat, feeds};
+use super::feed_config::{self, FeedFilter, FeedFormat, feeds};
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy};
-use tiebeam_core::feed::SECTION;
+use tiebeam_core::feed_cursor::SECTION;
 use tiebeam_core::path::path;
 use tiebeam_core::{State, level};
 use tiebeam_devices::address::Address;
@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
                       fields that are not given. An empty `secret`, `authority` or `from` is \
                       removed. Nothing is lost while the receiver is away.",
         params: &[
-            entry::NAME,
+            feed_config::NAME,
             Param::optional(
                 "to",
                 ParamType::Line,
@@ -52,8 +52,8 @@ pub(crate) static JOB: Job = Job {
             Param::optional("from", ParamType::Line, "the sender of a mail; what sendmail chooses"),
         ],
         examples: &[r#"{"name": "ops", "as": "lines", "to": "file"}"#],
-        state_check: |state, _, params| fields(state, params).map(drop),
-        ..entry::DECLARATION
+        state_check: |state, _, params| validated_fields(state, params).map(drop),
+        ..feed_config::DECLARATION
     },
     run: |run| Box::pin(feed_set(run)),
 };
@@ -70,7 +70,7 @@ fn are_mail_addresses(text: &str) -> bool {
 }
 
 /// Validates `to` for the format, and returns the part that is not secret.
-fn receiver(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
+fn parse_receiver(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
     match form {
         FeedFormat::Lines => {
             ["file", "syslog"].contains(&to).then_some(to).ok_or("give file or syslog")
@@ -87,7 +87,7 @@ fn receiver(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
 }
 
 /// Standard Webhooks has keys of 24 bytes or more, in base64.
-fn is_key(secret: &str) -> bool {
+fn is_signing_key(secret: &str) -> bool {
     let key = secret.strip_prefix("whsec_").unwrap_or_default();
     key.len() >= 32
         && key.len().is_multiple_of(4)
@@ -95,16 +95,16 @@ fn is_key(secret: &str) -> bool {
 }
 
 /// Whether the call takes a field away.
-fn removes(params: &Params, key: &str) -> bool {
+fn removes_field(params: &Params, key: &str) -> bool {
     REMOVABLE.contains(&key) && params.get(key).is_some_and(|text| text == "")
 }
 
 /// The open fields that the call sets.
-fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
+fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
     let all = feeds(state);
     let text =
-        |key: &str| params.get(key).and_then(Value::as_str).filter(|_| !removes(params, key));
-    let old = all.get(entry::name(params)).map(|feed| feed.form);
+        |key: &str| params.get(key).and_then(Value::as_str).filter(|_| !removes_field(params, key));
+    let old = all.get(feed_config::feed_name(params)).map(|feed| feed.form);
     let form = params
         .get("as")
         .map(FeedFormat::deserialize)
@@ -125,7 +125,11 @@ fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError
         (text("from").is_none() || form == FeedFormat::Mail, "from", "only a mail has a sender"),
         (old.is_some() || all.len() < FEEDS_MAX, "name", "there are 32 feeds; remove one"),
         (old == Some(form) || text("to").is_some(), "to", "say where the feed goes"),
-        (text("secret").is_none_or(is_key), "secret", "give whsec_ and 24 bytes or more in base64"),
+        (
+            text("secret").is_none_or(is_signing_key),
+            "secret",
+            "give whsec_ and 24 bytes or more in base64",
+        ),
         (
             text("secret").is_none() || form == FeedFormat::Webhook,
             "secret",
@@ -137,7 +141,9 @@ fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError
             "give PEM",
         ),
         (
-            what.iter().flat_map(|what| &what.names).all(|job| crate::find_any(job).is_some()),
+            what.iter()
+                .flat_map(|what| &what.names)
+                .all(|job| crate::find_job_or_internal(job).is_some()),
             "what",
             "`names` has no such job",
         ),
@@ -146,7 +152,7 @@ fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError
         return Err(RpcError::invalid(field, why));
     }
     let shown = text("to")
-        .map(|to| receiver(form, to))
+        .map(|to| parse_receiver(form, to))
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
     let after = old.is_none().then_some(state.chain.index);
@@ -168,15 +174,15 @@ fn fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError
 }
 
 async fn feed_set(run: Run) -> Result<Value, JobError> {
-    let at = path(&[SECTION, entry::name(run.params())]);
+    let at = path(&[SECTION, feed_config::feed_name(run.params())]);
     run.revision_at(&at);
-    for (key, value) in fields(&run.state(), run.params())? {
+    for (key, value) in validated_fields(&run.state(), run.params())? {
         run.set(&at.child(&key), value)?;
     }
-    for key in ["to", "secret"].into_iter().filter(|key| !removes(run.params(), key)) {
+    for key in ["to", "secret"].into_iter().filter(|key| !removes_field(run.params(), key)) {
         run.param(key).map_or(Ok(()), |value| run.set_secret(&at.child(key), value))?;
     }
-    for key in REMOVABLE.into_iter().filter(|key| removes(run.params(), key)) {
+    for key in REMOVABLE.into_iter().filter(|key| removes_field(run.params(), key)) {
         if run.state().config.get(&at.child(key)).is_some() {
             run.remove(&at.child(key))?;
         }

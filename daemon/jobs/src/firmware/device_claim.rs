@@ -3,14 +3,14 @@
 use super::options::{self, DEVICE};
 use super::preconditions;
 use crate::devices::act::preconditions::decline_if;
-use crate::{Job, JobError, Run, select};
+use crate::{Job, JobError, Run, node_selector};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_devices::hold::{Hold, Undo};
+use tiebeam_devices::hold::{EvacuationStep, Hold};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -29,30 +29,31 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_claim(run: Run) -> Result<Value, JobError> {
-    let (_, device) = options::device(&run.state(), run.params())?;
+    let (_, device) = options::resolve_device(&run.state(), run.params())?;
     let mut hold = Hold::deserialize(&run.params()["hold"])
         .map_err(|error| JobError::failed(error.to_string()))?;
-    for name in run.texts("neighbours") {
-        claim(&run, &name, Hold { undo: [].into(), was: None, ..hold.clone() })?;
+    for name in run.list_param("neighbours") {
+        set_hold(&run, &name, Hold { undo: [].into(), was: None, ..hold.clone() })?;
     }
-    let serves =
-        |node: &u32| run.has(&State::node_path(*node)) && !select::is_suspended(&run, *node);
+    let serves = |node: &u32| {
+        run.has_path(&State::node_path(*node)) && !node_selector::is_suspended(&run, *node)
+    };
     if let Some(node) = device.entry.node.filter(serves) {
         run.set(&State::node_path(node).child("suspended"), json!(true))?;
-        hold.undo.insert(Undo::Node);
+        hold.undo.insert(EvacuationStep::Node);
     }
-    claim(&run, &device.target.name, hold)?;
+    set_hold(&run, &device.target.name, hold)?;
     Ok(Value::Null)
 }
 
 /// The new hold inherits the undo steps of an earlier one.
-fn claim(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
+fn set_hold(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
     let at = path(&["devices", name]);
     let state = run.state();
-    decline_if((!run.has(&at)).then(|| format!("{name} is not registered any more")))?;
-    decline_if(preconditions::of_hold(&state, name, run.caller()))?;
-    if let Some(earlier) = Hold::on(&state.config, name) {
-        hold.over = earlier.personal().cloned().map(Box::new);
+    decline_if((!run.has_path(&at)).then(|| format!("{name} is not registered any more")))?;
+    decline_if(preconditions::hold_blocker(&state, name, run.caller()))?;
+    if let Some(earlier) = Hold::for_device(&state.config, name) {
+        hold.over = earlier.user_hold().cloned().map(Box::new);
         hold.undo.extend(earlier.undo);
         hold.was = earlier.was.or(hold.was);
     }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::registry::DeviceRegistry;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -21,11 +21,16 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_repin(run: Run) -> Result<Value, JobError> {
-    let registry = Registry::of(&run.state().config);
+    let registry = DeviceRegistry::from_config(&run.state().config);
     let bmc = |device: &Device| device.target.bmc.as_ref().map(|bmc| bmc.address.clone());
     let own = bmc(&registry.device(params::text(run.params(), "device"))?);
-    for device in params::devices(&registry, &Params::new())?.iter().filter(|one| bmc(one) == own) {
-        run.set(&path(&["devices", &device.target.name, "pins", "bmc"]), json!(run.text("pin")))?;
+    for device in
+        params::selected_devices(&registry, &Params::new())?.iter().filter(|one| bmc(one) == own)
+    {
+        run.set(
+            &path(&["devices", &device.target.name, "pins", "bmc"]),
+            json!(run.str_param("pin")),
+        )?;
     }
     Ok(Value::Null)
 }

@@ -5,12 +5,12 @@
 
 use super::inventory::{self, FirmwareStatus};
 use super::maintenance::{self, STALL_POLLS};
-use super::options::{self, CALL, DEVICE};
+use super::options::{self, ACT_PARAMS, DEVICE};
+use super::poll_timer::PollTimer;
 use super::preconditions;
-use super::wait::PollTimer;
-use crate::devices::act::device_handle::{ASIDE, DeviceHandle};
+use crate::devices::act::device_handle::{DeviceHandle, EXTERNAL_POLICY};
 use crate::devices::act::params::ActParams;
-use crate::devices::act::{drain, members};
+use crate::devices::act::{drain, quorum_guard};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -18,10 +18,10 @@ use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::member::NodeState;
 use tiebeam_core::path::path;
-use tiebeam_devices::act::{DeviceRequest, Power};
-use tiebeam_devices::firmware::inventory::Depth;
-use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, DARK_POLLS};
-use tiebeam_devices::hold::{Hold, Undo};
+use tiebeam_devices::act::{DeviceRequest, PowerRequest};
+use tiebeam_devices::firmware::inventory::PollDepth;
+use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
+use tiebeam_devices::hold::{EvacuationStep, Hold};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -41,7 +41,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"device": "web-04"}"#],
         locks: |state, params| options::service_locks(state, params, Lock::read),
-        state_check: |state, _, params| options::device(state, params).map(drop),
+        state_check: |state, _, params| options::resolve_device(state, params).map(drop),
         deadline_s: Some(86_400),
         ..options::ACT
     },
@@ -49,24 +49,28 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_return(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = options::device(&run.state(), run.params())?;
-    let call = ActParams { is_forced: run.flag("force", false), ..CALL.clone() };
+    let (registry, device) = options::resolve_device(&run.state(), run.params())?;
+    let call = ActParams { is_forced: run.bool_param("force", false), ..ACT_PARAMS.clone() };
     let machine = DeviceHandle::new(&run, &registry, &call, &device);
-    call.check_reason(machine.job()?.record.reason.as_deref())?;
-    let is_meant =
-        |hold: &&Hold| run.text("after").is_none_or(|job| hold.job.as_deref() == Some(job));
-    let current = Hold::on(&run.state().config, machine.name());
-    let Some(hold) = current.as_ref().filter(is_meant) else {
+    call.check_reason(machine.current_job()?.record.reason.as_deref())?;
+    let is_requested =
+        |hold: &&Hold| run.str_param("after").is_none_or(|job| hold.job.as_deref() == Some(job));
+    let current = Hold::for_device(&run.state().config, machine.name());
+    let Some(hold) = current.as_ref().filter(is_requested) else {
         return Ok(json!({"result": "not held"}));
     };
-    let mut versions = machine.memoize("rested", until_rested(&machine, hold, true)).await?;
+    let mut versions = machine.memoize("rested", wait_until_idle(&machine, hold, true)).await?;
     if versions.is_none() {
         machine
-            .send("on", (DeviceRequest::Power(Power::On), ASIDE), machine.sending_member())
+            .send(
+                "on",
+                (DeviceRequest::Power(PowerRequest::On), EXTERNAL_POLICY),
+                machine.sending_member(),
+            )
             .await?;
-        versions = machine.memoize("started", until_rested(&machine, hold, false)).await?;
+        versions = machine.memoize("started", wait_until_idle(&machine, hold, false)).await?;
     }
-    let mut undone: Vec<&Undo> = Vec::new();
+    let mut undone: Vec<&EvacuationStep> = Vec::new();
     for step in &hold.undo {
         match Box::pin(undo(&machine, *step)).await {
             Err(JobError::Failed(why)) if call.is_forced => run.warn(why),
@@ -79,47 +83,49 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
 }
 
-fn versions(seen: &FirmwareStatus) -> Value {
-    Value::from_iter(seen.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
+fn versions(status: &FirmwareStatus) -> Value {
+    Value::from_iter(status.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
 }
 
 /// The versions that run; `None` if the machine stays off and `may_start`.
-async fn until_rested(
+async fn wait_until_idle(
     machine: &DeviceHandle<'_>,
     hold: &Hold,
     may_start: bool,
 ) -> Result<Option<Value>, JobError> {
-    let tell = |why: &str| format!("{}: {why}", machine.name());
+    let describe = |why: &str| format!("{}: {why}", machine.name());
     let wait = PollTimer::new(machine);
-    while let Some(why) = machine.run.world().latest_state().taken(machine.name()) {
+    while let Some(why) = machine.run.world().latest_state().busy_reason(machine.name()) {
         if machine.call.is_forced {
             return Err(JobError::Declined(why));
         }
-        if wait.polls_elapsed(DARK_POLLS) {
+        if wait.polls_elapsed(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
-        wait.pause(0, &tell(&why)).await?;
+        wait.pause(0, &describe(&why)).await?;
     }
     let wait = PollTimer::new(machine);
     let was = hold.was.as_deref();
     loop {
-        let why = match inventory::one(machine, Depth::Watch(None)).await? {
-            seen if machine.call.is_forced => {
-                return Ok(Some(seen.as_ref().map_or(json!({}), versions)));
+        let why = match inventory::poll_machine(machine, PollDepth::Watch(None)).await? {
+            status if machine.call.is_forced => {
+                return Ok(Some(status.as_ref().map_or(json!({}), versions)));
             }
-            Err(failure) if inventory::is_lasting(&failure) => {
+            Err(failure) if inventory::is_permanent(&failure) => {
                 return Err(JobError::Failed(failure.why));
             }
             Err(failure) => failure.to_string(),
-            Ok(seen) => {
+            Ok(status) => {
                 match if was == Some("up") {
-                    seen.firmware.busy_reason()
+                    status.firmware.busy_reason()
                 } else {
-                    seen.busy_reason()
+                    status.busy_reason()
                 } {
                     Some(why) => why,
-                    None if matches!(was, Some("up" | "on")) && !seen.has_power("on") => {
-                        if may_start && seen.has_power("off") && wait.polls_elapsed(AGREEING_POLLS)
+                    None if matches!(was, Some("up" | "on")) && !status.has_power("on") => {
+                        if may_start
+                            && status.has_power("off")
+                            && wait.polls_elapsed(AGREEING_POLLS)
                         {
                             return Ok(None);
                         }
@@ -128,46 +134,48 @@ async fn until_rested(
                     None if was == Some("up") && !machine.status().await?.is_up() => {
                         "it is not up".to_owned()
                     }
-                    None if hold.undo.contains(&Undo::Node)
+                    None if hold.undo.contains(&EvacuationStep::Node)
                         && was != Some("off")
-                        && is_missed(machine) =>
+                        && is_node_offline(machine) =>
                     {
                         "its daemon does not answer".to_owned()
                     }
-                    None if preconditions::may_go_on(machine, machine.name()) => {
+                    None if preconditions::may_still_flash(machine, machine.name()) => {
                         "its update may still go on".to_owned()
                     }
-                    None => return Ok(Some(versions(&seen))),
+                    None => return Ok(Some(versions(&status))),
                 }
             }
         };
-        if wait.polls_elapsed(DARK_POLLS) {
+        if wait.polls_elapsed(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
-        wait.pause(0, &tell(&why)).await?;
+        wait.pause(0, &describe(&why)).await?;
     }
 }
 
 /// Whether the machine is a member whose daemon does not answer.
-fn is_missed(machine: &DeviceHandle<'_>) -> bool {
-    members::at_stake(machine)
+fn is_node_offline(machine: &DeviceHandle<'_>) -> bool {
+    quorum_guard::affected_node(machine)
         .is_some_and(|node| machine.run.cluster().node_state(node) != NodeState::Online)
 }
 
 /// Returns false if the step is skipped, because somebody else has taken the machine out of service
 /// since.
-async fn undo(machine: &DeviceHandle<'_>, step: Undo) -> Result<bool, JobError> {
+async fn undo(machine: &DeviceHandle<'_>, step: EvacuationStep) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
-        (Undo::Vcenter, entry) if entry.host.is_some() => {
-            machine.memoize("connected", until_host(machine, false)).await?;
-            maintenance::ask_vcenter(machine, "exit", false).await?;
-            machine.memoize("exited", until_host(machine, true)).await?;
+        (EvacuationStep::Vcenter, entry) if entry.host.is_some() => {
+            machine.memoize("connected", wait_for_host(machine, false)).await?;
+            maintenance::set_maintenance_mode(machine, "exit", false).await?;
+            machine.memoize("exited", wait_for_host(machine, true)).await?;
             Ok(true)
         }
-        (Undo::Scheduler, entry) if entry.scheduler.is_some() => drain::undrain(machine).await,
-        (Undo::Node, entry) if entry.node.is_some() => {
-            let marks = entry.node.map(|node| State::node_path(node).child("suspended"));
-            if let Some(at) = marks
+        (EvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
+            drain::undrain(machine).await
+        }
+        (EvacuationStep::Node, entry) if entry.node.is_some() => {
+            let flag_path = entry.node.map(|node| State::node_path(node).child("suspended"));
+            if let Some(at) = flag_path
                 && machine.run.state().config.get(&at).is_some()
             {
                 machine.run.remove(&at)?;
@@ -179,22 +187,22 @@ async fn undo(machine: &DeviceHandle<'_>, step: Undo) -> Result<bool, JobError> 
 }
 
 /// Waits until vCenter reaches the host again, and then perhaps until the host `serves`.
-async fn until_host(machine: &DeviceHandle<'_>, serves: bool) -> Result<(), JobError> {
+async fn wait_for_host(machine: &DeviceHandle<'_>, must_serve: bool) -> Result<(), JobError> {
     let wait = PollTimer::new(machine);
     loop {
-        let why = match maintenance::host(machine).await? {
-            Some(Err(failure)) if inventory::is_lasting(&failure) || machine.call.is_forced => {
+        let why = match maintenance::poll_vcenter_host(machine).await? {
+            Some(Err(failure)) if inventory::is_permanent(&failure) || machine.call.is_forced => {
                 return Err(JobError::Failed(failure.why));
             }
             Some(Err(failure)) => failure.why,
             Some(Ok(host)) if !host.is_connected => "vCenter does not reach the host".to_owned(),
-            Some(Ok(host)) if serves && (host.is_in_maintenance || host.entering.is_some()) => {
-                let said = host.failure.map(|why| format!(": {why}")).unwrap_or_default();
-                format!("vCenter keeps the host in maintenance mode{said}")
+            Some(Ok(host)) if must_serve && (host.is_in_maintenance || host.entering.is_some()) => {
+                let detail = host.failure.map(|why| format!(": {why}")).unwrap_or_default();
+                format!("vCenter keeps the host in maintenance mode{detail}")
             }
             _ => return Ok(()),
         };
-        if wait.polls_elapsed(STALL_POLLS) || machine.call.is_forced && !serves {
+        if wait.polls_elapsed(STALL_POLLS) || machine.call.is_forced && !must_serve {
             return Err(JobError::Failed(why));
         }
         wait.pause(50, &format!("{}: {why}", machine.name())).await?;

@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         description: "Ok once the machine runs the image's version. The image is written once, \
                       whichever member dies meanwhile. Returns `{result, from, to, task, \
                       attempts}`. firmware_update also drains machines and brings them back.",
-        params: &options::with_handed_down::<13>(&[
+        params: &options::with_inherited::<13>(&[
             DEVICE,
             Param::mandatory("target", ParamType::IntOrLine, "as firmware_status names it")
                 .strings_at(&[""]),
@@ -24,10 +24,10 @@ pub(crate) static JOB: Job = Job {
         ]),
         examples: &[r#"{"device": "web-04", "target": "BIOS", "image": "r750-bios-1.15.2"}"#],
         locks,
-        precheck: options::check,
+        precheck: options::check_inherited,
         state_check: |state, _, params| {
-            preconditions::required(&options::device(state, params)?.0, params)?;
-            references::image(state, params).map(drop)
+            preconditions::required_checks(&options::resolve_device(state, params)?.0, params)?;
+            references::find_image(state, params).map(drop)
         },
         scope: Some(scope),
         // `limit_s` ends the job first, while that can still look.
@@ -39,7 +39,7 @@ pub(crate) static JOB: Job = Job {
 
 /// The device, and its whole BMC.
 pub(super) fn locks(state: &State, params: &Params) -> Vec<Lock> {
-    let Ok((_, device)) = options::device(state, params) else { return Vec::new() };
+    let Ok((_, device)) = options::resolve_device(state, params) else { return Vec::new() };
     let bmc = device.target.bmc.map(|bmc| Lock::write(format!("bmcs/{}", bmc.address)));
     [act::lock(&device.target.name)].into_iter().chain(bmc).collect()
 }
@@ -47,8 +47,8 @@ pub(super) fn locks(state: &State, params: &Params) -> Vec<Lock> {
 /// No permit covers a direct call. A child job inherits its parent's permits.
 fn scope(state: &State, _: Principal<'_>, params: &Params) -> DeviceScope {
     let takes_down =
-        |_: &u32| references::image(state, params).is_ok_and(|image| image.restarts_host());
-    let aim = options::device(state, params).ok().map(|(_, device)| ActTarget {
+        |_: &u32| references::find_image(state, params).is_ok_and(|image| image.restarts_host());
+    let aim = options::resolve_device(state, params).ok().map(|(_, device)| ActTarget {
         device: device.target.name,
         verb: "firmware".to_owned(),
         restarts: false,

@@ -1,8 +1,8 @@
 //! `firmware_full_update`: takes one machine out of service, and updates its targets in order.
 
 use super::maintenance;
-use super::options::{self, CALL, DEVICE, LIMIT_S, WEEK_S};
-use super::plan_rows::PlanRow;
+use super::options::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
+use super::plan_format::PlanRow;
 use crate::devices::act::device_handle::DeviceHandle;
 use crate::firmware::row_result::RowResult;
 use crate::world::{ChildJob, ChildOptions};
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         description: "Holds the machine, takes it out of service, and starts a firmware_flash for \
                       each row. The master brings the machine back afterwards, by device_return. \
                       Returns `{target: {result, job, why}}`.",
-        params: &options::with_handed_down::<12>(&[
+        params: &options::with_inherited::<12>(&[
             DEVICE,
             Param::mandatory(
                 "rows",
@@ -34,8 +34,8 @@ pub(crate) static JOB: Job = Job {
         ]),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
         locks: |state, params| options::service_locks(state, params, Lock::write),
-        precheck: |params| rows(params).and(options::check(params)),
-        state_check: |state, _, params| options::device(state, params).map(drop),
+        precheck: |params| parse_rows(params).and(options::check_inherited(params)),
+        state_check: |state, _, params| options::resolve_device(state, params).map(drop),
         deadline_s: Some(WEEK_S),
         ..options::ACT
     },
@@ -56,10 +56,10 @@ struct TargetResult {
 }
 
 impl TargetResult {
-    fn of(record: &JobRecord) -> TargetResult {
-        let own =
-            record.result.result_output.as_ref().and_then(|output| RowResult::of_output(output));
-        let result = own.unwrap_or(match record.outcome {
+    fn from_record(record: &JobRecord) -> TargetResult {
+        let reported =
+            record.result.result_output.as_ref().and_then(|output| RowResult::from_output(output));
+        let result = reported.unwrap_or(match record.outcome {
             None => RowResult::Running,
             Some(Outcome::Indeterminate) => RowResult::Unknown,
             Some(_) => RowResult::Declined,
@@ -82,10 +82,10 @@ impl TargetResult {
     }
 }
 
-fn rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
+fn parse_rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
     let rows = params.get("rows").and_then(|rows| Vec::<PlanRow>::deserialize(rows).ok());
-    let is_whole = |row: &PlanRow| row.image.is_some() && !row.target.is_empty();
-    let rows = rows.filter(|rows| !rows.is_empty() && rows.iter().all(is_whole));
+    let is_complete = |row: &PlanRow| row.image.is_some() && !row.target.is_empty();
+    let rows = rows.filter(|rows| !rows.is_empty() && rows.iter().all(is_complete));
     let mut rows =
         rows.ok_or_else(|| RpcError::invalid("rows", "give a list of {target, image}"))?;
     rows.sort();
@@ -93,25 +93,27 @@ fn rows(params: &Params) -> Result<Vec<PlanRow>, RpcError> {
 }
 
 async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = options::device(&run.state(), run.params())?;
-    let rows = rows(run.params())?;
-    let machine = DeviceHandle::new(&run, &registry, &CALL, &device);
+    let (registry, device) = options::resolve_device(&run.state(), run.params())?;
+    let rows = parse_rows(run.params())?;
+    let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
     let permits =
-        machine.job()?.needs.scope.iter().flat_map(|scope| scope.permits.clone()).collect();
-    let mut child_options = ChildOptions { goes_on: true, permits, paid: None };
-    let mut stop =
-        Box::pin(maintenance::take_out(&machine, &rows, &child_options)).await.err().map(|error| {
+        machine.current_job()?.needs.scope.iter().flat_map(|scope| scope.permits.clone()).collect();
+    let mut child_options = ChildOptions { outlives_parent: true, permits, charged_permit: None };
+    let mut stop = Box::pin(maintenance::enter_maintenance(&machine, &rows, &child_options))
+        .await
+        .err()
+        .map(|error| {
             let is_stopped = matches!(error.outcome(), Outcome::Cancelled | Outcome::Timeout);
             (if is_stopped { RowResult::NotRun } else { RowResult::Declined }, error.to_string())
         });
-    let mut ends = Vec::new();
+    let mut results = Vec::new();
     let images = images(&run.state().config);
     // A catalog's package writes every port or drive that it fits, so it is sent only once.
     let mut failed_packages = BTreeSet::new();
     for row in &rows {
-        let text = format!("{}: {} of {} targets done", machine.name(), ends.len(), rows.len());
-        run.progress(ends.len(), rows.len(), &text);
-        let end = match &stop {
+        let text = format!("{}: {} of {} targets done", machine.name(), results.len(), rows.len());
+        run.progress(results.len(), rows.len(), &text);
+        let target_result = match &stop {
             Some((result, why)) => TargetResult::not_started(*result, why),
             None if failed_packages.contains(&row.image) => TargetResult::not_started(
                 RowResult::NotRun,
@@ -119,28 +121,33 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
             ),
             None => {
                 machine
-                    .memoize(&format!("end {}", row.target), flash(&machine, row, &child_options))
+                    .memoize(
+                        &format!("end {}", row.target),
+                        flash_target(&machine, row, &child_options),
+                    )
                     .await?
             }
         };
         // A BMC that may still write gets nothing more, whatever it writes.
-        if !end.is_up_to_date()
-            && (row.component <= Component::Bios || end.result == RowResult::Unknown)
+        if !target_result.is_up_to_date()
+            && (row.component <= Component::Bios || target_result.result == RowResult::Unknown)
         {
             stop.get_or_insert((RowResult::NotRun, format!("{} did not end well", row.target)));
         }
         let image = row.image.as_ref().and_then(|name| images.get(name));
-        if end.result == RowResult::Failed && image.is_some_and(|image| image.catalog.is_some()) {
+        if target_result.result == RowResult::Failed
+            && image.is_some_and(|image| image.catalog.is_some())
+        {
             failed_packages.insert(&row.image);
         }
-        child_options.paid = child_options.paid.or(end.permit);
-        ends.push((&row.target, end));
+        child_options.charged_permit = child_options.charged_permit.or(target_result.permit);
+        results.push((&row.target, target_result));
     }
-    let output = Value::from_iter(ends.iter().map(|(target, end)| (*target, json!(end))));
-    let Some((target, first)) = ends.iter().find(|(_, end)| !end.is_up_to_date()) else {
+    let output = Value::from_iter(results.iter().map(|(target, end)| (*target, json!(end))));
+    let Some((target, first)) = results.iter().find(|(_, end)| !end.is_up_to_date()) else {
         return Ok(output);
     };
-    let has = |result: RowResult| ends.iter().any(|(_, end)| end.result == result);
+    let has = |result: RowResult| results.iter().any(|(_, end)| end.result == result);
     let outcome = match () {
         () if has(RowResult::Unknown) => Outcome::Indeterminate,
         () if has(RowResult::Failed) || has(RowResult::Updated) || has(RowResult::Running) => {
@@ -152,26 +159,26 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
     Err(JobError::Partly { outcome, text, output })
 }
 
-async fn flash(
+async fn flash_target(
     machine: &DeviceHandle<'_>,
     row: &PlanRow,
     child_options: &ChildOptions,
 ) -> Result<TargetResult, JobError> {
-    let own = json!({
+    let params = json!({
         "device": machine.name(),
         "target": row.target,
         "image": row.image,
         "from": row.from,
     });
-    let part = ChildJob {
+    let child = ChildJob {
         job: "firmware_flash",
-        params: options::hand_down(machine.run.params(), own),
+        params: options::child_params(machine.run.params(), params),
         key: format!("flash {}", row.target),
         deadline_s: 2 * LIMIT_S.1,
         child_options: child_options.clone(),
     };
-    Ok(match machine.run.world().run_child(part).await {
-        Ok(record) => TargetResult::of(&record),
+    Ok(match machine.run.world().run_child(child).await {
+        Ok(record) => TargetResult::from_record(&record),
         Err(error @ (JobError::Cancelled(_) | JobError::Timeout(_))) => {
             TargetResult::not_started(RowResult::NotRun, error)
         }

@@ -20,7 +20,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
         locks: |_, _| vec![Lock::write("firmware/images")],
-        state_check: |state, _, params| references::image(state, params).map(drop),
+        state_check: |state, _, params| references::find_image(state, params).map(drop),
         ..options::MODIFY
     },
     run: |run| Box::pin(firmware_image_delete(run)),
@@ -29,8 +29,8 @@ pub(crate) static JOB: Job = Job {
 async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
     let name = params::text(run.params(), "image");
     run.revision_at(&path(&["firmware"]));
-    references::image(&run.state(), run.params())?;
-    references::check_idle(&run, name)?;
+    references::find_image(&run.state(), run.params())?;
+    references::check_image_unused(&run, name)?;
     references::check_snapshots(&run, name)?;
     run.remove(&path(&["firmware", "images", name]))?;
     Ok(Value::Null)

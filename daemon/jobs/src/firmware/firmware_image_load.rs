@@ -3,7 +3,7 @@
 //! The job holds no lock while it reads. If other images have come meanwhile, the function runs
 //! again from what it has recorded, so two loads of one package make one image.
 
-use super::{image_replicas, options, references, selection};
+use super::{catalog_selection, image_replicas, options, references};
 use crate::devices::{params, survey};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -12,13 +12,13 @@ use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::{State, level};
-use tiebeam_devices::entry::check_name;
+use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::{Image, Images, STRING_FIELDS, images};
 use tiebeam_devices::firmware::image_requests::{
-    ImageRequest, ImportRequest, ImportResult, Listed,
+    ImageRequest, ImportRequest, ImportResult, ListedPackage,
 };
-use tiebeam_devices::firmware::metadata::normalise;
-use tiebeam_devices::registry::{Registry, find};
+use tiebeam_devices::firmware::metadata::normalise_lists;
+use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Outcome, RpcError};
 
 pub(crate) static JOB: Job = Job {
@@ -62,63 +62,65 @@ pub(crate) static JOB: Job = Job {
                 "fetch missing files from the maker; false",
             ),
         ],
-        previews: true,
+        supports_dry_run: true,
         examples: &[r#"{"from": "r750-2026-10.zip"}"#],
-        state_check: |state, _, params| order(state, params).map(drop),
+        state_check: |state, _, params| import_request(state, params).map(drop),
         ..options::ACT
     },
     run: |run| Box::pin(firmware_image_load(run)),
 };
 
-fn order(state: &State, params: &Params) -> Result<ImportRequest, RpcError> {
+fn import_request(state: &State, params: &Params) -> Result<ImportRequest, RpcError> {
     let from = params::text(params, "from");
     let catalogs = images(&state.config).into_values().filter_map(|image| image.catalog);
     let mut load = ImportRequest {
         from: from.to_owned(),
-        bare: bare(params)?,
-        sha256: sha256(state, params)?,
+        bare: parse_bare_file(params)?,
+        sha256: parse_sha256(state, params)?,
         known_catalogs: BTreeSet::from_iter(catalogs).into_iter().collect(),
         ..ImportRequest::default()
     };
     if let Some((_, fields)) = &load.bare {
-        references::check_level(state, fields)?;
+        references::check_feature_level(state, fields)?;
     }
     let is_catalog = from.to_lowercase().trim_end_matches(".gz").ends_with(".xml");
-    let wrong = |why: &str| Err(RpcError::invalid("from", why));
+    let reject = |why: &str| Err(RpcError::invalid("from", why));
     match from.split_once("://") {
         _ if from.is_empty()
             || (load.bare.is_some() || load.sha256.is_some()) && from.ends_with('/') =>
         {
-            return wrong("name a file");
+            return reject("name a file");
         }
         Some(("https" | "http", rest)) if rest.contains(['@', '?']) => {
-            return wrong("the record would keep a login or token in the URL; use a remote volume");
+            return reject(
+                "the record would keep a login or token in the URL; use a remote volume",
+            );
         }
         Some(("http", _)) if load.sha256.is_none() && (!is_catalog || load.bare.is_some()) => {
-            return wrong(
+            return reject(
                 "http:// needs a checksum: give `sha256`, name a catalog, or use https://",
             );
         }
         None | Some(("https" | "http", _)) => {}
         Some(("s3" | "volume", rest)) => {
-            let registry = Registry::of(&state.config);
+            let registry = DeviceRegistry::from_config(&state.config);
             let (name, key) = rest.split_once('/').unwrap_or((rest, ""));
-            let volume = find(&registry.volumes, ("from", "remote volume"), name)?;
-            load.logins = registry.logins(&volume.credential);
+            let volume = find_entry(&registry.volumes, ("from", "remote volume"), name)?;
+            load.logins = registry.select_credentials(&volume.credential);
             (load.from, load.bucket) = match volume.url.strip_prefix("file://") {
                 _ if key.split('/').any(|part| part == "..") => {
-                    return wrong("give a path without `..`");
+                    return reject("give a path without `..`");
                 }
                 Some(folder) => (format!("{}/{key}", folder.trim_end_matches('/')), None),
                 None => (key.to_owned(), Some(volume.clone())),
             };
         }
-        Some(_) => return wrong("give a path, https://…, s3://VOLUME/… or volume://VOLUME/…"),
+        Some(_) => return reject("give a path, https://…, s3://VOLUME/… or volume://VOLUME/…"),
     }
     Ok(load)
 }
 
-fn sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
+fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
     let Some(hex) = params.get("sha256").and_then(Value::as_str) else { return Ok(None) };
     // A member of an older version would not check the file.
     if state.feature_level < level::MAKERS {
@@ -130,7 +132,7 @@ fn sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
     Ok(Some(hex.to_owned()))
 }
 
-fn bare(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
+fn parse_bare_file(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
     let (name, mut fields) =
         match (params.get("image").and_then(Value::as_str), params.get("fields")) {
             (None, None) => return Ok(None),
@@ -142,19 +144,23 @@ fn bare(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
                 ));
             }
         };
-    normalise(&mut fields);
+    normalise_lists(&mut fields);
     check_name("image", name)?;
-    Image::read(&fields)?;
+    Image::parse(&fields)?;
     Ok(Some((name.to_owned(), fields)))
 }
 
 /// Has the first member that can do so read the files.
-async fn read_by_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, JobError> {
-    let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.texts("via"));
+async fn import_on_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, JobError> {
+    let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.list_param("via"));
     let mut failures = Vec::new();
-    for node in survey::members(run, &via).map_err(|failure| JobError::Failed(failure.why))? {
+    for node in
+        survey::online_via_nodes(run, &via).map_err(|failure| JobError::Failed(failure.why))?
+    {
         run.world().progress(0, &format!("node {node} reads"));
-        match image_replicas::request(run, node, ImageRequest::Load(Box::new(load.clone()))).await {
+        match image_replicas::send_request(run, node, ImageRequest::Load(Box::new(load.clone())))
+            .await
+        {
             Ok(loaded) => return Ok(loaded),
             Err(why) => failures.push(format!("node {node}: {why}")),
         }
@@ -163,19 +169,19 @@ async fn read_by_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, Jo
 }
 
 /// Reads the files, and has the other members copy them. Only a catalog costs a look at the BMCs.
-async fn read(run: &Run) -> Result<ImportResult, JobError> {
-    let mut load = order(&run.state(), run.params())?;
-    let mut loaded = read_by_any(run, &load).await?;
+async fn import_files(run: &Run) -> Result<ImportResult, JobError> {
+    let mut load = import_request(&run.state(), run.params())?;
+    let mut loaded = import_on_any(run, &load).await?;
     if loaded.needs_selection {
         if run.state().feature_level < level::MAKERS {
             return Err(RpcError::not_in_this_version("from").into());
         }
-        load.selection = Some(Box::pin(selection::of(run)).await?);
-        loaded = read_by_any(run, &load).await?;
+        load.selection = Some(Box::pin(catalog_selection::build_selection(run)).await?);
+        loaded = import_on_any(run, &load).await?;
     }
     for (name, fields) in loaded.images.iter().filter(|_| !run.is_preview()) {
         run.world().progress(50, &format!("members copy {name}"));
-        image_replicas::servers(run, &Image::read(fields)?.file)
+        image_replicas::ensure_replicated(run, &Image::parse(fields)?.file)
             .await?
             .map_err(JobError::Failed)?;
     }
@@ -185,8 +191,8 @@ async fn read(run: &Run) -> Result<ImportResult, JobError> {
 fn preview(loaded: ImportResult) -> Result<Value, JobError> {
     let mut files = loaded.listed;
     for (image, fields) in loaded.images {
-        let file = Image::read(&fields)?.file;
-        files.push(Listed { image, file: file.name, bytes: file.bytes });
+        let file = Image::parse(&fields)?.file;
+        files.push(ListedPackage { image, file: file.name, bytes: file.bytes });
     }
     let bytes: u64 = files.iter().map(|file| file.bytes).sum();
     let skipped = loaded.skipped.unwrap_or(0);
@@ -194,7 +200,7 @@ fn preview(loaded: ImportResult) -> Result<Value, JobError> {
 }
 
 /// The name of the image that makes a new one needless.
-fn known_as<'a>(
+fn find_duplicate<'a>(
     name: &str,
     image: &Image,
     stored: &'a Images,
@@ -212,13 +218,17 @@ fn known_as<'a>(
     let same = stored.iter().filter(|(other_name, other)| {
         has_file(other) && (*other_name == name || !other.fits.differs_by_model_alone(&image.fits))
     });
-    let twin =
-        || stored.iter().chain(added).find(|(_, other)| *other == image || other.is_twin(image));
+    let twin = || {
+        stored
+            .iter()
+            .chain(added)
+            .find(|(_, other)| *other == image || other.is_same_release(image))
+    };
     same.max_by_key(|(other, _)| *other == name).or_else(twin).map(|(name, _)| name)
 }
 
 async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
-    let loaded = run.memoize("loaded", read(&run)).await?;
+    let loaded = run.memoize("loaded", import_files(&run)).await?;
     if run.is_preview() {
         return preview(loaded);
     }
@@ -230,12 +240,12 @@ async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
     let mut added = Images::new();
     let mut known = Vec::new();
     for (name, mut fields) in found {
-        run.text("tag").into_iter().for_each(|tag| fields["tags"] = json!([tag]));
-        let image = Image::read(&fields)?;
-        if let Some(other) = known_as(&name, &image, &stored, &added) {
+        run.str_param("tag").into_iter().for_each(|tag| fields["tags"] = json!([tag]));
+        let image = Image::parse(&fields)?;
+        if let Some(other) = find_duplicate(&name, &image, &stored, &added) {
             known.push(other.clone());
         } else if let Err(error) =
-            check_name("name", &name).and(references::check_level(&run.state(), &fields))
+            check_name("name", &name).and(references::check_feature_level(&run.state(), &fields))
         {
             refused.insert(image.file.name, error.message);
         } else if stored.contains_key(&name) || added.contains_key(&name) {

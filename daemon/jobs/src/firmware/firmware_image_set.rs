@@ -10,7 +10,7 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::tree::merge_patch;
 use tiebeam_devices::firmware::image::{Image, STRING_FIELDS};
-use tiebeam_devices::firmware::metadata::normalise;
+use tiebeam_devices::firmware::metadata::normalise_lists;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -35,19 +35,19 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"image": "r750-bios-1.15.2", "fields": {"tags": ["tested"]}}"#],
         locks: |_, _| vec![Lock::write("firmware/images")],
-        state_check: |state, _, params| merged(state, params).map(drop),
+        state_check: |state, _, params| merged_fields(state, params).map(drop),
         ..options::MODIFY
     },
     run: |run| Box::pin(firmware_image_set(run)),
 };
 
-fn merged(state: &State, params: &Params) -> Result<Value, RpcError> {
-    let before = references::image(state, params)?;
+fn merged_fields(state: &State, params: &Params) -> Result<Value, RpcError> {
+    let before = references::find_image(state, params)?;
     let old = state.config.value(&path(&["firmware", "images", params::text(params, "image")]));
     let mut fields = merge_patch(old, &params["fields"]);
-    normalise(&mut fields);
-    references::check_level(state, &fields)?;
-    match Image::read(&fields)?.file == before.file {
+    normalise_lists(&mut fields);
+    references::check_feature_level(state, &fields)?;
+    match Image::parse(&fields)?.file == before.file {
         true => Ok(fields),
         false => Err(RpcError::invalid("fields", "an image keeps its `file`; load another one")),
     }
@@ -55,9 +55,9 @@ fn merged(state: &State, params: &Params) -> Result<Value, RpcError> {
 
 async fn firmware_image_set(run: Run) -> Result<Value, JobError> {
     let name = params::text(run.params(), "image");
-    let fields = merged(&run.state(), run.params())?;
+    let fields = merged_fields(&run.state(), run.params())?;
     let at = path(&["firmware", "images", name]);
-    references::check_idle(&run, name)?;
+    references::check_image_unused(&run, name)?;
     if run.get(&at).is_some_and(|old| old["version"] != fields["version"]) {
         references::check_snapshots(&run, name)?;
     }

@@ -1,15 +1,15 @@
 //! `firmware_queue_clear`: deletes the jobs of a BMC whose queue is stuck.
 
-use super::options::{self, CALL, DEVICE};
+use super::options::{self, ACT_PARAMS, DEVICE};
 use super::{firmware_flash, flash};
-use crate::devices::act::device_handle::{ASIDE, Delivery, DeviceHandle};
+use crate::devices::act::device_handle::{Delivery, DeviceHandle, EXTERNAL_POLICY};
 use crate::devices::act::preconditions::{check_hold, decline_if};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::level;
-use tiebeam_devices::act::{DeviceRequest, Update};
-use tiebeam_devices::firmware::update_task::Phase;
+use tiebeam_devices::act::{DeviceRequest, UpdateRequest};
+use tiebeam_devices::firmware::update_task::TaskPhase;
 use tiebeam_devices::hold::Hold;
 
 pub(crate) static JOB: Job = Job {
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"device": "web-04"}"#],
         locks: firmware_flash::locks,
-        state_check: |state, _, params| options::device(state, params).map(drop),
+        state_check: |state, _, params| options::resolve_device(state, params).map(drop),
         since_level: level::MAKERS,
         ..options::ACT
     },
@@ -37,16 +37,16 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
-    let (registry, device) = options::device(&run.state(), run.params())?;
-    let machine = DeviceHandle::new(&run, &registry, &CALL, &device);
-    let force = run.flag("force", false);
+    let (registry, device) = options::resolve_device(&run.state(), run.params())?;
+    let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
+    let force = run.bool_param("force", false);
     let open = machine.memoize("open", open_jobs(&machine, force)).await?;
-    let request = (DeviceRequest::Update(Update::ClearQueue { force }), ASIDE);
+    let request = (DeviceRequest::Update(UpdateRequest::ClearQueue { force }), EXTERNAL_POLICY);
     let answer = machine.send("clear", request, machine.sending_member()).await?;
-    let receipt = flash::receipt(&answer);
+    let receipt = flash::parse_response(&answer);
     match (answer.sent, receipt.status) {
-        (Delivery::All, _) => Ok(json!({"result": "cleared", "deleted": open})),
-        (Delivery::Nothing, _) => Err(JobError::Failed(answer.said)),
+        (Delivery::Complete, _) => Ok(json!({"result": "cleared", "deleted": open})),
+        (Delivery::NotSent, _) => Err(JobError::Failed(answer.message)),
         (_, Some(_)) => Err(JobError::Failed(format!("the BMC answers {}", receipt.said))),
         (_, None) => Err(JobError::Indeterminate(format!("no answer: {}", receipt.said))),
     }
@@ -55,19 +55,23 @@ async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
 /// The paths of the open update jobs, unless a rule is in the way.
 async fn open_jobs(machine: &DeviceHandle<'_>, force: bool) -> Result<Vec<String>, JobError> {
     let has_reason =
-        machine.job()?.record.reason.as_ref().is_some_and(|why| !why.trim().is_empty());
+        machine.current_job()?.record.reason.as_ref().is_some_and(|why| !why.trim().is_empty());
     decline_if((force && !has_reason).then(|| "`force` needs a reason".to_owned()))?;
     // An update that has ended keeps its hold for as long as the queue is stuck.
     let state = machine.run.world().latest_state();
-    if Hold::on(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some()) {
-        decline_if(super::preconditions::of_hold(&state, machine.name(), machine.run.caller()))?;
+    if Hold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some()) {
+        decline_if(super::preconditions::hold_blocker(
+            &state,
+            machine.name(),
+            machine.run.caller(),
+        ))?;
     } else {
         check_hold(machine)?;
     }
     let firmware = flash::first_poll(machine).await?.firmware;
     let unsupported = "its BMC has no job queue that Redfish can clear";
     decline_if((!firmware.can_clear_queue).then(|| unsupported.to_owned()))?;
-    let running = firmware.tasks.iter().find(|task| task.phase == Phase::Running && !force);
+    let running = firmware.tasks.iter().find(|task| task.phase == TaskPhase::Running && !force);
     decline_if(running.map(|task| {
         format!("the job {} runs ({}). `force` with a reason passes that", task.path, task.said)
     }))?;

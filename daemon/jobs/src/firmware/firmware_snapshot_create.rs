@@ -1,8 +1,8 @@
 //! `firmware_snapshot_create`: records the installed versions.
 
-use super::{inventory, options, plan_rows, references};
+use super::{inventory, options, plan_format, references};
 use crate::devices::params::{self, DEVICES};
-use crate::error::within;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use tiebeam_core::declaration::{Declaration, Param, ParamType};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
-use tiebeam_devices::entry::check_name;
+use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::images;
-use tiebeam_devices::firmware::selection::Choice;
-use tiebeam_devices::firmware::version::is_absent;
+use tiebeam_devices::firmware::selection::ImageSelector;
+use tiebeam_devices::firmware::version::is_not_installed;
 use tiebeam_devices::hostlist;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::time::Time;
 
 /// Ten years.
@@ -37,7 +37,7 @@ pub(crate) static JOB: Job = Job {
             vec![Lock::write(format!("firmware/snapshots/{}", params::text(params, "name")))]
         },
         precheck: |params| {
-            check_name("name", params::text(params, "name")).and(within(
+            check_name("name", params::text(params, "name")).and(check_range(
                 params,
                 "expires_in_s",
                 1..=EXPIRY_S_MAX,
@@ -62,20 +62,21 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     if references::snapshots(&state).contains_key(name) {
         return Err(JobError::Conflict(format!("there is a snapshot {name}; take another name")));
     }
-    let registry = Registry::of(&state.config);
+    let registry = DeviceRegistry::from_config(&state.config);
     let images = images(&state.config);
-    let devices = params::devices(&registry, run.params())?;
-    let seen = inventory::all(&run, &registry, &devices).await?;
+    let devices = params::selected_devices(&registry, run.params())?;
+    let statuses = inventory::poll_fleet(&run, &registry, &devices).await?;
     let mut all = Vec::new();
     let mut unread = Vec::new();
-    for (device, seen) in devices.iter().map(|device| device.target.name.as_str()).zip(&seen) {
-        let Ok(seen) = seen else {
+    for (device, status) in devices.iter().map(|device| device.target.name.as_str()).zip(&statuses)
+    {
+        let Ok(status) = status else {
             unread.push(device);
             continue;
         };
-        for item in seen.firmware.items.iter().filter(|item| !is_absent(&item.version)) {
-            let image =
-                Choice { images: &images, system: &seen.system, item }.image_of(&item.version);
+        for item in status.firmware.items.iter().filter(|item| !is_not_installed(&item.version)) {
+            let image = ImageSelector { images: &images, system: &status.system, item }
+                .image_for_version(&item.version);
             all.push((
                 device,
                 SnapshotRow {
@@ -89,19 +90,20 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     if all.is_empty() {
         return Err(JobError::failed("no version could be read; firmware_status says why"));
     }
-    let all = plan_rows::fold(all);
+    let all = plan_format::fold_rows(all);
     let mut targets = BTreeMap::<_, Vec<_>>::new();
     all.iter().for_each(|row| {
         targets.entry(row["target"].as_str().unwrap_or_default()).or_default().push(row)
     });
     let taken = run.clock().now();
-    let expires = run.int("expires_in_s").map(|seconds| Time(taken.0 + seconds * 1_000_000));
+    let expires = run.int_param("expires_in_s").map(|seconds| Time(taken.0 + seconds * 1_000_000));
     let snapshot = json!({"taken": taken, "expires": expires, "targets": targets});
-    run.set(&path(&["firmware", "snapshots", name]), plan_rows::bounded(snapshot)?)?;
+    run.set(&path(&["firmware", "snapshots", name]), plan_format::check_size(snapshot)?)?;
     let unread = hostlist::fold(unread);
     if !unread.is_empty() {
         run.warn(format!("the snapshot lacks {unread:.300}; firmware_status says why"));
     }
-    let (lost, kept): (Vec<_>, Vec<_>) = all.iter().partition(|row| row["image"].is_null());
-    Ok(json!({"rows": kept, "no_way_back": lost, "unread": unread}))
+    let (without_image, with_image): (Vec<_>, Vec<_>) =
+        all.iter().partition(|row| row["image"].is_null());
+    Ok(json!({"rows": with_image, "no_way_back": without_image, "unread": unread}))
 }

@@ -15,14 +15,14 @@ pub(crate) static JOB: Job = Job {
         params: &[Param::mandatory("name", ParamType::Line, "the snapshot")],
         examples: &[r#"{"name": "october"}"#],
         locks: |state, params| (firmware_snapshot_create::JOB.declaration.locks)(state, params),
-        state_check: |state, _, params| references::snapshot(state, params, "name").map(drop),
+        state_check: |state, _, params| references::find_snapshot(state, params, "name").map(drop),
         ..options::MODIFY
     },
     run: |run| Box::pin(firmware_snapshot_delete(run)),
 };
 
 async fn firmware_snapshot_delete(run: Run) -> Result<Value, JobError> {
-    references::snapshot(&run.state(), run.params(), "name")?;
+    references::find_snapshot(&run.state(), run.params(), "name")?;
     run.remove(&path(&["firmware", "snapshots", params::text(run.params(), "name")]))?;
     Ok(Value::Null)
 }

@@ -2,7 +2,7 @@
 
 use super::inventory;
 use super::options::{self, TAG, TARGETS};
-use super::plan_rows::{self, ANY_TARGET};
+use super::plan_format::{self, ANY_TARGET};
 use crate::devices::params::{self, DEVICES_OR_ALL};
 use crate::devices::rights;
 use crate::{Job, JobError, Run};
@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_core::declaration::Declaration;
 use tiebeam_devices::firmware::image::images;
-use tiebeam_devices::firmware::selection::{Choice, Compared, SelectionOptions};
+use tiebeam_devices::firmware::selection::{ImageSelector, SelectionOptions, VersionOrder};
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
@@ -22,9 +22,9 @@ pub(crate) static JOB: Job = Job {
                       devices}`. Machines that are alike share a row.",
         params: &[DEVICES_OR_ALL, TARGETS, TAG],
         examples: &[r#"{"devices": "group:web", "targets": ["BIOS"]}"#],
-        groups: rights::LOOKERS,
+        groups: rights::VIEWER_GROUPS,
         state_check: params::check_devices,
-        scope: Some(rights::scope_of_survey),
+        scope: Some(rights::survey_scope),
         ..options::ACT
     },
     run: |run| Box::pin(firmware_status(run)),
@@ -36,45 +36,43 @@ struct StatusRow<'a> {
     runs: Option<&'a str>,
     image: Option<&'a str>,
     newest: Option<&'a str>,
-    compared: Option<Compared>,
+    compared: Option<VersionOrder>,
     why: Option<String>,
 }
 
 async fn firmware_status(run: Run) -> Result<Value, JobError> {
-    let registry = rights::visible(&run.state(), run.principal());
-    let devices = params::devices(&registry, run.params())?;
+    let registry = rights::visible_registry(&run.state(), run.principal());
+    let devices = params::selected_devices(&registry, run.params())?;
     let images = images(&run.state().config);
-    let seen = inventory::all(&run, &registry, &devices).await?;
+    let statuses = inventory::poll_fleet(&run, &registry, &devices).await?;
     let request = options::selection_options(run.params());
     let mut all = Vec::new();
-    for (device, seen) in devices.iter().zip(&seen) {
+    for (device, status) in devices.iter().zip(&statuses) {
         let name = device.target.name.as_str();
-        match seen
+        match status
             .as_ref()
             .map_err(String::clone)
-            .and_then(|seen| Ok((&seen.system, seen.items(run.params())?)))
+            .and_then(|status| Ok((&status.system, status.selected_items(run.params())?)))
         {
-            Ok((system, items)) => all.extend(
-                items
-                    .into_iter()
-                    .map(|item| (name, row(Choice { images: &images, system, item }, &request))),
-            ),
+            Ok((system, items)) => all.extend(items.into_iter().map(|item| {
+                (name, status_row(ImageSelector { images: &images, system, item }, &request))
+            })),
             Err(why) => all.push((
                 name,
                 StatusRow { target: ANY_TARGET, why: Some(why), ..StatusRow::default() },
             )),
         }
     }
-    plan_rows::bounded(json!({"rows": plan_rows::fold(all)}))
+    plan_format::check_size(json!({"rows": plan_format::fold_rows(all)}))
 }
 
-fn row<'a>(choice: Choice<'a>, request: &SelectionOptions) -> StatusRow<'a> {
+fn status_row<'a>(choice: ImageSelector<'a>, request: &SelectionOptions) -> StatusRow<'a> {
     let row = StatusRow {
         target: &choice.item.target,
         runs: Some(&choice.item.version),
         ..StatusRow::default()
     };
-    match choice.pick(request) {
+    match choice.select_image(request) {
         Ok(((name, image), why)) => StatusRow {
             image: Some(name),
             newest: Some(&image.version),

@@ -1,12 +1,12 @@
 //! `firmware_update`: plans an update of many machines, or applies such a plan.
 
-use super::options::{self, CALL, TAG, TARGETS, WEEK_S};
+use super::options::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
 use super::references::{self, PLAN_KEY};
-use super::{plan, plan_rows, preconditions, rollout};
+use super::{plan, plan_format, preconditions, rollout};
 use crate::batch;
-use crate::devices::act::device_handle::{Delivery, DeviceHandle, RESTORING};
+use crate::devices::act::device_handle::{Delivery, DeviceHandle, RESTORE_POLICY};
 use crate::devices::params::{self, DEVICES_OR_ALL};
-use crate::devices::rights::{self, Rights};
+use crate::devices::rights::{self, DeviceRights};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -14,16 +14,16 @@ use tiebeam_core::act::{DAY_US, DeviceScope};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
 use tiebeam_core::lock::Lock;
 use tiebeam_devices::act::DeviceRequest;
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::images;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// The parameters that go with `plan`; all others make a plan.
-const OF_DOING: [&str; 7] =
+const APPLY_PARAMS: [&str; 7] =
     ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
 /// The parameters that no permit covers.
-const OF_ADMINISTRATORS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];
+const ADMIN_PARAMS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
         description: "With `devices` or `snapshot` the job only plans: `{plan, summary, counts, \
                       rows, next}`. With `plan` it does exactly that, each machine as a job of \
                       its own, and returns `{plan, summary, counts, rows, held}`.",
-        params: &options::with_handed_down::<20>(&[
+        params: &options::with_inherited::<20>(&[
             DEVICES_OR_ALL,
             Param::optional("snapshot", ParamType::Line, "plan the way back to this snapshot"),
             Param::optional("plan", ParamType::JobId, "do the plan that this job has made"),
@@ -50,20 +50,20 @@ pub(crate) static JOB: Job = Job {
         ]),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
-            let takes_turn = does(params) && !params::flag(params, "beside");
+            let takes_turn = applies_plan(params) && !params::flag(params, "beside");
             Vec::from_iter(takes_turn.then(|| Lock::write("firmware/update")))
         },
         precheck,
         state_check,
         scope: Some(scope),
-        previews: true,
+        supports_dry_run: true,
         deadline_s: Some(WEEK_S),
         ..options::ACT
     },
     run: |run| Box::pin(firmware_update(run)),
 };
 
-fn does(params: &Params) -> bool {
+fn applies_plan(params: &Params) -> bool {
     params.contains_key("plan") || params::flag(params, "unseen")
 }
 
@@ -73,22 +73,22 @@ fn precheck(params: &Params) -> Result<(), RpcError> {
         return Err(RpcError::invalid("devices", "give `devices`, `snapshot` or `plan`"));
     }
     for name in params.keys() {
-        let why = match OF_DOING.contains(&name.as_str()) {
+        let why = match APPLY_PARAMS.contains(&name.as_str()) {
             false if has("plan") => "a plan is done as it was made; give this when you plan",
             false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
                 "the snapshot says that"
             }
-            true if !does(params) => "this call only plans; give this with `plan`",
+            true if !applies_plan(params) => "this call only plans; give this with `plan`",
             _ => continue,
         };
         return Err(RpcError::invalid(name, why));
     }
-    batch::check(params).and(options::check(params))
+    batch::check_batch_params(params).and(options::check_inherited(params))
 }
 
 fn state_check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
-    let registry = rights::visible(state, caller);
-    if !params.contains_key("plan") && params::devices(&registry, params)?.is_empty() {
+    let registry = rights::visible_registry(state, caller);
+    if !params.contains_key("plan") && params::selected_devices(&registry, params)?.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
     if params::flag(params, "any_device")
@@ -96,57 +96,70 @@ fn state_check(state: &State, caller: Principal<'_>, params: &Params) -> Result<
     {
         return Err(RpcError::invalid("any_device", "name an image in `to`"));
     }
-    params.get("snapshot").map(|_| references::snapshot(state, params, "snapshot")).transpose()?;
-    params.get("tell").map(|_| registry.task("tell", params::text(params, "tell"))).transpose()?;
-    preconditions::required(&registry, params).map(drop)
+    params
+        .get("snapshot")
+        .map(|_| references::find_snapshot(state, params, "snapshot"))
+        .transpose()?;
+    params
+        .get("tell")
+        .map(|_| registry.action_program("tell", params::text(params, "tell")))
+        .transpose()?;
+    preconditions::required_checks(&registry, params).map(drop)
 }
 
-fn is_for_permits(params: &Params) -> bool {
-    OF_ADMINISTRATORS.iter().all(|name| params.get(*name).is_none_or(|value| value == false))
+fn has_no_admin_params(params: &Params) -> bool {
+    ADMIN_PARAMS.iter().all(|name| params.get(*name).is_none_or(|value| value == false))
 }
 
 /// State lacks the devices of a plan, and planning uses no permit up. So the job checks again.
 fn scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
-    let registry = Registry::of(&state.config);
-    let rights = Rights::of(state, caller, &registry);
-    let is_covered =
-        is_for_permits(params) && params::devices(&rights.narrow(registry), params).is_ok();
-    let permits =
-        if is_covered { rights.covering((JOB.declaration.name, ""), &[]) } else { Vec::new() };
+    let registry = DeviceRegistry::from_config(&state.config);
+    let rights = DeviceRights::for_caller(state, caller, &registry);
+    let is_covered = has_no_admin_params(params)
+        && params::selected_devices(&rights.filter_visible(registry), params).is_ok();
+    let permits = if is_covered {
+        rights.covering_permits((JOB.declaration.name, ""), &[])
+    } else {
+        Vec::new()
+    };
     DeviceScope { permits, ..DeviceScope::default() }
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
-    if !does(run.params()) || run.is_preview() {
-        return match run.text("plan") {
-            Some(id) => Ok(plan_rows::output(&plan_rows::unfold(&earlier(&run, id).await?.0))),
-            None => plan::make(&run).await,
+    if !applies_plan(run.params()) || run.is_preview() {
+        return match run.str_param("plan") {
+            Some(id) => {
+                Ok(plan_format::to_output(&plan_format::unfold_rows(&load_plan(&run, id).await?.0)))
+            }
+            None => plan::build_plan(&run).await,
         };
     }
     // `tell` is sent once, so no later run may come to another end.
     let ended = async {
-        Ok(match carry_out(&run).await {
+        Ok(match apply_plan(&run).await {
             Ok(output) => {
                 (Outcome::Ok, output["summary"].as_str().unwrap_or_default().to_owned(), output)
             }
             Err(error) => (error.outcome(), error.to_string(), json!(error.output())),
         })
     };
-    let registry = Registry::of(&run.state().config);
-    let nobody = Device::default();
-    let master = DeviceHandle::new(&run, &registry, &CALL, &nobody);
+    let registry = DeviceRegistry::from_config(&run.state().config);
+    let no_device = Device::default();
+    let master = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &no_device);
     let (outcome, text, output) = master.memoize("ended", ended).await?;
-    if let Some(name) = run.text("tell") {
+    if let Some(name) = run.str_param("tell") {
         let words = [
             ("job", run.job_id()),
             ("outcome", outcome.name().to_owned()),
             ("summary", text.clone()),
         ];
         let words = words.map(|(key, word)| (key.to_owned(), word)).into();
-        let step = DeviceRequest::Program { program: registry.task("tell", name)?, words };
-        let answer = master.send("tell", (step, RESTORING), async { Ok(run.master()) }).await?;
-        if answer.sent != Delivery::All {
-            run.warn(format!("tell: {}", answer.said));
+        let step =
+            DeviceRequest::Program { program: registry.action_program("tell", name)?, words };
+        let answer =
+            master.send("tell", (step, RESTORE_POLICY), async { Ok(run.master()) }).await?;
+        if answer.sent != Delivery::Complete {
+            run.warn(format!("tell: {}", answer.message));
         }
     }
     if outcome == Outcome::Ok {
@@ -156,31 +169,32 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
     }
 }
 
-async fn carry_out(run: &Run) -> Result<Value, JobError> {
+async fn apply_plan(run: &Run) -> Result<Value, JobError> {
     let planned = async {
         rollout::wait_for_orphans(run).await?;
-        let (mut plan, mut params) = match run.text("plan") {
-            Some(id) => earlier(run, id).await?,
-            None => (plan::make(run).await?, Params::new()),
+        let (mut plan, mut params) = match run.str_param("plan") {
+            Some(id) => load_plan(run, id).await?,
+            None => (plan::build_plan(run).await?, Params::new()),
         };
         params.extend(run.params().clone());
-        let all = plan_rows::unfold(&plan);
-        let ready = all.iter().filter(|(_, rows)| rows.iter().any(plan_rows::PlanRow::is_ready));
-        let permits = rollout::permits(run, &Vec::from_iter(ready.map(|(name, _)| name)));
-        if permits.is_some_and(|permits| permits.is_empty() || !is_for_permits(&params)) {
+        let all = plan_format::unfold_rows(&plan);
+        let ready = all.iter().filter(|(_, rows)| rows.iter().any(plan_format::PlanRow::is_ready));
+        let permits = rollout::caller_permits(run, &Vec::from_iter(ready.map(|(name, _)| name)));
+        if permits.is_some_and(|permits| permits.is_empty() || !has_no_admin_params(&params)) {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
         }
         let older = params.contains_key("snapshot").then(|| json!({"older": true}));
-        plan["params"] = json!(options::hand_down(&params, older.unwrap_or_default()));
+        plan["params"] = json!(options::child_params(&params, older.unwrap_or_default()));
         Ok(plan)
     };
-    rollout::run(run, &run.memoize(PLAN_KEY, planned).await?).await
+    rollout::run_rollout(run, &run.memoize(PLAN_KEY, planned).await?).await
 }
 
 /// The plan of an earlier job as it holds now, and that job's parameters.
-async fn earlier(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
+async fn load_plan(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
     let state = run.state();
-    let record = references::plan(run, id).filter(|plan| run.viewer().sees(&plan.user, &plan.job));
+    let record = references::find_plan_record(run, id)
+        .filter(|plan| run.viewer().can_see(&plan.user, &plan.job));
     let record = record.ok_or_else(|| JobError::Failed(format!("there is no plan {id}")))?;
     let called = run.world().own_job().and_then(|job| job.record.stages.submitted);
     let age_us = called.zip(record.stages.finished).map(|(called, made)| called.0 - made.0);
@@ -190,7 +204,7 @@ async fn earlier(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
         )));
     }
     let mut plan = json!(record.result.result_output);
-    let mut all = plan_rows::unfold(&plan);
+    let mut all = plan_format::unfold_rows(&plan);
     for name in all.values().flatten().filter(|row| row.is_ready()).flat_map(|row| &row.image) {
         let stored = state.config.at(&["firmware", "images", name]);
         if stored.is_none_or(|image| image.revision() > record.scheduling.base_revision) {
@@ -203,7 +217,7 @@ async fn earlier(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
         all.values().flatten().zip(before.values().flatten()).find(|(a, b)| a != b)
     {
         let text = row.why.clone().unwrap_or_default();
-        let output = plan_rows::output(&all);
+        let output = plan_format::to_output(&all);
         return Err(JobError::Partly { outcome: Outcome::Declined, text, output });
     }
     plan["plan"] = json!(id);

@@ -13,7 +13,7 @@ pub const NO_LISTENER: &str = "no member that is online has the setting images.l
 const ROUNDS: u32 = 10;
 
 /// Sends a request to a member's image store.
-pub async fn request<T: DeserializeOwned>(
+pub async fn send_request<T: DeserializeOwned>(
     run: &Run,
     node: u32,
     request: ImageRequest,
@@ -23,7 +23,7 @@ pub async fn request<T: DeserializeOwned>(
 }
 
 /// The members that are online.
-pub fn online(run: &Run) -> Vec<u32> {
+pub fn online_nodes(run: &Run) -> Vec<u32> {
     let state = run.world().latest_state();
     state
         .members
@@ -35,14 +35,18 @@ pub fn online(run: &Run) -> Vec<u32> {
 
 /// The members that have the file whole and serve BMCs. Members that lack the file fetch it first.
 /// The inner error says that there are too few copies.
-pub async fn servers(run: &Run, file: &ImageFile) -> Result<Result<Vec<u32>, String>, JobError> {
+pub async fn ensure_replicated(
+    run: &Run,
+    file: &ImageFile,
+) -> Result<Result<Vec<u32>, String>, JobError> {
     let state = run.world().latest_state();
     let mut round = 0;
     let needed = state.voters().count().min(2);
     loop {
-        let nodes = online(run);
-        let keep = |node: &u32| request::<bool>(run, *node, ImageRequest::Keep(file.clone()));
-        let answers = join_all(nodes.iter().map(keep)).await;
+        let nodes = online_nodes(run);
+        let replicate =
+            |node: &u32| send_request::<bool>(run, *node, ImageRequest::Keep(file.clone()));
+        let answers = join_all(nodes.iter().map(replicate)).await;
         run.ensure_not_stopped()?;
         let copies = answers.iter().flatten().count();
         let serving = nodes.iter().zip(&answers).filter(|(_, serves)| **serves == Ok(true));

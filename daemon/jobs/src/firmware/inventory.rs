@@ -6,38 +6,38 @@ use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_core::declaration::Params;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind, TRIED_AGAIN};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, TRIED_AGAIN};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::firmware::inventory::{FirmwareItem, Inventory, PollDepth};
 use tiebeam_devices::hostlist::fold;
-use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, System};
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, SurveyKind};
+use tiebeam_devices::registry::DeviceRegistry;
 
 /// Devices that are looked at between two words of progress.
-const AT_ONCE: usize = 200;
+const BATCH_SIZE: usize = 200;
 const WARNINGS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FirmwareStatus {
     /// The machine.
-    pub system: System,
+    pub system: BmcSystem,
     /// The firmware.
     pub firmware: Inventory,
 }
 
 impl FirmwareStatus {
-    fn of(mut finding: DeviceReport) -> Result<FirmwareStatus, CheckFailure> {
-        finding.cells.remove(&Check::Bmc).transpose()?;
-        let both = finding.systems.pop().zip(finding.firmware);
-        let (system, firmware) =
-            both.ok_or_else(|| CheckFailureKind::Skipped.because("it has no BMC with Redfish"))?;
+    fn from_report(mut report: DeviceReport) -> Result<FirmwareStatus, CheckFailure> {
+        report.cells.remove(&Check::Bmc).transpose()?;
+        let both = report.systems.pop().zip(report.firmware);
+        let (system, firmware) = both
+            .ok_or_else(|| CheckFailureKind::Skipped.with_reason("it has no BMC with Redfish"))?;
         Ok(FirmwareStatus { system, firmware })
     }
 
     /// Whether the BMC says this word of the power.
-    pub fn has_power(&self, word: &str) -> bool {
-        self.system.power.as_deref() == Some(word)
+    pub fn has_power(&self, state: &str) -> bool {
+        self.system.power.as_deref() == Some(state)
     }
 
     /// The reason why the machine is busy: its BMC has an open task, or its self-test runs.
@@ -50,8 +50,8 @@ impl FirmwareStatus {
     }
 
     /// The items that `targets` names, or why there are none.
-    pub fn items(&self, params: &Params) -> Result<Vec<&Item>, String> {
-        let wanted = params::texts(params, "targets");
+    pub fn selected_items(&self, params: &Params) -> Result<Vec<&FirmwareItem>, String> {
+        let wanted = params::strings(params, "targets");
         let all = &self.firmware.items;
         let items = Vec::from_iter(
             all.iter().filter(|item| wanted.is_empty() || item.is_named_by(&wanted)),
@@ -73,7 +73,7 @@ impl FirmwareStatus {
 }
 
 /// Whether looking again is of no use, and would only send a password where it does not belong.
-pub fn is_lasting(failure: &CheckFailure) -> bool {
+pub fn is_permanent(failure: &CheckFailure) -> bool {
     match failure.fault {
         // A BMC that restarts closes its port.
         CheckFailureKind::Refused => {
@@ -84,42 +84,43 @@ pub fn is_lasting(failure: &CheckFailure) -> bool {
 }
 
 /// One fresh look.
-pub async fn one(
+pub async fn poll_machine(
     machine: &DeviceHandle<'_>,
-    depth: Depth,
+    depth: PollDepth,
 ) -> Result<Result<FirmwareStatus, CheckFailure>, JobError> {
-    Ok(FirmwareStatus::of(machine.poll(SurveyKind::Firmware(depth), &[Check::Bmc]).await?))
+    Ok(FirmwareStatus::from_report(machine.poll(SurveyKind::Firmware(depth), &[Check::Bmc]).await?))
 }
 
 /// A full look at each device, in their order.
-pub async fn all(
+pub async fn poll_fleet(
     run: &Run,
-    registry: &Registry,
+    registry: &DeviceRegistry,
     devices: &[Device],
 ) -> Result<Vec<Result<FirmwareStatus, String>>, JobError> {
-    let question = SurveyKind::Firmware(Depth::Full);
-    let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
-    let mut seen = Vec::new();
-    for some in devices.chunks(AT_ONCE) {
-        let done = seen.len();
+    let question = SurveyKind::Firmware(PollDepth::Full);
+    let base =
+        DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
+    let mut statuses = Vec::new();
+    for batch in devices.chunks(BATCH_SIZE) {
+        let done = statuses.len();
         let count = devices.len();
         run.progress(done, count, &format!("{done} of {count} BMCs read"));
-        let mut found = survey::devices(run, registry, some, &base, &|_| vec![Check::Bmc]).await;
+        let mut found =
+            survey::probe_devices(run, registry, batch, &base, &|_| vec![Check::Bmc]).await;
         run.ensure_not_stopped()?;
-        let findings = some.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
-        seen.extend(
-            findings
-                .map(|finding| FirmwareStatus::of(finding).map_err(|failure| failure.to_string())),
-        );
+        let findings = batch.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
+        statuses.extend(findings.map(|finding| {
+            FirmwareStatus::from_report(finding).map_err(|failure| failure.to_string())
+        }));
     }
     let mut warnings = BTreeMap::<&str, Vec<&str>>::new();
-    for (device, seen) in devices.iter().zip(&seen) {
-        if let Ok(FirmwareStatus { firmware: Inventory { warning: Some(text), .. }, .. }) = seen {
+    for (device, status) in devices.iter().zip(&statuses) {
+        if let Ok(FirmwareStatus { firmware: Inventory { warning: Some(text), .. }, .. }) = status {
             warnings.entry(text).or_default().push(&device.target.name);
         }
     }
     for (text, names) in warnings.into_iter().take(WARNINGS_MAX) {
         run.warn(format!("{:.300}: {text}", fold(names)));
     }
-    Ok(seen)
+    Ok(statuses)
 }

@@ -1,109 +1,127 @@
 //! Takes a machine out of service. The hold with its undo list is written before any request, so a
 //! crash leaves nothing that is not undone.
 
-use super::options::CALL;
-use super::plan_rows::PlanRow;
-use super::wait::PollTimer;
+use super::options::ACT_PARAMS;
+use super::plan_format::PlanRow;
+use super::poll_timer::PollTimer;
 use super::{flash, preconditions};
 use crate::JobError;
-use crate::devices::act::device_handle::{ASIDE, Delivery, DeviceHandle, RequestResult};
+use crate::devices::act::device_handle::{Delivery, DeviceHandle, EXTERNAL_POLICY, RequestResult};
 use crate::devices::act::preconditions::decline_if;
-use crate::devices::act::{drain, members};
+use crate::devices::act::{drain, quorum_guard};
 use crate::world::{ChildJob, ChildOptions};
 use serde_json::json;
 use std::collections::BTreeSet;
 use tiebeam_devices::act::{DeviceRequest, DrainRequest};
-use tiebeam_devices::cell::CheckFailure;
 use tiebeam_devices::check::Check;
+use tiebeam_devices::check_result::CheckFailure;
 use tiebeam_devices::firmware::image::images;
-use tiebeam_devices::hold::{Hold, Undo};
+use tiebeam_devices::hold::{EvacuationStep, Hold};
 use tiebeam_devices::probe_protocol::SurveyKind;
-use tiebeam_devices::vcenter::Host;
+use tiebeam_devices::vcenter::VcenterHost;
 
 /// Looks for which vCenter may make no progress.
 pub const STALL_POLLS: u32 = 30;
 
 /// Holds the machine, and returns once nothing of value runs on it.
-pub async fn take_out(
+pub async fn enter_maintenance(
     machine: &DeviceHandle<'_>,
     rows: &[PlanRow],
     child_options: &ChildOptions,
 ) -> Result<(), JobError> {
     let is_shared = rows.iter().any(|row| row.shared);
-    let neighbours = if is_shared { machine.run.texts("neighbours") } else { Vec::new() };
+    let neighbours = if is_shared { machine.run.list_param("neighbours") } else { Vec::new() };
     let images = images(&machine.run.state().config);
     let stays_in_service = |row: &PlanRow| {
-        row.image.as_ref().and_then(|name| images.get(name)).is_some_and(|image| !image.evacuates())
+        row.image
+            .as_ref()
+            .and_then(|name| images.get(name))
+            .is_some_and(|image| !image.needs_evacuation())
     };
     let evacuates = !rows.iter().all(stays_in_service);
-    let hold: Hold = machine.memoize("hold", prepare(machine, evacuates)).await?;
+    let hold: Hold = machine.memoize("hold", prepare_hold(machine, evacuates)).await?;
     let params = json!({"device": machine.name(), "hold": hold, "neighbours": neighbours});
-    let claim = ChildJob::short("device_claim", params, child_options);
+    let claim = ChildJob::config_write("device_claim", params, child_options);
     machine.memoize("held", machine.run.run_required_child(claim)).await?;
     if !evacuates {
-        return machine.memoize("out", async { go_on(machine) }).await;
+        return machine.memoize("out", async { ensure_update_active(machine) }).await;
     }
-    if hold.undo.contains(&Undo::Scheduler) {
-        let RequestResult { sent, said, .. } =
-            drain::change(machine, "drain", DrainRequest::Drain).await?;
-        decline_if((sent != Delivery::All).then(|| format!("it cannot be drained: {said}")))?;
+    if hold.undo.contains(&EvacuationStep::Scheduler) {
+        let RequestResult { sent, message: said, .. } =
+            drain::send_drain_request(machine, "drain", DrainRequest::Drain).await?;
+        decline_if((sent != Delivery::Complete).then(|| format!("it cannot be drained: {said}")))?;
     }
     if machine.device.entry.scheduler.is_some() {
         machine
-            .memoize("drained", drain::wait(machine, machine.now_s(), &|| go_on(machine)))
+            .memoize(
+                "drained",
+                drain::wait_until_drained(machine, machine.now_s(), &|| {
+                    ensure_update_active(machine)
+                }),
+            )
             .await?;
     }
-    let mut said = String::new();
-    if hold.undo.contains(&Undo::Vcenter) {
-        said = ask_vcenter(machine, "enter", true).await?.said;
+    let mut vcenter_message = String::new();
+    if hold.undo.contains(&EvacuationStep::Vcenter) {
+        vcenter_message = set_maintenance_mode(machine, "enter", true).await?.message;
     }
-    machine.memoize("out", async { until_empty(machine, &said).await.and(go_on(machine)) }).await
+    machine
+        .memoize("out", async {
+            await_evacuation(machine, &vcenter_message).await.and(ensure_update_active(machine))
+        })
+        .await
 }
 
 /// A machine that has got no image yet does not outlive its update.
-fn go_on(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    match machine.run.world().latest_state().is_orphan(&*machine.job()?) {
+fn ensure_update_active(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    match machine.run.world().latest_state().is_orphan(&*machine.current_job()?) {
         true => Err(JobError::Cancelled("its update was stopped".to_owned())),
         false => machine.ensure_not_stopped(),
     }
 }
 
 /// Checks the machine, and notes what this job is going to change.
-async fn prepare(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, JobError> {
+async fn prepare_hold(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, JobError> {
     let run = machine.run;
     let wait = PollTimer::new(machine);
     let declined = |failure: CheckFailure| JobError::Declined(failure.why);
-    decline_if(preconditions::of_hold(&run.world().latest_state(), machine.name(), run.caller()))?;
-    while let Some(why) = run.world().latest_state().taken(machine.name()) {
+    decline_if(preconditions::hold_blocker(
+        &run.world().latest_state(),
+        machine.name(),
+        run.caller(),
+    ))?;
+    while let Some(why) = run.world().latest_state().busy_reason(machine.name()) {
         decline_if(wait.polls_elapsed(STALL_POLLS).then(|| why.clone()))?;
-        wait.pause(0, &format!("{}: {why}", machine.name())).await.and(go_on(machine))?;
+        wait.pause(0, &format!("{}: {why}", machine.name()))
+            .await
+            .and(ensure_update_active(machine))?;
     }
-    decline_if(preconditions::of_unknown(machine))?;
-    decline_if(preconditions::of_bmc(&flash::first_poll(machine).await?, run.params()))?;
-    let majority = members::confirm_majority(machine).await;
-    go_on(machine).and(majority)?;
-    members::step_down(machine).await?;
+    decline_if(preconditions::shared_bmc_blocker(machine))?;
+    decline_if(preconditions::bmc_blocker(&flash::first_poll(machine).await?, run.params()))?;
+    let majority = quorum_guard::confirm_majority(machine).await;
+    ensure_update_active(machine).and(majority)?;
+    quorum_guard::step_down_if_affected(machine).await?;
     let mut undo = BTreeSet::new();
     if evacuates
         && machine.device.entry.scheduler.is_some()
         && !drain::slurm_state(machine, 0).await.map_err(declined)?.has_reason
     {
-        undo.insert(Undo::Scheduler);
+        undo.insert(EvacuationStep::Scheduler);
     }
     if evacuates
-        && host(machine)
+        && poll_vcenter_host(machine)
             .await?
             .transpose()
             .map_err(declined)?
             .is_some_and(|host| !host.is_in_maintenance && host.entering.is_none())
     {
-        undo.insert(Undo::Vcenter);
+        undo.insert(EvacuationStep::Vcenter);
     }
-    let sight = machine.status().await?;
-    let was = if sight.is_up() {
+    let status = machine.status().await?;
+    let was = if status.is_up() {
         Some("up".to_owned())
     } else {
-        sight.power.ok().filter(|word| word == "on" || word == "off")
+        status.power.ok().filter(|word| word == "on" || word == "off")
     };
     let by = run.caller().to_owned();
     let why = "firmware".to_owned();
@@ -111,41 +129,44 @@ async fn prepare(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, Jo
 }
 
 /// vCenter's status of the machine; `None` if the device has no `host`.
-pub async fn host(
+pub async fn poll_vcenter_host(
     machine: &DeviceHandle<'_>,
-) -> Result<Option<Result<Host, CheckFailure>>, JobError> {
+) -> Result<Option<Result<VcenterHost, CheckFailure>>, JobError> {
     let Some(host) = &machine.device.entry.host else { return Ok(None) };
-    let (vcenter, name) = machine.registry.host(host)?;
-    let vcenter = DeviceHandle::new(machine.run, machine.registry, &CALL, &vcenter);
+    let (vcenter, name) = machine.registry.resolve_host(host)?;
+    let vcenter = DeviceHandle::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
     let mut found = vcenter.poll(SurveyKind::Hosts(Some(name)), &[Check::Bmc]).await?;
-    let failure = found.misses().next().cloned();
+    let failure = found.failures().next().cloned();
     Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
 }
 
 /// Asks vCenter to begin or end the machine's maintenance. A second request does no harm.
-pub async fn ask_vcenter(
+pub async fn set_maintenance_mode(
     machine: &DeviceHandle<'_>,
     key: &str,
     enters: bool,
 ) -> Result<RequestResult, JobError> {
     let (vcenter, host) =
-        machine.registry.host(machine.device.entry.host.as_deref().unwrap_or_default())?;
-    let vcenter = DeviceHandle::new(machine.run, machine.registry, &CALL, &vcenter);
-    let request = (DeviceRequest::Maintenance { host, enters }, ASIDE);
+        machine.registry.resolve_host(machine.device.entry.host.as_deref().unwrap_or_default())?;
+    let vcenter = DeviceHandle::new(machine.run, machine.registry, &ACT_PARAMS, &vcenter);
+    let request = (DeviceRequest::Maintenance { host, enters }, EXTERNAL_POLICY);
     match vcenter.send(key, request.clone(), vcenter.sending_member()).await? {
-        answer if answer.sent == Delivery::All => Ok(answer),
+        answer if answer.sent == Delivery::Complete => Ok(answer),
         _ => vcenter.send(&format!("{key}-again"), request, vcenter.sending_member()).await,
     }
 }
 
-async fn until_empty(machine: &DeviceHandle<'_>, said: &str) -> Result<(), JobError> {
+async fn await_evacuation(
+    machine: &DeviceHandle<'_>,
+    vcenter_message: &str,
+) -> Result<(), JobError> {
     let mut wait = PollTimer::new(machine);
     let mut fewest = usize::MAX;
     let mut furthest = None;
-    while let Some(seen) = host(machine).await? {
-        let state = match seen {
+    while let Some(polled) = poll_vcenter_host(machine).await? {
+        let state = match polled {
             Ok(host) if host.is_in_maintenance => break,
-            Ok(Host { guests, failure, progress, .. }) => {
+            Ok(VcenterHost { guests, failure, progress, .. }) => {
                 // On vSAN the task moves data after the last VM has left.
                 if guests.len() < fewest || progress > furthest {
                     wait = PollTimer::new(machine);
@@ -164,9 +185,11 @@ async fn until_empty(machine: &DeviceHandle<'_>, said: &str) -> Result<(), JobEr
         };
         decline_if(
             wait.polls_elapsed(STALL_POLLS)
-                .then(|| format!("no maintenance mode: {state}. {said}")),
+                .then(|| format!("no maintenance mode: {state}. {vcenter_message}")),
         )?;
-        wait.pause(0, &format!("{}: {state}", machine.name())).await.and(go_on(machine))?;
+        wait.pause(0, &format!("{}: {state}", machine.name()))
+            .await
+            .and(ensure_update_active(machine))?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@
 //! The keys of recorded values, commands and child jobs are a stored format.
 
 mod blades;
+mod catalog_selection;
 pub mod device_claim;
 pub mod device_repin;
 pub mod device_return;
@@ -27,13 +28,12 @@ mod inventory;
 mod maintenance;
 mod options;
 mod plan;
-mod plan_rows;
+mod plan_format;
+mod poll_timer;
 mod preconditions;
 mod references;
 mod rollout;
 mod row_result;
-mod selection;
 pub mod vcenter_remove;
 pub mod vcenter_set;
 pub mod vcenter_sync;
-mod wait;

@@ -1,17 +1,17 @@
 //! The parameters that an update passes to its child jobs, and the declarations that firmware jobs
 //! share.
 
-use crate::devices::act::params::{ActParams, Verb};
+use crate::devices::act::params::{ActParams, ActionKind};
 use crate::devices::params;
-use crate::error::within;
+use crate::error::check_range;
 use serde::Deserialize;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::{State, level};
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::selection::SelectionOptions;
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::select::Selector;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::select::DeviceSelector;
 use tiebeam_proto::RpcError;
 
 /// Seconds for one image on one target: by default, and at most.
@@ -28,7 +28,7 @@ pub const TARGETS: Param =
 pub const TAG: Param = Param::optional("tag", ParamType::Line, "the tag of the images; default");
 
 /// The parameters that `firmware_flash` inherits from its parent jobs.
-const HANDED_DOWN: [Param; 9] = [
+const INHERITED: [Param; 9] = [
     Param::optional(
         "no_way_back",
         ParamType::Bool,
@@ -53,11 +53,11 @@ const HANDED_DOWN: [Param; 9] = [
 ];
 
 /// A job's own parameters, followed by those that are handed down.
-pub const fn with_handed_down<const ALL: usize>(own: &[Param]) -> [Param; ALL] {
+pub const fn with_inherited<const ALL: usize>(own: &[Param]) -> [Param; ALL] {
     let mut all = [DEVICE; ALL];
     let (first, rest) = all.split_at_mut(own.len());
     first.copy_from_slice(own);
-    rest.copy_from_slice(&HANDED_DOWN);
+    rest.copy_from_slice(&INHERITED);
     all
 }
 
@@ -73,27 +73,27 @@ pub const ACT: Declaration = Declaration {
 };
 
 /// For the rules of acts every job here is a restart, so no member acts on its own machine.
-pub static CALL: ActParams = ActParams {
+pub static ACT_PARAMS: ActParams = ActParams {
     job: "firmware_flash",
-    word: String::new(),
-    verb: Verb::Restart(None),
+    verb_name: String::new(),
+    verb: ActionKind::Restart(None),
     is_forced: false,
 };
 
 /// The parameters for a child job: the inherited ones, and `own`.
-pub fn hand_down(params: &Params, own: serde_json::Value) -> Params {
+pub fn child_params(params: &Params, own: serde_json::Value) -> Params {
     let mut params = params.clone();
-    params.retain(|name, _| HANDED_DOWN.iter().any(|param| param.name == name));
+    params.retain(|name, _| INHERITED.iter().any(|param| param.name == name));
     params.extend(own.as_object().cloned().unwrap_or_default());
     params
 }
 
 /// Checks the parameters that are handed down.
-pub fn check(params: &Params) -> Result<(), RpcError> {
+pub fn check_inherited(params: &Params) -> Result<(), RpcError> {
     if !["", "restart", "now"].contains(&params::text(params, "when")) {
         return Err(RpcError::invalid("when", "give restart or now"));
     }
-    within(params, "limit_s", 1..=LIMIT_S.1.cast_signed())
+    check_range(params, "limit_s", 1..=LIMIT_S.1.cast_signed())
 }
 
 /// Reads the parameters that select images.
@@ -102,10 +102,13 @@ pub fn selection_options(params: &Params) -> SelectionOptions {
 }
 
 /// The device that `device` names, and a registry that has at least that one.
-pub fn device(state: &State, params: &Params) -> Result<(Registry, Device), RpcError> {
+pub fn resolve_device(
+    state: &State,
+    params: &Params,
+) -> Result<(DeviceRegistry, Device), RpcError> {
     let name = params::text(params, "device");
-    let registry = Registry::for_one(&state.config, name);
-    let own = Selector::new(&registry.devices).own_name(name).unwrap_or(name);
+    let registry = DeviceRegistry::for_device(&state.config, name);
+    let own = DeviceSelector::new(&registry.devices).canonical_name(name).unwrap_or(name);
     let device = registry.device(own).map_err(|error| error.field("device"))?;
     Ok((registry, device))
 }
@@ -113,9 +116,11 @@ pub fn device(state: &State, params: &Params) -> Result<(Registry, Device), RpcE
 /// The locks of a job that takes `device` and its `neighbours` out of service, or brings it back.
 /// Blades take turns by a lock `on_bmc`, which tells no permit's holder the names of other blades.
 pub fn service_locks(state: &State, params: &Params, on_bmc: fn(String) -> Lock) -> Vec<Lock> {
-    let (own, bmc) =
-        device(state, params).ok().map(|(_, one)| (one.target.name, one.target.bmc)).unzip();
-    let names = own.into_iter().chain(params::texts(params, "neighbours"));
+    let (own, bmc) = resolve_device(state, params)
+        .ok()
+        .map(|(_, one)| (one.target.name, one.target.bmc))
+        .unzip();
+    let names = own.into_iter().chain(params::strings(params, "neighbours"));
     let bmc = bmc.flatten().map(|bmc| on_bmc(format!("firmware/bmcs/{}", bmc.address)));
     names.map(|name| Lock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
 }

@@ -2,7 +2,7 @@
 
 use super::inventory::{self, FirmwareStatus};
 use super::options::{self, WEEK_S};
-use super::plan_rows::{self, ANY_TARGET, PlanRow, PlanRows};
+use super::plan_format::{self, ANY_TARGET, PlanRow, PlanRows};
 use super::{image_replicas, preconditions, references};
 use crate::devices::{params, rights, survey};
 use crate::firmware::row_result::RowResult;
@@ -10,54 +10,54 @@ use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::{Component, Image, Images, images};
-use tiebeam_devices::firmware::selection::{Choice, SelectionOptions};
+use tiebeam_devices::firmware::selection::{ImageSelector, SelectionOptions};
 use tiebeam_devices::hostlist::fold;
-use tiebeam_devices::probe_protocol::{Survey, SurveyKind};
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::registry::DeviceRegistry;
 
 /// A rough guess at the seconds for one image, with its restart.
-const GUESS_S: u64 = 1080;
+const FLASH_ESTIMATE_S: u64 = 1080;
 /// A BMC whose clock is further off may refuse the signature of a new image.
-const CLOCK_S: u64 = 300;
+const CLOCK_SKEW_MAX_S: u64 = 300;
 
 /// The versions of a snapshot by device and target.
-type Remembered = BTreeMap<String, BTreeMap<String, Value>>;
+type SnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
 
 /// Looks at the devices and returns the plan's output.
-pub async fn make(run: &Run) -> Result<Value, JobError> {
+pub async fn build_plan(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let params = run.params();
-    let registry = rights::visible(&state, run.principal());
+    let registry = rights::visible_registry(&state, run.principal());
     let images = images(&state.config);
-    let remembered = run.param("snapshot").map(|_| remembered(run)).transpose()?;
-    let mut devices = params::devices(&registry, params)?;
-    if let Some(known) = &remembered
+    let snapshot = run.param("snapshot").map(|_| snapshot_versions(run)).transpose()?;
+    let mut devices = params::selected_devices(&registry, params)?;
+    if let Some(known) = &snapshot
         && run.param("devices").is_none()
     {
         devices.retain(|device| known.contains_key(&device.target.name));
     }
-    let seen = inventory::all(run, &registry, &devices).await?;
-    let unmet = preconditions::unmet(run, &registry, &devices).await?;
+    let statuses = inventory::poll_fleet(run, &registry, &devices).await?;
+    let unmet = preconditions::unmet_requirements(run, &registry, &devices).await?;
     let mut all = PlanRows::new();
     let mut shared = BTreeSet::new();
     // The first blade gets the rows that blades share. A member would come last with them.
-    let mut in_turn = Vec::from_iter(devices.iter().zip(&seen));
-    in_turn.sort_by_key(|(device, _)| device.entry.node.is_some());
-    for (Device { target, .. }, seen) in in_turn {
+    let mut ordered = Vec::from_iter(devices.iter().zip(&statuses));
+    ordered.sort_by_key(|(device, _)| device.entry.node.is_some());
+    for (Device { target, .. }, polled) in ordered {
         let name = &target.name;
-        let known = remembered.as_ref().map(|all| all.get(name).ok_or("the snapshot lacks it"));
-        let planned = || of_device(run, &images, seen.as_ref()?, known.transpose()?);
-        let mut rows = planned().unwrap_or_else(|why| vec![declined(ANY_TARGET, &why)]);
-        let of_bmc = seen.as_ref().ok().and_then(|seen| preconditions::of_bmc(seen, params));
-        if let Some(why) = preconditions::of_hold(&state, name, run.caller())
+        let known = snapshot.as_ref().map(|all| all.get(name).ok_or("the snapshot lacks it"));
+        let planned = || plan_device(run, &images, polled.as_ref()?, known.transpose()?);
+        let mut rows = planned().unwrap_or_else(|why| vec![declined_row(ANY_TARGET, &why)]);
+        let of_bmc = polled.as_ref().ok().and_then(|seen| preconditions::bmc_blocker(seen, params));
+        if let Some(why) = preconditions::hold_blocker(&state, name, run.caller())
             .or(of_bmc)
             .or(unmet.get(name).cloned())
         {
             rows.iter_mut()
                 .filter(|row| row.is_ready())
-                .for_each(|row| row.end(RowResult::Declined, Some(&why)));
+                .for_each(|row| row.set_result(RowResult::Declined, Some(&why)));
         }
         let bmc = target.bmc.as_ref().map(|bmc| &bmc.address);
         rows.retain(|row| {
@@ -66,16 +66,20 @@ pub async fn make(run: &Run) -> Result<Value, JobError> {
         all.insert(name.clone(), rows);
     }
     check_files(run, &images, &mut all).await?;
-    warn(run, &devices, &seen, &all);
-    warn_of_scheduled(run, &images, &devices, &seen, &all);
+    warn_of_bmc_risks(run, &devices, &statuses, &all);
+    warn_missing_restart(run, &images, &devices, &statuses, &all);
     Box::pin(warn_of_users(run, &registry, (&devices, &images), &all)).await;
-    plan_rows::bounded(output(run, &all))
+    plan_format::check_size(plan_output(run, &all))
 }
 
-fn remembered(run: &Run) -> Result<Remembered, JobError> {
-    let mut known = Remembered::new();
-    for row in references::rows_of(&references::snapshot(&run.state(), run.params(), "snapshot")?) {
-        for device in plan_rows::devices_of(row) {
+fn snapshot_versions(run: &Run) -> Result<SnapshotVersions, JobError> {
+    let mut known = SnapshotVersions::new();
+    for row in references::snapshot_rows(&references::find_snapshot(
+        &run.state(),
+        run.params(),
+        "snapshot",
+    )?) {
+        for device in plan_format::devices_of(row) {
             let target = row["target"].as_str().unwrap_or_default().to_owned();
             known.entry(device).or_default().insert(target, row["version"].clone());
         }
@@ -83,68 +87,69 @@ fn remembered(run: &Run) -> Result<Remembered, JobError> {
     Ok(known)
 }
 
-fn declined(target: &str, why: &str) -> PlanRow {
+fn declined_row(target: &str, why: &str) -> PlanRow {
     let mut row = PlanRow { target: target.to_owned(), ..PlanRow::default() };
-    row.end(RowResult::Declined, Some(why));
+    row.set_result(RowResult::Declined, Some(why));
     row
 }
 
-fn of_device(
+fn plan_device(
     run: &Run,
     images: &Images,
-    seen: &FirmwareStatus,
+    polled: &FirmwareStatus,
     known: Option<&BTreeMap<String, Value>>,
 ) -> Result<Vec<PlanRow>, String> {
     let request = options::selection_options(run.params());
     let mut rows = Vec::new();
-    for item in seen.items(run.params())? {
-        let choice = Choice { images, system: &seen.system, item };
+    for item in polled.selected_items(run.params())? {
+        let choice = ImageSelector { images, system: &polled.system, item };
         let mut row = PlanRow {
             target: item.target.clone(),
             from: Some(item.version.clone()),
             shared: item.is_shared,
-            upload: seen.firmware.needs_upload,
+            upload: polled.firmware.needs_upload,
             ..PlanRow::default()
         };
         match known.map(|known| known.get(&item.target).and_then(Value::as_str)) {
-            None => choose(&mut row, choice, &request),
+            None => choose_image(&mut row, choice, &request),
             Some(None) => continue,
             Some(Some(version)) if version == item.version && !request.same => {
-                row.end(RowResult::Already, None)
+                row.set_result(RowResult::Already, None)
             }
-            Some(Some(version)) => match choice.image_of(version) {
-                Some((name, _)) => choose(
+            Some(Some(version)) => match choice.image_for_version(version) {
+                Some((name, _)) => choose_image(
                     &mut row,
                     choice,
                     &SelectionOptions { to: Some(name.clone()), older: true, ..request.clone() },
                 ),
-                None => {
-                    row.end(RowResult::NoImage, Some(&format!("no image of {version} is stored")))
-                }
+                None => row.set_result(
+                    RowResult::NoImage,
+                    Some(&format!("no image of {version} is stored")),
+                ),
             },
         }
         rows.push(row);
     }
     let gone = known.into_iter().flatten().filter(|(target, _)| {
-        run.param("targets").is_none() && seen.firmware.item(target).is_none()
+        run.param("targets").is_none() && polled.firmware.item(target).is_none()
     });
-    rows.extend(gone.map(|(target, _)| declined(target, "the BMC lists this target no more")));
+    rows.extend(gone.map(|(target, _)| declined_row(target, "the BMC lists this target no more")));
     Ok(rows)
 }
 
-fn choose(row: &mut PlanRow, choice: Choice<'_>, request: &SelectionOptions) {
-    let ((name, image), note) = match choice.pick(request) {
+fn choose_image(row: &mut PlanRow, choice: ImageSelector<'_>, request: &SelectionOptions) {
+    let ((name, image), note) = match choice.select_image(request) {
         Ok(picked) => picked,
-        Err(why) => return row.end(RowResult::NoImage, Some(&why)),
+        Err(why) => return row.set_result(RowResult::NoImage, Some(&why)),
     };
     (row.component, row.image, row.to) =
         (image.component, Some(name.clone()), Some(image.version.clone()));
-    match choice.refusal(image, request) {
-        _ if image.is_run_by(&choice.item.version) && !request.same => {
-            row.end(RowResult::Already, note.as_deref())
+    match choice.refusal_reason(image, request) {
+        _ if image.matches_version(&choice.item.version) && !request.same => {
+            row.set_result(RowResult::Already, note.as_deref())
         }
-        Some(why) => row.end(RowResult::Declined, Some(&why)),
-        None => row.end(RowResult::Ready, note.or(choice.way_back_note(image)).as_deref()),
+        Some(why) => row.set_result(RowResult::Declined, Some(&why)),
+        None => row.set_result(RowResult::Ready, note.or(choice.rollback_note(image)).as_deref()),
     }
 }
 
@@ -159,22 +164,32 @@ pub async fn check_files(run: &Run, images: &Images, all: &mut PlanRows) -> Resu
         if rows.is_empty() {
             continue;
         }
-        match image_replicas::servers(run, &image.file).await? {
+        match image_replicas::ensure_replicated(run, &image.file).await? {
             Ok(servers) if servers.is_empty() && rows.iter().any(|row| !row.upload) => {
                 return Err(JobError::Declined(image_replicas::NO_LISTENER.to_owned()));
             }
             Ok(_) => {}
-            Err(why) => rows.into_iter().for_each(|row| row.end(RowResult::Declined, Some(&why))),
+            Err(why) => {
+                rows.into_iter().for_each(|row| row.set_result(RowResult::Declined, Some(&why)))
+            }
         }
     }
     Ok(())
 }
 
-fn warn(run: &Run, devices: &[Device], seen: &[Result<FirmwareStatus, String>], all: &PlanRows) {
+fn warn_of_bmc_risks(
+    run: &Run,
+    devices: &[Device],
+    statuses: &[Result<FirmwareStatus, String>],
+    all: &PlanRows,
+) {
     let mut clocks = Vec::new();
     let mut keys = Vec::new();
-    for (Device { entry, target }, seen) in devices.iter().zip(seen) {
-        if seen.as_ref().is_ok_and(|seen| seen.firmware.clock_ahead_s.unsigned_abs() > CLOCK_S) {
+    for (Device { entry, target }, polled) in devices.iter().zip(statuses) {
+        if polled
+            .as_ref()
+            .is_ok_and(|seen| seen.firmware.clock_ahead_s.unsigned_abs() > CLOCK_SKEW_MAX_S)
+        {
             clocks.push(target.name.as_str());
         }
         let updates_bmc = |row: &PlanRow| row.is_ready() && row.component == Component::Bmc;
@@ -191,15 +206,15 @@ fn warn(run: &Run, devices: &[Device], seen: &[Result<FirmwareStatus, String>], 
 }
 
 /// Names the images that say nothing of a restart, although their BMC needs one.
-fn warn_of_scheduled(
+fn warn_missing_restart(
     run: &Run,
     images: &Images,
     devices: &[Device],
-    seen: &[Result<FirmwareStatus, String>],
+    statuses: &[Result<FirmwareStatus, String>],
     all: &PlanRows,
 ) {
     let mut names = BTreeSet::new();
-    for (device, seen) in devices.iter().zip(seen) {
+    for (device, seen) in devices.iter().zip(statuses) {
         let Ok(seen) = seen else { continue };
         let rows = all[&device.target.name].iter().filter(|row| row.is_ready());
         for (name, image) in rows.filter_map(|row| images.get_key_value(row.image.as_ref()?)) {
@@ -218,7 +233,7 @@ fn warn_of_scheduled(
 /// Only a warning, because a plan for the night is made by day.
 async fn warn_of_users(
     run: &Run,
-    registry: &Registry,
+    registry: &DeviceRegistry,
     (devices, images): (&[Device], &Images),
     all: &PlanRows,
 ) {
@@ -226,13 +241,17 @@ async fn warn_of_users(
         let image = row.image.as_ref().and_then(|name| images.get(name));
         row.is_ready() && image.is_some_and(Image::restarts_host)
     };
-    let is_at_stake = |Device { target, .. }: &&Device| {
-        !run.flag("busy", false) && target.ssh.is_some() && all[&target.name].iter().any(restarts)
+    let is_affected = |Device { target, .. }: &&Device| {
+        !run.bool_param("busy", false)
+            && target.ssh.is_some()
+            && all[&target.name].iter().any(restarts)
     };
-    let devices = Vec::from_iter(devices.iter().filter(is_at_stake).cloned());
-    let base = Survey { timeout_s: SurveyKind::Checks.seconds(), ..Survey::default() };
-    let found = survey::devices(run, registry, &devices, &base, &|_| vec![Check::Users]).await;
-    let used = found.iter().filter(|(_, seen)| seen.value(&Check::Users).as_u64() > Some(0));
+    let devices = Vec::from_iter(devices.iter().filter(is_affected).cloned());
+    let base =
+        DeviceSurvey { timeout_s: SurveyKind::Checks.timeout_s(), ..DeviceSurvey::default() };
+    let found =
+        survey::probe_devices(run, registry, &devices, &base, &|_| vec![Check::Users]).await;
+    let used = found.iter().filter(|(_, report)| report.value(&Check::Users).as_u64() > Some(0));
     let names = Vec::from_iter(used.map(|(name, _)| name.as_str()));
     if !names.is_empty() {
         let text = "users are logged in, which declines a restart unless the plan has `busy`";
@@ -240,11 +259,11 @@ async fn warn_of_users(
     }
 }
 
-fn output(run: &Run, all: &PlanRows) -> Value {
-    let mut output = plan_rows::output(all);
+fn plan_output(run: &Run, all: &PlanRows) -> Value {
+    let mut output = plan_format::to_output(all);
     let id = run.job_id();
-    let count = |is_so: fn(&PlanRow) -> bool| {
-        all.values().flatten().filter(|row| is_so(row)).count() as u64
+    let count = |matches: fn(&PlanRow) -> bool| {
+        all.values().flatten().filter(|row| matches(row)).count() as u64
     };
     let mut summary = vec![output["summary"].as_str().unwrap_or_default().to_owned()];
     if let lacking @ 1.. =
@@ -252,7 +271,7 @@ fn output(run: &Run, all: &PlanRows) -> Value {
     {
         summary.push(format!("{lacking} need `no_way_back: true`"));
     }
-    let seconds = count(PlanRow::is_ready) * GUESS_S;
+    let seconds = count(PlanRow::is_ready) * FLASH_ESTIMATE_S;
     summary.extend(
         (seconds > 0)
             .then(|| format!("one machine at a time takes roughly {} h", seconds.div_ceil(3600))),

@@ -8,39 +8,45 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::declaration::Params;
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::firmware::write_outcome::DARK_POLLS;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::firmware::write_outcome::UNRESPONSIVE_POLLS;
 use tiebeam_devices::hold::Hold;
-use tiebeam_devices::probe_protocol::{Survey, SurveyKind};
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::table::Query;
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::table::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// The reason why this BMC cannot take an image now.
-pub fn of_bmc(seen: &FirmwareStatus, params: &Params) -> Option<String> {
-    seen.firmware.obstacle.clone().or(seen.firmware.blocking_task()).or(of_health(seen, params))
+pub fn bmc_blocker(polled: &FirmwareStatus, params: &Params) -> Option<String> {
+    polled
+        .firmware
+        .obstacle
+        .clone()
+        .or(polled.firmware.blocking_task())
+        .or(health_blocker(polled, params))
 }
 
 /// The hardware fault that forbids an update or a restart.
-pub fn of_health(seen: &FirmwareStatus, params: &Params) -> Option<String> {
-    let defect = seen.firmware.defect.as_ref().filter(|_| !params::flag(params, "unhealthy"));
+pub fn health_blocker(polled: &FirmwareStatus, params: &Params) -> Option<String> {
+    let defect = polled.firmware.defect.as_ref().filter(|_| !params::flag(params, "unhealthy"));
     defect.map(|what| format!("{what}; `unhealthy: true` passes that"))
 }
 
 /// The hold that blocks this user's update. The hold of a job that has ended is taken over.
-pub fn of_hold(state: &State, device: &str, user: &str) -> Option<String> {
-    let hold = Hold::on(&state.config, device)?;
+pub fn hold_blocker(state: &State, device: &str, user: &str) -> Option<String> {
+    let hold = Hold::for_device(&state.config, device)?;
     let is_live =
         hold.job.as_ref().and_then(|job| state.live_job(job)).is_some_and(|job| !job.has_ended());
-    let other = hold.personal().filter(|person| person.by != user).or(is_live.then_some(&hold))?;
+    let other = hold.user_hold().filter(|person| person.by != user).or(is_live.then_some(&hold))?;
     Some(format!("{device} is {other}"))
 }
 
 /// Whether a flash on a device has just ended unknown. No look shows a write without a task, or a
 /// shutdown that has begun. The time is one poll shorter than the wait for rest, which outlasts it.
-pub fn may_go_on(machine: &DeviceHandle<'_>, device: &str) -> bool {
+pub fn may_still_flash(machine: &DeviceHandle<'_>, device: &str) -> bool {
     let world = machine.run.world();
-    let lasts_us = u64::from(DARK_POLLS - 1) * machine.device.entry.poll_interval_ms() * 1000;
+    let lasts_us =
+        u64::from(UNRESPONSIVE_POLLS - 1) * machine.device.entry.poll_interval_ms() * 1000;
     world.latest_state().acts_on(device).last().is_some_and(|act| {
         act.aim.verb == "firmware"
             && act.outcome == Outcome::Indeterminate
@@ -50,34 +56,39 @@ pub fn may_go_on(machine: &DeviceHandle<'_>, device: &str) -> bool {
 
 /// Blocks further blades while their shared BMC may still be writing. The reason names no other
 /// blade.
-pub fn of_unknown(machine: &DeviceHandle<'_>) -> Option<String> {
+pub fn shared_bmc_blocker(machine: &DeviceHandle<'_>) -> Option<String> {
     let state = machine.run.world().latest_state();
     let own = machine.device.target.bmc.as_ref().map(|bmc| &bmc.address);
     let is_behind_own = |name: &str| {
-        let device = Registry::for_one(&state.config, name).device(name);
+        let device = DeviceRegistry::for_device(&state.config, name).device(name);
         device.is_ok_and(|device| device.target.bmc.as_ref().map(|bmc| &bmc.address) == own)
     };
-    let is_unsure = state.acts.keys().any(|name| may_go_on(machine, name) && is_behind_own(name));
+    let is_unsure =
+        state.acts.keys().any(|name| may_still_flash(machine, name) && is_behind_own(name));
     is_unsure.then(|| "an update on its BMC has just ended unknown, and may go on".to_owned())
 }
 
 /// The checks of `require`.
-pub fn required(registry: &Registry, params: &Params) -> Result<Option<Query>, RpcError> {
-    let checks = Some(params::texts(params, "require")).filter(|checks| !checks.is_empty());
-    let query = checks.map(|checks| Query::read(registry, &checks, &Value::Null));
+pub fn required_checks(
+    registry: &DeviceRegistry,
+    params: &Params,
+) -> Result<Option<StatusQuery>, RpcError> {
+    let checks = Some(params::strings(params, "require")).filter(|checks| !checks.is_empty());
+    let query = checks.map(|checks| StatusQuery::parse(registry, &checks, &Value::Null));
     query.transpose().map_err(|error| error.field("require"))
 }
 
 /// The unmet conditions of `require`, by device.
-pub async fn unmet(
+pub async fn unmet_requirements(
     run: &Run,
-    registry: &Registry,
+    registry: &DeviceRegistry,
     devices: &[Device],
 ) -> Result<BTreeMap<String, String>, JobError> {
-    let Some(query) = required(registry, run.params())? else { return Ok(BTreeMap::new()) };
-    let base = Survey { timeout_s: SurveyKind::Checks.seconds(), ..Survey::default() };
-    let looks = survey::for_table(run, registry, (&query, devices), &base, BTreeMap::new());
-    let table = query.table(devices, Box::pin(looks).await, |_, _| {});
+    let Some(query) = required_checks(registry, run.params())? else { return Ok(BTreeMap::new()) };
+    let base =
+        DeviceSurvey { timeout_s: SurveyKind::Checks.timeout_s(), ..DeviceSurvey::default() };
+    let probes = survey::table_reports(run, registry, (&query, devices), &base, BTreeMap::new());
+    let table = query.build_table(devices, Box::pin(probes).await, |_, _| {});
     let unmet = table["rows"].as_array().into_iter().flatten().filter_map(|row| {
         let counted = ["jobs", "users"].into_iter().find(|key| row[key].as_u64() > Some(0));
         let why =
@@ -89,7 +100,9 @@ pub async fn unmet(
 
 /// Declines one machine that does not meet `require`.
 pub async fn check_required(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    let unmet = unmet(machine.run, machine.registry, std::slice::from_ref(machine.device)).await?;
+    let unmet =
+        unmet_requirements(machine.run, machine.registry, std::slice::from_ref(machine.device))
+            .await?;
     machine
         .ensure_not_stopped()
         .and(unmet.into_values().next().map_or(Ok(()), |why| Err(JobError::Declined(why))))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::declaration::Params;
 use tiebeam_devices::firmware::image::{CATALOG_FIELDS, Image, images};
-use tiebeam_devices::registry::{entries, find};
+use tiebeam_devices::registry::{find_entry, parse_entries};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -17,12 +17,12 @@ use tiebeam_proto::{Outcome, RpcError};
 pub const PLAN_KEY: &str = "plan";
 
 /// The image that `image` names.
-pub fn image(state: &State, params: &Params) -> Result<Image, RpcError> {
-    find(&images(&state.config), ("image", "image"), params::text(params, "image")).cloned()
+pub fn find_image(state: &State, params: &Params) -> Result<Image, RpcError> {
+    find_entry(&images(&state.config), ("image", "image"), params::text(params, "image")).cloned()
 }
 
 /// Refuses fields of an image that a member of an older version could not read.
-pub fn check_level(state: &State, fields: &Value) -> Result<(), RpcError> {
+pub fn check_feature_level(state: &State, fields: &Value) -> Result<(), RpcError> {
     let newer = CATALOG_FIELDS.iter().find(|pointer| fields.pointer(pointer).is_some());
     match newer.filter(|_| state.feature_level < tiebeam_core::level::MAKERS) {
         Some(pointer) => Err(RpcError::not_in_this_version(&pointer[1..])),
@@ -32,16 +32,16 @@ pub fn check_level(state: &State, fields: &Value) -> Result<(), RpcError> {
 
 /// All snapshots.
 pub fn snapshots(state: &State) -> BTreeMap<String, Value> {
-    entries(&state.config, &["firmware", "snapshots"])
+    parse_entries(&state.config, &["firmware", "snapshots"])
 }
 
 /// The snapshot that a parameter names.
-pub fn snapshot(state: &State, params: &Params, field: &str) -> Result<Value, RpcError> {
-    find(&snapshots(state), (field, "snapshot"), params::text(params, field)).cloned()
+pub fn find_snapshot(state: &State, params: &Params, field: &str) -> Result<Value, RpcError> {
+    find_entry(&snapshots(state), (field, "snapshot"), params::text(params, field)).cloned()
 }
 
 /// The folded rows of a snapshot. They are stored by target, since one list has 64 KiB at most.
-pub fn rows_of(snapshot: &Value) -> impl Iterator<Item = &Value> {
+pub fn snapshot_rows(snapshot: &Value) -> impl Iterator<Item = &Value> {
     snapshot["targets"]
         .as_object()
         .into_iter()
@@ -51,7 +51,7 @@ pub fn rows_of(snapshot: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// The record of a job that has made a plan.
-pub fn plan(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
+pub fn find_plan_record(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
     run.history().record_of(id).filter(|record| {
         let has_planned =
             record.result.result_output.as_ref().is_some_and(|all| all["next"].is_string());
@@ -60,12 +60,11 @@ pub fn plan(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
 }
 
 /// Declines a change of an image that a live job is to write.
-pub fn check_idle(run: &Run, image: &str) -> Result<(), JobError> {
+pub fn check_image_unused(run: &Run, image: &str) -> Result<(), JobError> {
     let is_in = |rows: &Value| {
-        rows.as_array()
-            .into_iter()
-            .flatten()
-            .any(|row| row["image"] == image && RowResult::of_output(row) == Some(RowResult::Ready))
+        rows.as_array().into_iter().flatten().any(|row| {
+            row["image"] == image && RowResult::from_output(row) == Some(RowResult::Ready)
+        })
     };
     for job in run.world().latest_state().jobs.values().filter(|job| !job.has_ended()) {
         let params = &job.record.parameters;
@@ -73,11 +72,10 @@ pub fn check_idle(run: &Run, image: &str) -> Result<(), JobError> {
             ("firmware_flash", _) => params::text(params, "image") == image,
             ("firmware_full_update", _) => params.get("rows").is_some_and(is_in),
             ("firmware_update", Some(own)) => is_in(&own["rows"]),
-            ("firmware_update", None) => {
-                plan(run, params::text(params, "plan")).is_some_and(|plan| {
+            ("firmware_update", None) => find_plan_record(run, params::text(params, "plan"))
+                .is_some_and(|plan| {
                     plan.result.result_output.iter().any(|all| is_in(&all["rows"]))
-                })
-            }
+                }),
             _ => false,
         };
         if needs {
@@ -89,8 +87,9 @@ pub fn check_idle(run: &Run, image: &str) -> Result<(), JobError> {
 
 /// Declines, unless `force` is given, a change that takes a snapshot's way back.
 pub fn check_snapshots(run: &Run, image: &str) -> Result<(), JobError> {
-    let mut all = snapshots(&run.state()).into_iter().filter(|_| !run.flag("force", false));
-    let needing = all.find(|(_, snapshot)| rows_of(snapshot).any(|row| row["image"] == image));
+    let mut all = snapshots(&run.state()).into_iter().filter(|_| !run.bool_param("force", false));
+    let needing =
+        all.find(|(_, snapshot)| snapshot_rows(snapshot).any(|row| row["image"] == image));
     needing.map_or(Ok(()), |(name, _)| {
         Err(JobError::Declined(format!("the snapshot {name} needs {image}; see `force`")))
     })

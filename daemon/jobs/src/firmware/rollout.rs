@@ -1,13 +1,13 @@
 //! Applies a plan: one child job for each machine, in a sliding window, with cluster members last.
 
 use super::blades;
-use super::options::{self, CALL, WEEK_S};
-use super::plan_rows::{self, PlanRow, PlanRows};
-use crate::batch::Batches;
+use super::options::{self, ACT_PARAMS, WEEK_S};
+use super::plan_format::{self, PlanRow, PlanRows};
+use crate::batch::BatchPolicy;
 use crate::devices::act::device_handle::DeviceHandle;
 use crate::devices::act::drain;
-use crate::devices::act::fleet::{AT_ONCE_MAX, in_order};
-use crate::devices::rights::Rights;
+use crate::devices::act::fleet::{CONCURRENCY_MAX, order_devices};
+use crate::devices::rights::DeviceRights;
 use crate::firmware::row_result::RowResult;
 use crate::world::{ChildJob, ChildOptions};
 use crate::{JobError, Run};
@@ -17,12 +17,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::declaration::Params;
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::device_config::Device;
 use tiebeam_devices::hold::Hold;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
-const PART: &str = "firmware_full_update";
+const CHILD_JOB: &str = "firmware_full_update";
 /// Machines that a message names.
 const NAMED_MAX: usize = 3;
 /// Milliseconds between two polls at State.
@@ -51,26 +51,30 @@ struct Rollout<'a> {
     run: &'a Run,
     rows: PlanRows,
     params: Params,
-    registry: &'a Registry,
+    registry: &'a DeviceRegistry,
     devices: BTreeMap<String, Device>,
     /// For each blade, the other blade whose rows update the BMC of both.
-    carriers: BTreeMap<String, String>,
+    bmc_updaters: BTreeMap<String, String>,
     count: usize,
     term: u64,
 }
 
-type Ends = BTreeMap<String, MachineResult>;
+type MachineResults = BTreeMap<String, MachineResult>;
 
 /// The caller's permits for an update of all these devices; `None` if the caller needs none.
-pub fn permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
+pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
     let state = Some(run.world().latest_state()).filter(|state| !state.is_issuer(run.caller()))?;
-    let rights = Rights::of(&state, run.principal(), &Registry::of(&state.config));
-    Some(rights.covering(("firmware_update", ""), devices))
+    let rights = DeviceRights::for_caller(
+        &state,
+        run.principal(),
+        &DeviceRegistry::from_config(&state.config),
+    );
+    Some(rights.covering_permits(("firmware_update", ""), devices))
 }
 
 /// Waits for the machines that go on after their update was cancelled.
 pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
-    while !run.flag("beside", false) {
+    while !run.bool_param("beside", false) {
         let state = run.world().latest_state();
         let live = state.running.iter().map(|job| &state.jobs[job]);
         let orphans =
@@ -87,9 +91,9 @@ pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
 }
 
 /// Does the recorded plan.
-pub async fn run(run: &Run, plan: &Value) -> Result<Value, JobError> {
-    let registry = Registry::of(&run.state().config);
-    let rows = plan_rows::unfold(plan);
+pub async fn run_rollout(run: &Run, plan: &Value) -> Result<Value, JobError> {
+    let registry = DeviceRegistry::from_config(&run.state().config);
+    let rows = plan_format::unfold_rows(plan);
     let known = registry
         .devices
         .keys()
@@ -99,56 +103,68 @@ pub async fn run(run: &Run, plan: &Value) -> Result<Value, JobError> {
         let ready = rows.iter().filter(|(_, rows)| rows.iter().any(PlanRow::is_ready));
         let ready = ready.filter_map(|(name, _)| devices.get(name).cloned()).collect();
         let names = |some: Vec<Device>| Vec::from_iter(some.into_iter().map(|one| one.target.name));
-        Ok(<[_; 2]>::from(in_order(run, &CALL, ready)).map(names))
+        Ok(<[_; 2]>::from(order_devices(run, &ACT_PARAMS, ready)).map(names))
     };
     let [others, members] = run.memoize("order", order).await?;
     let params = plan["params"].as_object().cloned().unwrap_or_default();
     let count = others.len() + members.len();
-    let carriers = blades::carriers(&devices, &rows);
+    let carriers = blades::bmc_updaters(&devices, &rows);
     let term = run.term();
-    let rollout =
-        Rollout { run, rows, params, registry: &registry, devices, carriers, count, term };
-    let at_once = run.param("batch").map_or(1, |_| Batches::of(run, count).size.min(AT_ONCE_MAX));
-    let mut ends = Ends::new();
-    rollout.work(&others, at_once, &mut ends).await?;
-    rollout.work(&members, 1, &mut ends).await?;
-    rollout.conclude(plan, &ends)
+    let rollout = Rollout {
+        run,
+        rows,
+        params,
+        registry: &registry,
+        devices,
+        bmc_updaters: carriers,
+        count,
+        term,
+    };
+    let at_once = run
+        .param("batch")
+        .map_or(1, |_| BatchPolicy::from_params(run, count).size.min(CONCURRENCY_MAX));
+    let mut outcomes = MachineResults::new();
+    rollout.update_machines(&others, at_once, &mut outcomes).await?;
+    rollout.update_machines(&members, 1, &mut outcomes).await?;
+    rollout.build_result(plan, &outcomes)
 }
 
 impl Rollout<'_> {
-    async fn work(
+    async fn update_machines(
         &self,
         names: &[String],
         at_once: usize,
-        ends: &mut Ends,
+        outcomes: &mut MachineResults,
     ) -> Result<(), JobError> {
         let world = self.run.world();
-        let failures_max = self.run.int("stop_after_failures").unwrap_or(1);
-        let is_noted = |what: &str, name: &str| world.recorded(&format!("{what} {name}")).is_some();
+        let failures_max = self.run.int_param("stop_after_failures").unwrap_or(1);
+        let is_recorded =
+            |what: &str, name: &str| world.recorded(&format!("{what} {name}")).is_some();
         let mut live = FuturesUnordered::new();
         let mut new = Vec::new();
         // Children that an earlier master started come first, so that their failures count at once.
         for name in names.iter().rev() {
-            match (is_noted("begun", name), is_noted("end", name)) {
-                (_, true) => ends.extend([self.machine(name).await?]),
-                (true, _) => live.push(self.machine(name)),
+            match (is_recorded("begun", name), is_recorded("end", name)) {
+                (_, true) => outcomes.extend([self.update_machine(name).await?]),
+                (true, _) => live.push(self.update_machine(name)),
                 _ => new.push(name),
             }
         }
         loop {
-            let failures = ends.values().filter(|end| end.has_failed()).count();
+            let failures = outcomes.values().filter(|end| end.has_failed()).count();
             while live.len() < at_once
                 && (failures as i64) < failures_max
                 && self.run.stop_reason().is_none()
-                && let Some(at) = new.iter().rposition(|name| !self.waits(name, names, ends))
+                && let Some(at) =
+                    new.iter().rposition(|name| !self.waits_for_bmc(name, names, outcomes))
             {
                 let name = new.remove(at);
-                match self.lost_bmc(name, ends) {
-                    Some(end) => ends.extend([(name.clone(), end)]),
-                    None => live.push(self.machine(name)),
+                match self.bmc_failure_result(name, outcomes) {
+                    Some(end) => outcomes.extend([(name.clone(), end)]),
+                    None => live.push(self.update_machine(name)),
                 }
             }
-            self.report_progress(ends.len(), failures)?;
+            self.report_progress(outcomes.len(), failures)?;
             let end = match select(live.next(), world.clock().sleep(4 * TICK_MS)).await {
                 Either::Left((end, _)) => end,
                 // A job that is to stop has no pauses.
@@ -156,31 +172,30 @@ impl Rollout<'_> {
                 Either::Right(_) => continue,
             };
             let Some(end) = end else { return Ok(()) };
-            ends.extend([end?]);
+            outcomes.extend([end?]);
         }
     }
 
     /// Whether a blade waits for the update of its BMC by another machine of this `turn`.
-    fn waits(&self, name: &str, turn: &[String], ends: &Ends) -> bool {
-        self.carriers
+    fn waits_for_bmc(&self, name: &str, group: &[String], outcomes: &MachineResults) -> bool {
+        self.bmc_updaters
             .get(name)
-            .is_some_and(|other| !ends.contains_key(other) && turn.contains(other))
+            .is_some_and(|other| !outcomes.contains_key(other) && group.contains(other))
     }
 
     /// The end of a blade whose BMC was not updated well.
-    fn lost_bmc(&self, name: &str, ends: &Ends) -> Option<MachineResult> {
-        let other = self.carriers.get(name)?;
-        let targets = &ends.get(other)?.targets;
-        let is_well = |row: &PlanRow| {
-            RowResult::of_output(&targets[&row.target]).is_some_and(RowResult::is_up_to_date)
+    fn bmc_failure_result(&self, name: &str, outcomes: &MachineResults) -> Option<MachineResult> {
+        let other = self.bmc_updaters.get(name)?;
+        let targets = &outcomes.get(other)?.targets;
+        let is_updated = |row: &PlanRow| {
+            RowResult::from_output(&targets[&row.target]).is_some_and(RowResult::is_up_to_date)
         };
-        (!self.rows[other].iter().filter(|row| blades::updates_all(row)).all(is_well)).then(|| {
-            MachineResult {
+        (!self.rows[other].iter().filter(|row| blades::updates_shared_bmc(row)).all(is_updated))
+            .then(|| MachineResult {
                 outcome: Some(Outcome::Declined),
                 why: Some("the update of its BMC did not end well".to_owned()),
                 ..MachineResult::default()
-            }
-        })
+            })
     }
 
     /// An error ends a run that another master has overtaken.
@@ -196,50 +211,51 @@ impl Rollout<'_> {
         let state = self.run.world().latest_state();
         let mut texts = vec![format!("{done} of {} machines done", self.count)];
         texts.extend((failures > 0).then(|| format!("{failures} failed")));
-        for part in state.live_children(&self.run.job_id()).take(NAMED_MAX) {
-            let deepest = state.live_children(&part.record.job).next().unwrap_or(part);
+        for child in state.live_children(&self.run.job_id()).take(NAMED_MAX) {
+            let deepest = state.live_children(&child.record.job).next().unwrap_or(child);
             texts.extend(world.history().progress_of(&deepest.record.job));
         }
         self.check_term().map(|()| self.run.progress(done, self.count, &texts.join("; ")))
     }
 
-    fn part(&self, name: &String) -> ChildJob {
-        let bmc = |name: &String| blades::bmc(&self.devices, name);
-        let is_near =
+    fn child_job(&self, name: &String) -> ChildJob {
+        let bmc = |name: &String| blades::bmc_address(&self.devices, name);
+        let shares_bmc =
             |other: &&String| *other != name && bmc(other).is_some() && bmc(other) == bmc(name);
         let rows = Vec::from_iter(self.rows[name].iter().filter(|row| row.is_ready()));
         // A permit for one blade does not reach what that blade shares with others.
         let is_shared = rows.iter().any(|row| row.shared);
         let neighbours =
-            Vec::from_iter(self.devices.keys().filter(|other| is_shared && is_near(other)));
-        let mut permits = permits(self.run, &[name]).unwrap_or_default();
+            Vec::from_iter(self.devices.keys().filter(|other| is_shared && shares_bmc(other)));
+        let mut permits = caller_permits(self.run, &[name]).unwrap_or_default();
         for other in &neighbours {
-            permits
-                .retain(|id| self::permits(self.run, &[other]).is_some_and(|all| all.contains(id)));
+            permits.retain(|id| {
+                self::caller_permits(self.run, &[other]).is_some_and(|all| all.contains(id))
+            });
         }
         ChildJob {
-            job: PART,
-            params: options::hand_down(
+            job: CHILD_JOB,
+            params: options::child_params(
                 &self.params,
                 json!({"device": name, "rows": rows, "neighbours": neighbours}),
             ),
             key: name.clone(),
             deadline_s: WEEK_S,
-            child_options: ChildOptions { goes_on: true, permits, paid: None },
+            child_options: ChildOptions { outlives_parent: true, permits, charged_permit: None },
         }
     }
 
     /// One machine, until it is back in service or named.
-    async fn machine(&self, name: &String) -> Result<(String, MachineResult), JobError> {
+    async fn update_machine(&self, name: &String) -> Result<(String, MachineResult), JobError> {
         let end = async {
             self.run.world().record(&format!("begun {name}"), Value::Null).await?;
             let was_drained = self.was_drained(name).await?;
-            let end = match self.run.world().run_child(self.part(name)).await {
+            let end = match self.run.world().run_child(self.child_job(name)).await {
                 Ok(record) => MachineResult {
                     outcome: record.outcome,
                     why: record.result.result_desc.clone(),
                     targets: json!(record.result.result_output),
-                    held: match self.until_back(name, &record.job).await? {
+                    held: match self.wait_for_return(name, &record.job).await? {
                         None if !was_drained => self.foreign_drain(name).await,
                         held => held,
                     },
@@ -258,7 +274,8 @@ impl Rollout<'_> {
 
     /// Slurm's status of a machine, if it has one.
     async fn slurm_node(&self, name: &str) -> Option<drain::SlurmNode> {
-        let machine = DeviceHandle::new(self.run, self.registry, &CALL, self.devices.get(name)?);
+        let machine =
+            DeviceHandle::new(self.run, self.registry, &ACT_PARAMS, self.devices.get(name)?);
         drain::slurm_state(&machine, 0).await.ok()
     }
 
@@ -272,18 +289,18 @@ impl Rollout<'_> {
         if self.devices.get(name).is_none_or(|device| device.entry.scheduler.is_none()) {
             return Ok(false);
         }
-        let look = async {
+        let query = async {
             Ok(self
                 .slurm_node(name)
                 .await
                 .is_none_or(|slurm_node| slurm_node.foreign_reason.is_some()))
         };
-        self.run.memoize(&format!("drained {name}"), look).await
+        self.run.memoize(&format!("drained {name}"), query).await
     }
 
-    async fn until_back(&self, name: &str, job: &str) -> Result<Option<String>, JobError> {
+    async fn wait_for_return(&self, name: &str, job: &str) -> Result<Option<String>, JobError> {
         let world = self.run.world();
-        while Hold::on(&world.latest_state().config, name)
+        while Hold::for_device(&world.latest_state().config, name)
             .is_some_and(|hold| hold.job.as_deref() == Some(job))
         {
             let stopped =
@@ -297,40 +314,42 @@ impl Rollout<'_> {
         Ok(None)
     }
 
-    fn conclude(mut self, plan: &Value, ends: &Ends) -> Result<Value, JobError> {
+    fn build_result(mut self, plan: &Value, outcomes: &MachineResults) -> Result<Value, JobError> {
         let mut results = Vec::new();
         for (name, rows) in &mut self.rows {
             for row in rows.iter_mut().filter(|row| row.is_ready()) {
-                let end = ends.get(name);
+                let end = outcomes.get(name);
                 let own = end.map_or(&Value::Null, |end| &end.targets[&row.target]);
-                match (RowResult::of_output(own), end.map(|end| (end.outcome, end.why.as_deref())))
-                {
-                    (Some(result), _) => row.end(result, own["why"].as_str()),
-                    (None, Some((None, _))) => row.end(RowResult::Running, None),
+                match (
+                    RowResult::from_output(own),
+                    end.map(|end| (end.outcome, end.why.as_deref())),
+                ) {
+                    (Some(result), _) => row.set_result(result, own["why"].as_str()),
+                    (None, Some((None, _))) => row.set_result(RowResult::Running, None),
                     (None, Some((Some(Outcome::Declined), why))) => {
-                        row.end(RowResult::Declined, why)
+                        row.set_result(RowResult::Declined, why)
                     }
                     (None, Some((Some(Outcome::Indeterminate), why))) => {
-                        row.end(RowResult::Unknown, why)
+                        row.set_result(RowResult::Unknown, why)
                     }
-                    (None, end) => row.end(RowResult::NotRun, end.and_then(|(_, why)| why)),
+                    (None, end) => row.set_result(RowResult::NotRun, end.and_then(|(_, why)| why)),
                 }
                 results.push(row.result);
             }
         }
-        let mut output = plan_rows::output(&self.rows);
+        let mut output = plan_format::to_output(&self.rows);
         for key in ["plan", "snapshot"].into_iter().filter(|key| !plan[key].is_null()) {
             output[key] = plan[key].clone();
         }
         let held = BTreeMap::from_iter(
-            ends.iter().filter_map(|(name, end)| Some((name, end.held.as_ref()?))),
+            outcomes.iter().filter_map(|(name, end)| Some((name, end.held.as_ref()?))),
         );
         output["held"] = json!(held);
         let are_all = |allowed: &[RowResult]| results.iter().all(|one| allowed.contains(one));
         // A fleet that is up to date stays so, whatever the plan says of one silent BMC.
         let has = |result: RowResult| !output["counts"][result.as_str()].is_null();
         let is_refused = |row: &PlanRow| {
-            row.result == RowResult::Declined && row.target != plan_rows::ANY_TARGET
+            row.result == RowResult::Declined && row.target != plan_format::ANY_TARGET
         };
         let is_current = results.is_empty() && !self.rows.values().flatten().any(is_refused);
         let is_declined = has(RowResult::Declined) && !(is_current && has(RowResult::Already));
@@ -347,11 +366,11 @@ impl Rollout<'_> {
             _ if results.contains(&RowResult::Unknown) => Outcome::Indeterminate,
             stop => stop.map_or(Outcome::Failed, |stop| stop.outcome()),
         };
-        let whys = ends.iter().filter_map(|(name, end)| {
+        let reasons = outcomes.iter().filter_map(|(name, end)| {
             Some(format!("{name}: {}", end.why.as_ref().or(end.held.as_ref())?))
         });
         let summary = output["summary"].as_str().map(str::to_owned);
-        let text = Vec::from_iter(summary.into_iter().chain(whys.take(NAMED_MAX))).join("; ");
+        let text = Vec::from_iter(summary.into_iter().chain(reasons.take(NAMED_MAX))).join("; ");
         Err(JobError::Partly { outcome, text, output })
     }
 }

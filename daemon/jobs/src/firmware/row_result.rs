@@ -30,7 +30,7 @@ pub enum RowResult {
     Updated,
 }
 
-const WORDS: [(RowResult, &str); 9] = [
+const RESULT_NAMES: [(RowResult, &str); 9] = [
     (RowResult::Already, "already"),
     (RowResult::Declined, "declined"),
     (RowResult::Failed, "failed"),
@@ -44,12 +44,12 @@ const WORDS: [(RowResult, &str); 9] = [
 
 impl RowResult {
     /// The member `result` of a job's output, if it has one.
-    pub fn of_output(output: &Value) -> Option<RowResult> {
+    pub fn from_output(output: &Value) -> Option<RowResult> {
         RowResult::deserialize(&output["result"]).ok()
     }
 
     pub fn as_str(self) -> &'static str {
-        WORDS.iter().find(|(result, _)| *result == self).map_or("", |(_, word)| word)
+        RESULT_NAMES.iter().find(|(result, _)| *result == self).map_or("", |(_, word)| word)
     }
 
     /// Whether the target runs the image's version.
@@ -60,7 +60,7 @@ impl RowResult {
 
 impl From<String> for RowResult {
     fn from(text: String) -> RowResult {
-        let known = WORDS.iter().find(|(_, word)| *word == text);
+        let known = RESULT_NAMES.iter().find(|(_, word)| *word == text);
         known.map_or(RowResult::Unset, |(result, _)| *result)
     }
 }
@@ -77,13 +77,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn results_sort_like_their_words_and_survive_json() {
-        assert!(WORDS.is_sorted_by_key(|(result, _)| *result));
-        assert!(WORDS.is_sorted_by_key(|(_, word)| *word));
-        for (result, word) in WORDS {
+    fn results_sort_by_name_and_round_trip_through_json() {
+        assert!(RESULT_NAMES.is_sorted_by_key(|(result, _)| *result));
+        assert!(RESULT_NAMES.is_sorted_by_key(|(_, word)| *word));
+        for (result, word) in RESULT_NAMES {
             assert_eq!(json!(result), word);
-            assert_eq!(RowResult::of_output(&json!({"result": word})), Some(result));
+            assert_eq!(RowResult::from_output(&json!({"result": word})), Some(result));
         }
-        assert_eq!(RowResult::of_output(&json!({})), None);
+        assert_eq!(RowResult::from_output(&json!({})), None);
     }
 }

@@ -1,13 +1,13 @@
 //! `vcenter_remove`: unregisters a vCenter.
 
 use super::options;
-use crate::devices::edit::{self, Edited};
 use crate::devices::params;
+use crate::devices::registry_edit::{self, EditSummary};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::path::path;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -17,23 +17,23 @@ pub(crate) static JOB: Job = Job {
         description: "A vCenter that the field `host` of a device names is not removed.",
         params: &[Param::mandatory("name", ParamType::Line, "its name")],
         examples: &[r#"{"name": "vc1"}"#],
-        locks: edit::DECLARATION.locks,
-        state_check: |state, _, params| edit::check(state, params, remove),
+        locks: registry_edit::DECLARATION.locks,
+        state_check: |state, _, params| registry_edit::check_edit(state, params, remove),
         ..options::MODIFY
     },
     run: |run| Box::pin(vcenter_remove(run)),
 };
 
-fn remove(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+fn remove(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
     let name = params::text(params, "name");
-    registry.vcenter("name", name)?;
+    registry.vcenter_device("name", name)?;
     registry.vcenters.remove(name);
-    edit::check_unused(registry)?;
-    Ok(Edited::of([name]))
+    registry_edit::check_unused(registry)?;
+    Ok(EditSummary::from_names([name]))
 }
 
 async fn vcenter_remove(run: Run) -> Result<Value, JobError> {
-    edit::plan(&run, remove)?;
+    registry_edit::plan_edit(&run, remove)?;
     run.remove(&path(&["vcenters", params::text(run.params(), "name")]))?;
     Ok(Value::Null)
 }

@@ -1,14 +1,14 @@
 //! `vcenter_set`: registers a vCenter.
 
 use super::options;
-use crate::devices::edit::{self, Edited};
 use crate::devices::params;
+use crate::devices::registry_edit::{self, EditSummary};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::path::path;
-use tiebeam_devices::entry::check_name;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::device_config::check_name;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -27,14 +27,14 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"name": "vc1", "address": "vc1.example", "credential": "vc"}"#],
-        locks: edit::DECLARATION.locks,
-        state_check: |state, _, params| edit::check(state, params, set),
+        locks: registry_edit::DECLARATION.locks,
+        state_check: |state, _, params| registry_edit::check_edit(state, params, set),
         ..options::MODIFY
     },
     run: |run| Box::pin(vcenter_set(run)),
 };
 
-fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
+fn set(registry: &mut DeviceRegistry, params: &Params) -> Result<EditSummary, RpcError> {
     let name = params::text(params, "name");
     let text = |key: &str| Some(params.get(key)?.as_str()?.to_owned());
     check_name("name", name)?;
@@ -42,12 +42,12 @@ fn set(registry: &mut Registry, params: &Params) -> Result<Edited, RpcError> {
     text("address").into_iter().for_each(|address| vcenter.address = address);
     text("credential").into_iter().for_each(|credential| vcenter.credential = credential);
     vcenter.pin = text("pin").or(vcenter.pin.take());
-    Ok(Edited::of([name]))
+    Ok(EditSummary::from_names([name]))
 }
 
 async fn vcenter_set(run: Run) -> Result<Value, JobError> {
     let name = params::text(run.params(), "name");
-    let (registry, _) = edit::plan(&run, set)?;
+    let (registry, _) = registry_edit::plan_edit(&run, set)?;
     let at = path(&["vcenters", name]);
     run.revision_at(&at);
     run.set(&at, json!(registry.vcenters.get(name)))?;

@@ -4,15 +4,15 @@
 
 use super::options;
 use crate::devices::summary::ResultSummary;
-use crate::devices::{edit, params, survey};
+use crate::devices::{params, registry_edit, survey};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::path::path;
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::{Device, MachineIdentity};
-use tiebeam_devices::probe_protocol::{Survey, SurveyKind};
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::device_config::{Device, MachineIdentity};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
+use tiebeam_devices::registry::DeviceRegistry;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -23,8 +23,8 @@ pub(crate) static JOB: Job = Job {
         params: &[Param::mandatory("vcenter", ParamType::Line, "a name of vcenter_set")],
         examples: &[r#"{"vcenter": "vc1"}"#],
         state_check: |state, _, params| {
-            Registry::of(&state.config)
-                .vcenter("vcenter", params::text(params, "vcenter"))
+            DeviceRegistry::from_config(&state.config)
+                .vcenter_device("vcenter", params::text(params, "vcenter"))
                 .map(drop)
         },
         ..options::ACT
@@ -33,46 +33,49 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
-    let registry = Registry::of(&run.state().config);
+    let registry = DeviceRegistry::from_config(&run.state().config);
     let name = params::text(run.params(), "vcenter");
-    let vcenter = [registry.vcenter("vcenter", name)?];
+    let vcenter = [registry.vcenter_device("vcenter", name)?];
     let question = SurveyKind::Hosts(None);
-    let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
-    let mut found = survey::devices(&run, &registry, &vcenter, &base, &|_| vec![Check::Bmc]).await;
+    let base =
+        DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
+    let mut found =
+        survey::probe_devices(&run, &registry, &vcenter, &base, &|_| vec![Check::Bmc]).await;
     let found = found.remove(name).unwrap_or_default();
-    found.misses().next().map_or(Ok(()), |failure| Err(JobError::Failed(failure.to_string())))?;
+    found.failures().next().map_or(Ok(()), |failure| Err(JobError::Failed(failure.to_string())))?;
     let at = path(&["vcenters", name]);
     run.revision_at(&at);
     run.set(&at.child("pin"), json!(found.pins.bmc))?;
-    let devices = params::devices(&registry, &Params::new())?;
+    let devices = params::selected_devices(&registry, &Params::new())?;
     let mut tally = ResultSummary::default();
-    let fitting = Vec::from_iter(found.hosts.iter().map(|host| fitting(&devices, &host.is)));
-    for (host, own) in found.hosts.iter().zip(&fitting) {
+    let matches =
+        Vec::from_iter(found.hosts.iter().map(|host| matching_devices(&devices, &host.is)));
+    for (host, own) in found.hosts.iter().zip(&matches) {
         match own[..] {
-            [] => tally.note("unknown", &host.name),
-            [device] if fitting.iter().filter(|other| *other == own).count() == 1 => {
+            [] => tally.add("unknown", &host.name),
+            [device] if matches.iter().filter(|other| *other == own).count() == 1 => {
                 let at = path(&["devices", device]);
                 let link = json!(format!("{name}/{}", host.name));
                 if registry.devices[device]["host"] == link {
-                    tally.note("kept", device);
-                } else if edit::moves_held(&run.state(), device, "host", &link) {
+                    tally.add("kept", device);
+                } else if registry_edit::breaks_job_hold(&run.state(), device, "host", &link) {
                     run.warn(format!(
                         "{device} is {link}, but keeps its link while a job holds it"
                     ));
-                    tally.note("kept", device);
+                    tally.add("kept", device);
                 } else {
                     run.revision_at(&at);
                     run.set(&at.child("host"), link)?;
-                    tally.note("linked", device);
+                    tally.add("linked", device);
                 }
             }
-            _ => tally.note("ambiguous", &host.name),
+            _ => tally.add("ambiguous", &host.name),
         }
     }
     Ok(tally.output())
 }
 
-fn fitting<'a>(devices: &'a [Device], host: &MachineIdentity) -> Vec<&'a str> {
+fn matching_devices<'a>(devices: &'a [Device], host: &MachineIdentity) -> Vec<&'a str> {
     let by = |fact: fn(&MachineIdentity) -> Option<&String>| {
         let is_same = |one: &&Device| {
             fact(&one.entry.is).zip(fact(host)).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))

@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
                       wrong: `complete` is false then, and `missing` says which and why. It can \
                       take minutes where there \
                       are millions of records. `tiebeamd check` does the same offline.",
-        way: ExecutionMode::Long,
+        execution: ExecutionMode::Long,
         deadline_s: Some(3600),
         ..Declaration::READ
     },

@@ -1,13 +1,13 @@
 //! Jobs about the history.
 
-mod about;
 pub mod history_verify;
-mod of_job;
-mod of_node;
-mod of_path;
-mod of_user;
+mod job_report;
+mod live_jobs;
+mod node_report;
+mod path_report;
 mod period;
-mod question;
 pub mod reader;
-mod running;
+mod request;
+mod subject;
+mod user_report;
 pub mod what_happened;

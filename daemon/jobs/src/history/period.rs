@@ -3,8 +3,8 @@
 //! Events are kept, because outages are put together from them. Of all other records only the
 //! newest are kept, without their parameters and changes. The older ones are counted.
 
-use super::question::{Question, WhatHappened};
-use super::reader::{Coverage, FoundRecord, RecordQuery};
+use super::reader::{FoundRecord, RecordQuery, ScanCoverage};
+use super::request::{TimelineReport, TimelineRequest};
 use crate::JobError;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -15,12 +15,12 @@ use tiebeam_proto::timeline::{Placed, Row, Seen, Tally, in_order, rows};
 /// Events that one answer is made from. Each takes about 1 KiB.
 const EVENTS_MAX: usize = 10_000;
 /// Other records that are kept for rows. Alike logins fold into one row, so a row may take many.
-const KEPT_MAX: usize = 5_000;
+const RETAINED_MAX: usize = 5_000;
 /// Rows that are kept beyond the limit: the order of the chain is not quite the order in time.
 const SPARE_ROWS: usize = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Listing {
+pub(super) enum RowInclusion {
     /// It gets no row.
     Omitted,
     /// It gets a row, and is in no count.
@@ -29,151 +29,154 @@ pub(super) enum Listing {
     Counted,
 }
 
-impl Listing {
-    pub fn counted_if(fits: bool) -> Listing {
-        if fits { Listing::Counted } else { Listing::Omitted }
+impl RowInclusion {
+    pub fn counted_if(fits: bool) -> RowInclusion {
+        if fits { RowInclusion::Counted } else { RowInclusion::Omitted }
     }
 }
 
-pub(super) struct Period {
+pub(super) struct PeriodScan {
     /// The events and the newest other records, in the order in which they happened.
     pub placed: Vec<Placed>,
     /// The rows and counts, without sentences.
-    pub answer: WhatHappened,
+    pub answer: TimelineReport,
 }
 
-struct Collector<'a> {
-    question: &'a Question<'a>,
+struct PeriodCollector<'a> {
+    question: &'a TimelineRequest<'a>,
     since: Time,
     until: Time,
     /// Newest first.
-    kept: Vec<(u64, Seen)>,
+    retained: Vec<(u64, Seen)>,
     /// The kept records that get a row.
-    listed: BTreeMap<u64, Listing>,
+    listed: BTreeMap<u64, RowInclusion>,
     events: usize,
-    kept_rows: usize,
+    retained_rows: usize,
     last_row: Option<Row>,
     tally: Tally,
     left_out: u64,
     cut_at: Option<Time>,
 }
 
-impl Period {
+impl PeriodScan {
     /// Reads a period. `listing` gets each record of it that the caller sees, newest first.
     pub fn read(
-        question: &Question<'_>,
+        question: &TimelineRequest<'_>,
         since: Time,
         until: Option<Time>,
-        mut listing: impl FnMut(&Seen) -> Listing,
-    ) -> Result<Period, JobError> {
-        let mut collector = Collector {
+        mut listing: impl FnMut(&Seen) -> RowInclusion,
+    ) -> Result<PeriodScan, JobError> {
+        let mut collector = PeriodCollector {
             question,
             since,
             until: until.unwrap_or(Time(i64::MAX)),
-            kept: Vec::new(),
+            retained: Vec::new(),
             listed: BTreeMap::new(),
             events: 0,
-            kept_rows: 0,
+            retained_rows: 0,
             last_row: None,
             tally: Tally::default(),
             left_out: 0,
             cut_at: None,
         };
-        let owner = question.owner();
+        let owner = question.owner_filter();
         let query = RecordQuery { since: Some(since), until, owner, ..RecordQuery::default() };
         let coverage =
-            question.history.records(&query, &mut |found| collector.take(found, &mut listing))?;
+            question.history.records(&query, &mut |found| collector.visit(found, &mut listing))?;
         collector.finish(coverage)
     }
 }
 
-impl Collector<'_> {
-    fn take(
+impl PeriodCollector<'_> {
+    fn visit(
         &mut self,
         found: FoundRecord<'_>,
-        listing: &mut impl FnMut(&Seen) -> Listing,
+        listing: &mut impl FnMut(&Seen) -> RowInclusion,
     ) -> ControlFlow<()> {
-        let mut seen = Seen::read(found.canonical);
-        if !self.question.sees(&seen) {
+        let mut record = Seen::read(found.canonical);
+        if !self.question.can_see(&record) {
             return ControlFlow::Continue(());
         }
-        if seen.event.is_some() {
+        if record.event.is_some() {
             if self.events == EVENTS_MAX {
-                self.cut_at = Some(seen.at());
+                self.cut_at = Some(record.at());
                 return ControlFlow::Break(());
             }
             self.events += 1;
-            let listing = Some(listing(&seen)).filter(|listing| *listing != Listing::Omitted);
+            let listing =
+                Some(listing(&record)).filter(|listing| *listing != RowInclusion::Omitted);
             self.listed.extend(listing.map(|listing| (found.index, listing)));
-            self.kept.push((found.index, seen));
+            self.retained.push((found.index, record));
             return ControlFlow::Continue(());
         }
-        let off_us = found.off_us.saturating_add(seen.clock_offset_us.unwrap_or(0));
-        let time = Time(seen.at().0.saturating_sub(off_us));
+        let off_us = found.off_us.saturating_add(record.clock_offset_us.unwrap_or(0));
+        let time = Time(record.at().0.saturating_sub(off_us));
         if !(self.since..=self.until).contains(&time) {
             return ControlFlow::Continue(());
         }
-        let listing = listing(&seen);
-        if listing != Listing::Omitted {
-            seen.condense(&self.question.names);
-            let placed = Placed { index: found.index, seen, time, off_s: 0, log: 0 };
-            self.keep_or_count(placed, listing);
+        let listing = listing(&record);
+        if listing != RowInclusion::Omitted {
+            record.condense(&self.question.names);
+            let placed = Placed { index: found.index, seen: record, time, off_s: 0, log: 0 };
+            self.retain_or_count(placed, listing);
         }
         ControlFlow::Continue(())
     }
 
-    fn keep_or_count(&mut self, placed: Placed, listing: Listing) {
+    fn retain_or_count(&mut self, placed: Placed, listing: RowInclusion) {
         let Some(row) = rows::row(&placed, &self.question.names) else { return };
         let folds = self.last_row.as_ref().is_some_and(|last| rows::folds(last, &row));
-        let has_room = self.kept_rows < self.question.limit + SPARE_ROWS
-            && self.kept.len() - self.events < KEPT_MAX;
-        if has_room {
-            self.kept_rows += usize::from(!folds);
+        let has_capacity = self.retained_rows < self.question.limit + SPARE_ROWS
+            && self.retained.len() - self.events < RETAINED_MAX;
+        if has_capacity {
+            self.retained_rows += usize::from(!folds);
             self.listed.insert(placed.index, listing);
-            self.kept.push((placed.index, placed.seen));
+            self.retained.push((placed.index, placed.seen));
         } else {
             self.left_out += u64::from(!folds);
-            count(&mut self.tally, &placed.seen, &row, listing);
+            add_to_tally(&mut self.tally, &placed.seen, &row, listing);
         }
         self.last_row = Some(row);
     }
 
-    fn finish(mut self, coverage: Coverage) -> Result<Period, JobError> {
+    fn finish(mut self, coverage: ScanCoverage) -> Result<PeriodScan, JobError> {
         let question = self.question;
-        let oldest = self.kept.iter().map(|(index, _)| *index).min().unwrap_or(u64::MAX);
+        let oldest = self.retained.iter().map(|(index, _)| *index).min().unwrap_or(u64::MAX);
         let later_steps = question.history.clock_steps()?.iter().filter(|step| step.0 > oldest);
-        self.kept.extend(later_steps.cloned());
-        self.kept.sort_by_key(|(index, _)| *index);
-        self.kept.dedup_by_key(|(index, _)| *index);
+        self.retained.extend(later_steps.cloned());
+        self.retained.sort_by_key(|(index, _)| *index);
+        self.retained.dedup_by_key(|(index, _)| *index);
 
-        let mut placed = in_order(self.kept, question.run.clock().clock_error_us());
+        let mut placed = in_order(self.retained, question.run.clock().clock_error_us());
         placed.retain(|one| (self.since..=self.until).contains(&one.time));
-        placed.retain(|one| question.sees(&one.seen));
+        placed.retain(|one| question.can_see(&one.seen));
         for one in &placed {
             if let Some(listing) = self.listed.get(&one.index)
                 && let Some(row) = rows::row(one, &question.names)
             {
-                count(&mut self.tally, &one.seen, &row, *listing);
+                add_to_tally(&mut self.tally, &one.seen, &row, *listing);
             }
         }
         let mut rows = rows(&placed, &question.names);
         rows.retain(|row| self.listed.contains_key(&row.record));
-        let answer = WhatHappened {
+        let answer = TimelineReport {
             sentences: Vec::new(),
             rows,
             left_out: self.left_out,
             tally: self.tally,
             from: self.since,
-            coverage: self.cut_at.map_or(coverage, |time| Coverage::Limit { time, revision: None }),
+            coverage: self
+                .cut_at
+                .map_or(coverage, |time| ScanCoverage::Limit { time, revision: None }),
         };
-        Ok(Period { placed, answer })
+        Ok(PeriodScan { placed, answer })
     }
 }
 
-fn count(tally: &mut Tally, seen: &Seen, row: &Row, listing: Listing) {
+fn add_to_tally(tally: &mut Tally, record: &Seen, row: &Row, listing: RowInclusion) {
     match listing {
-        Listing::Counted if seen.kind == Some(Kind::Read) => tally.add_read(row),
-        Listing::Counted => tally.add(row),
-        Listing::Shown | Listing::Omitted => {}
+        RowInclusion::Counted if record.kind == Some(Kind::Read) => tally.add_read(row),
+        RowInclusion::Counted => tally.add(row),
+        RowInclusion::Shown | RowInclusion::Omitted => {}
     }
 }

@@ -5,15 +5,15 @@ use crate::JobError;
 use serde_json::Value;
 use std::ops::ControlFlow;
 use tiebeam_core::Path;
-use tiebeam_core::account::Viewer;
+use tiebeam_core::account::JobViewer;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
 /// Takes the records of a scan, and ends it by `Break`.
-pub type Visitor<'a> = &'a mut dyn FnMut(FoundRecord<'_>) -> ControlFlow<()>;
+pub type RecordVisitor<'a> = &'a mut dyn FnMut(FoundRecord<'_>) -> ControlFlow<()>;
 
 /// The part of a job that reads the history.
-pub type Reading = Box<dyn FnOnce(&dyn HistoryReader) -> Result<Value, JobError> + Send>;
+pub type HistoryReadFn = Box<dyn FnOnce(&dyn HistoryReader) -> Result<Value, JobError> + Send>;
 
 /// A record of a scan.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,7 @@ pub struct RecordQuery {
     /// Only jobs that have to do with this node.
     pub node: Option<u32>,
     /// Only this viewer's own jobs.
-    pub owner: Option<Viewer>,
+    pub owner: Option<JobViewer>,
 }
 
 /// A scan of the jobs that changed something at, above or below a path.
@@ -57,14 +57,14 @@ pub struct ChangeQuery {
     /// Later changes are passed over.
     pub until: Option<Time>,
     /// Only this viewer's own jobs.
-    pub owner: Option<Viewer>,
+    pub owner: Option<JobViewer>,
 }
 
 /// The part of the history that a scan covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Coverage {
+pub enum ScanCoverage {
     /// At everything that was asked for.
-    Whole,
+    Complete,
     /// The scan reached its limit.
     Limit {
         /// The time of the last record that it looked at.
@@ -78,19 +78,19 @@ pub enum Coverage {
     Gap,
 }
 
-impl Coverage {
+impl ScanCoverage {
     /// A sentence about what was not looked at.
     pub fn caveat(self) -> Option<String> {
         match self {
-            Coverage::Whole => None,
-            Coverage::Limit { time, .. } => Some(format!(
+            ScanCoverage::Complete => None,
+            ScanCoverage::Limit { time, .. } => Some(format!(
                 "This answer looks back only to {time}: there are too many records for one call. \
                  For earlier ones, give that time as `until`."
             )),
-            Coverage::Deleted(time) => {
+            ScanCoverage::Deleted(time) => {
                 Some(format!("This answer looks back only to {time}: earlier records are deleted."))
             }
-            Coverage::Gap => Some(
+            ScanCoverage::Gap => Some(
                 "This answer may be incomplete: records are missing here, see history_verify."
                     .to_owned(),
             ),
@@ -101,10 +101,18 @@ impl Coverage {
 /// Scans the history of this node. The calls block.
 pub trait HistoryReader {
     /// The records of a period, in the reverse order of the chain.
-    fn records(&self, query: &RecordQuery, visit: Visitor<'_>) -> Result<Coverage, JobError>;
+    fn records(
+        &self,
+        query: &RecordQuery,
+        visit: RecordVisitor<'_>,
+    ) -> Result<ScanCoverage, JobError>;
 
     /// The records of changes, the highest revision first.
-    fn changes(&self, query: &ChangeQuery, visit: Visitor<'_>) -> Result<Coverage, JobError>;
+    fn changes(
+        &self,
+        query: &ChangeQuery,
+        visit: RecordVisitor<'_>,
+    ) -> Result<ScanCoverage, JobError>;
 
     /// The events that tell of a step of the master's clock, with their numbers, newest first.
     fn clock_steps(&self) -> Result<&[(u64, Seen)], JobError>;

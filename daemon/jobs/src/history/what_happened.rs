@@ -1,10 +1,10 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
-use super::about::About;
-use super::period::{Listing, Period};
-use super::question::{Question, WhatHappened};
-use super::{of_job, of_node, of_path, of_user, running};
-use crate::error::{invalid, within};
+use super::period::{PeriodScan, RowInclusion};
+use super::request::{TimelineReport, TimelineRequest};
+use super::subject::HistorySubject;
+use super::{job_report, live_jobs, node_report, path_report, user_report};
+use crate::error::{check_range, invalid};
 use crate::{Job, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::act::PastAct;
@@ -58,7 +58,7 @@ pub(crate) static JOB: Job = Job {
         since_level: level::RECORDED,
         ..Declaration::READ
     },
-    run: |run| run.read_history(|run, history| what_happened(&Question::new(run, history))),
+    run: |run| run.read_history(|run, history| what_happened(&TimelineRequest::new(run, history))),
 };
 
 fn check(params: &Params) -> Result<(), RpcError> {
@@ -77,34 +77,34 @@ fn check(params: &Params) -> Result<(), RpcError> {
     if about.len() > PATH_BYTES_MAX + "path:".len() {
         return Err(invalid("about", format!("`about` has {PATH_BYTES_MAX} bytes at most")));
     }
-    within(params, "limit", 1..=1000)
+    check_range(params, "limit", 1..=1000)
 }
 
-fn what_happened(question: &Question<'_>) -> Result<Value, JobError> {
-    if question.from().0 > question.to.0 + CLOCK_SKEW_US {
+fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
+    if question.start_time().0 > question.to.0 + CLOCK_SKEW_US {
         return Err(JobError::Failed(format!(
             "`since` is in the future: it is {} now",
             question.to
         )));
     }
-    let about = About::read(question)?;
-    let live = running::sentences(question, &about);
+    let about = HistorySubject::from_params(question)?;
+    let live = live_jobs::describe_live_jobs(question, &about);
     let mut answer = match &about {
-        About::Everything => of_everything(question, !live.is_empty())?,
-        About::Device(device) => of_device(question, device, !live.is_empty())?,
-        About::Node(node) => of_node::answer(question, *node)?,
-        About::User(user) => of_user::answer(question, user)?,
-        About::Path(path) => of_path::answer(question, path)?,
-        About::Job(id) => of_job::answer(question, id)?,
+        HistorySubject::Everything => explain_cluster(question, !live.is_empty())?,
+        HistorySubject::Device(device) => explain_device(question, device, !live.is_empty())?,
+        HistorySubject::Node(node) => node_report::explain_node(question, *node)?,
+        HistorySubject::User(user) => user_report::explain_user(question, user)?,
+        HistorySubject::Path(path) => path_report::explain_path(question, path)?,
+        HistorySubject::Job(id) => job_report::explain_job(question, id)?,
     };
-    let is_partial = !question.viewer.sees_all && !matches!(about, About::Job(_));
+    let is_partial = !question.viewer.sees_all && !matches!(about, HistorySubject::Job(_));
     if is_partial {
         // Any other answer would draw conclusions from what the caller does not see.
-        let counts = answer.counts(!live.is_empty());
+        let counts = answer.summary_sentence(!live.is_empty());
         answer.sentences = vec![format!("You see only your own jobs. {counts}")];
     }
     // A device's last act that has ended says little while the next one runs.
-    let live_comes_first = matches!(about, About::Device(_)) && !is_partial;
+    let live_comes_first = matches!(about, HistorySubject::Device(_)) && !is_partial;
     let at = if live_comes_first { 0 } else { answer.sentences.len() };
     answer.sentences.splice(at..at, live);
     answer.sentences.extend(answer.coverage.caveat());
@@ -124,28 +124,34 @@ fn what_happened(question: &Question<'_>) -> Result<Value, JobError> {
     }))
 }
 
-fn of_everything(question: &Question<'_>, has_live_jobs: bool) -> Result<WhatHappened, JobError> {
-    let Period { placed, mut answer } =
-        Period::read(question, question.from(), question.until, |_| Listing::Counted)?;
+fn explain_cluster(
+    question: &TimelineRequest<'_>,
+    has_live_jobs: bool,
+) -> Result<TimelineReport, JobError> {
+    let PeriodScan { placed, mut answer } =
+        PeriodScan::read(question, question.start_time(), question.until, |_| {
+            RowInclusion::Counted
+        })?;
     answer.sentences = answers::incidents(&placed, &question.names);
-    answer.sentences.push(answer.counts(has_live_jobs));
+    answer.sentences.push(answer.summary_sentence(has_live_jobs));
     Ok(answer)
 }
 
-fn of_device(
-    question: &Question<'_>,
+fn explain_device(
+    question: &TimelineRequest<'_>,
     device: &str,
     has_live_jobs: bool,
-) -> Result<WhatHappened, JobError> {
-    let period = Period::read(question, question.from(), question.until, |seen| {
-        Listing::counted_if(seen.is_about_device(device))
+) -> Result<TimelineReport, JobError> {
+    let period = PeriodScan::read(question, question.start_time(), question.until, |seen| {
+        RowInclusion::counted_if(seen.is_about_device(device))
     })?;
     let mut answer = period.answer;
-    answer.sentences = vec![last_act(&question.state, device), answer.counts(has_live_jobs)];
+    answer.sentences =
+        vec![describe_last_act(&question.state, device), answer.summary_sentence(has_live_jobs)];
     Ok(answer)
 }
 
-fn last_act(state: &State, device: &str) -> String {
+fn describe_last_act(state: &State, device: &str) -> String {
     let Some(PastAct { job, user, aim, outcome, time, .. }) = state.acts_on(device).last() else {
         return format!("No act on {device} is known.");
     };

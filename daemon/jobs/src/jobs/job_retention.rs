@@ -44,13 +44,13 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// The settings that the parameters change.
-fn wanted(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
+fn requested_settings(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
     let mut wanted = Vec::new();
     for (name, key) in SETTINGS {
         let Some(value) = params.get(name) else { continue };
         let setting = Setting::find("history", key).map_err(|e| invalid(name, e.to_string()))?;
         if setting.check(value).is_err() {
-            return Err(invalid(name, format!("`{name}` must be {}", setting.allowed())));
+            return Err(invalid(name, format!("`{name}` must be {}", setting.allowed_values())));
         }
         wanted.push((setting, value.clone()));
     }
@@ -58,11 +58,13 @@ fn wanted(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
 }
 
 fn check(params: &Params) -> Result<(), RpcError> {
-    wanted(params).map(drop)
+    requested_settings(params).map(drop)
 }
 
 async fn job_retention(run: Run) -> Result<Value, JobError> {
-    for (setting, value) in wanted(run.params()).map_err(|e| JobError::failed(e.message))? {
+    for (setting, value) in
+        requested_settings(run.params()).map_err(|e| JobError::failed(e.message))?
+    {
         run.set(&setting.path(), value)?;
     }
     let config = run.config();

@@ -21,7 +21,7 @@ pub(crate) static JOB: Job = Job {
 
 async fn lock_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let mut lines: Vec<(u64, Value)> = live(&state);
+    let mut lines: Vec<(u64, Value)> = live_lock_rows(&state);
     lines.extend(state.locks_in_doubt().map(|(sequence, doubt)| {
         let locks: Vec<String> = doubt.locks.iter().map(ToString::to_string).collect();
         let open: Vec<Value> =
@@ -34,8 +34,8 @@ async fn lock_list(run: Run) -> Result<Value, JobError> {
     Ok(lines.into_iter().map(|(_, line)| line).collect())
 }
 
-fn live(state: &State) -> Vec<(u64, Value)> {
-    let line = |sequence: u64, word: &str| {
+fn live_lock_rows(state: &State) -> Vec<(u64, Value)> {
+    let line = |sequence: u64, status: &str| {
         let job = state.jobs.get(&sequence).filter(|job| !job.locks.is_empty())?;
         let stages = &job.record.stages;
         let line = json!({
@@ -43,8 +43,8 @@ fn live(state: &State) -> Vec<(u64, Value)> {
             "name": job.record.name,
             "user": job.record.user,
             "locks": job.record.scheduling.locks,
-            "state": word,
-            "since": if word == "waiting" { stages.submitted } else { stages.scheduled },
+            "state": status,
+            "since": if status == "waiting" { stages.submitted } else { stages.scheduled },
         });
         Some((sequence, line))
     };

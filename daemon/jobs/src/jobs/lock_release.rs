@@ -39,7 +39,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn lock_release(run: Run) -> Result<Value, JobError> {
-    let job = run.text("job_id").unwrap_or_default();
+    let job = run.str_param("job_id").unwrap_or_default();
     let state = run.state();
     let Some(doubt) = state.doubts.values().find(|doubt| doubt.job == job) else {
         let text = format!("the job {job} is not in doubt; lock_list shows those that hold locks");

@@ -1,8 +1,8 @@
 //! `command_run`: runs a program on nodes.
 
-use crate::batch::{self, Batches, NodeResult, on_nodes};
-use crate::error::{invalid, within};
-use crate::select;
+use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
+use crate::error::{check_range, invalid};
+use crate::node_selector;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Texts,
                 "program and arguments; the program by its full path",
             ),
-            Param::optional("nodes", ParamType::Nodes, select::ABOUT),
+            Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
             Param::optional(
                 "user",
                 ParamType::Name,
@@ -96,30 +96,30 @@ fn check(params: &Params) -> Result<(), RpcError> {
         return Err(invalid("cwd", "`cwd` must be a full path"));
     }
     let env = params.get("env").and_then(Value::as_object);
-    if env.is_some_and(|env| !env.keys().all(|name| is_variable(name))) {
+    if env.is_some_and(|env| !env.keys().all(|name| is_allowed_env_name(name))) {
         let text = "a variable's name must have letters, digits and _ only, and not be LD_…";
         return Err(invalid("env", text).hint("LD_… would run other code than exec.allow"));
     }
-    within(params, "timeout_s", 1..=86_400)?;
-    within(params, "output_bytes_max", 0..=1 << 30)?;
-    batch::check(params)
+    check_range(params, "timeout_s", 1..=86_400)?;
+    check_range(params, "output_bytes_max", 0..=1 << 30)?;
+    batch::check_batch_params(params)
 }
 
-fn is_variable(name: &str) -> bool {
-    let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    name.chars().all(word)
+fn is_allowed_env_name(name: &str) -> bool {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    name.chars().all(is_name_char)
         && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && !name.starts_with("LD_")
 }
 
 async fn command_run(run: Run) -> Result<Value, JobError> {
-    let leave = run.flag("leave", false);
+    let leave = run.bool_param("leave", false);
     if leave && run.state().feature_level < level::PER_NODE {
         let text = "`leave` is possible once every member has this version: see cluster_info";
         return Err(JobError::Declined(text.to_owned()));
     }
-    let nodes = select::select_nodes(&run, "nodes")?;
-    let number = |name: &str| run.int(name).and_then(|number| u64::try_from(number).ok());
+    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let number = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
     let env: BTreeMap<String, String> = run
         .param("env")
         .and_then(Value::as_object)
@@ -128,12 +128,12 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
         .collect();
     let request = CommandRequest {
-        argv: run.texts("argv"),
-        user: run.text("user").map(str::to_owned),
-        cwd: run.text("cwd").map(str::to_owned),
+        argv: run.list_param("argv"),
+        user: run.str_param("user").map(str::to_owned),
+        cwd: run.str_param("cwd").map(str::to_owned),
         env,
-        env_public: run.texts("env_public"),
-        stdin: run.text("stdin").unwrap_or_default().to_owned(),
+        env_public: run.list_param("env_public"),
+        stdin: run.str_param("stdin").unwrap_or_default().to_owned(),
         timeout_s: number("timeout_s").unwrap_or(300),
         output_bytes_max: number("output_bytes_max"),
         leave,
@@ -149,8 +149,8 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
             {
                 run.warn(format!("node {node}: {remark}"));
             }
-            NodeResult::of(&ended)
+            NodeResult::from_result(&ended)
         }) as _
     };
-    on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }

@@ -1,8 +1,8 @@
 //! `debug_collect`: collects a support archive.
 
-use crate::error::{invalid, within};
+use crate::error::{check_range, invalid};
+use crate::node_selector;
 use crate::nodes::journalctl;
-use crate::select;
 use crate::world::DebugRequest;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
                       \"ok\" or why not}}`; if a node does not answer, the job fails and the \
                       archive is written without it.",
         params: &[
-            Param::optional("nodes", ParamType::Nodes, select::ABOUT),
+            Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
             Param::optional(
                 "start_date",
                 ParamType::Line,
@@ -49,30 +49,33 @@ pub(crate) static JOB: Job = Job {
 fn check(params: &Params) -> Result<(), RpcError> {
     for name in ["start_date", "end_date"] {
         let text = params.get(name).and_then(Value::as_str);
-        if text.is_some_and(|text| journalctl::seconds(text).is_none()) {
+        if text.is_some_and(|text| journalctl::parse_timestamp(text).is_none()) {
             let error = invalid(name, format!("`{name}` must be a time"));
             return Err(error.hint("for example 2026-11-20T06:00:00Z or 2026-11-20 06:00:00"));
         }
     }
     journalctl::check_span(params, "start_date", "end_date")?;
-    within(params, "timeout", 1..=600)
+    check_range(params, "timeout", 1..=600)
 }
 
 async fn debug_collect(run: Run) -> Result<Value, JobError> {
-    let nodes = select::find_nodes(&run, "nodes")?;
+    let nodes = node_selector::find_nodes(&run, "nodes")?;
     let time = |name: &str| {
-        let seconds = run.text(name).and_then(journalctl::seconds)?;
+        let seconds = run.str_param(name).and_then(journalctl::parse_timestamp)?;
         seconds.checked_mul(1_000_000).map(Time)
     };
     let request = DebugRequest {
         nodes: nodes.clone(),
         from: time("start_date"),
         to: time("end_date"),
-        timeout_s: run.int("timeout").and_then(|s| u64::try_from(s).ok()).unwrap_or(TIMEOUT_S),
+        timeout_s: run
+            .int_param("timeout")
+            .and_then(|s| u64::try_from(s).ok())
+            .unwrap_or(TIMEOUT_S),
     };
     let found = run.cluster().collect_debug(request).await?;
     let why = |node: &u32| found.failed.iter().find(|(one, _)| one == node).map(|(_, why)| why);
-    let ends: Map<String, Value> = nodes
+    let results: Map<String, Value> = nodes
         .iter()
         .map(|node| (node.to_string(), json!(why(node).map_or("ok", String::as_str))))
         .collect();
@@ -80,12 +83,12 @@ async fn debug_collect(run: Run) -> Result<Value, JobError> {
         "file": found.file,
         "node": run.master(),
         "bytes": found.bytes,
-        "nodes": ends,
+        "nodes": results,
     });
     if found.failed.is_empty() {
         return Ok(output);
     }
     let missing: Vec<u32> = found.failed.iter().map(|(node, _)| *node).collect();
-    let text = format!("the archive is without {}", select::listed(&missing));
+    let text = format!("the archive is without {}", node_selector::format_nodes(&missing));
     Err(JobError::Partly { outcome: Outcome::Failed, text, output })
 }

@@ -17,7 +17,7 @@ const LINES_MAX: u32 = 5_000;
 const INTERVAL_S: u64 = 3600;
 
 /// Seconds since 1970, by RFC 3339 or as ConfD writes it.
-pub(crate) fn seconds(text: &str) -> Option<i64> {
+pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
     let time = Time::parse(text).or_else(|| {
         let (date, clock) = text.split_once(' ')?;
         Time::parse(&format!("{date}T{clock}Z"))
@@ -27,7 +27,7 @@ pub(crate) fn seconds(text: &str) -> Option<i64> {
 
 /// Refuses a time `to` that is before the time `from`: nothing was written between the two.
 pub(crate) fn check_span(params: &Params, from: &str, to: &str) -> Result<(), RpcError> {
-    let time = |name: &str| params.get(name).and_then(Value::as_str).and_then(seconds);
+    let time = |name: &str| params.get(name).and_then(Value::as_str).and_then(parse_timestamp);
     match (time(from), time(to)) {
         (Some(begin), Some(end)) if end < begin => {
             Err(invalid(to, format!("`{to}` must not be before `{from}`")))
@@ -37,7 +37,7 @@ pub(crate) fn check_span(params: &Params, from: &str, to: &str) -> Result<(), Rp
 }
 
 /// Seconds of `90`, `15m` or `1w 2d 3h 4m 5s`; at most ten years.
-pub(crate) fn interval(text: &str) -> Option<u64> {
+pub(crate) fn parse_interval(text: &str) -> Option<u64> {
     let mut sum = 0_u64;
     for word in text.split_whitespace() {
         let digits = word.trim_end_matches(|c: char| c.is_ascii_alphabetic());
@@ -55,7 +55,7 @@ pub(crate) fn interval(text: &str) -> Option<u64> {
 }
 
 /// The priority that journalctl is given.
-pub(crate) fn priority(text: &str) -> Option<&'static str> {
+pub(crate) fn parse_priority(text: &str) -> Option<&'static str> {
     let names = ["emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"];
     let text = text.to_ascii_lowercase();
     let text = match text.as_str() {
@@ -74,9 +74,9 @@ pub(crate) fn is_identifier(text: &str) -> bool {
 }
 
 /// The whole command.
-pub(crate) fn argv(run: &Run) -> Vec<String> {
-    let time = |name: &str| run.text(name).and_then(seconds);
-    let back = run.text("default_interval").and_then(interval).unwrap_or(INTERVAL_S);
+pub(crate) fn build_argv(run: &Run) -> Vec<String> {
+    let time = |name: &str| run.str_param(name).and_then(parse_timestamp);
+    let back = run.str_param("default_interval").and_then(parse_interval).unwrap_or(INTERVAL_S);
     let since = match (time("start_time"), time("stop_time")) {
         (Some(start), _) => format!("@{start}"),
         (None, Some(stop)) => format!("@{}", stop.saturating_sub_unsigned(back)),
@@ -88,10 +88,14 @@ pub(crate) fn argv(run: &Run) -> Vec<String> {
     argv.push(format!("--lines={LINES_MAX}"));
     argv.push(format!("--since={since}"));
     argv.extend(time("stop_time").map(|stop| format!("--until=@{stop}")));
-    argv.extend(run.text("error_level").and_then(priority).map(|p| format!("--priority={p}")));
-    argv.extend(run.text("identifier").map(|name| format!("--identifier={name}")));
-    let units = run.texts("services");
-    argv.extend(units.iter().filter_map(|s| systemctl::unit(s)).map(|u| format!("--unit={u}")));
+    argv.extend(
+        run.str_param("error_level").and_then(parse_priority).map(|p| format!("--priority={p}")),
+    );
+    argv.extend(run.str_param("identifier").map(|name| format!("--identifier={name}")));
+    let units = run.list_param("services");
+    argv.extend(
+        units.iter().filter_map(|s| systemctl::parse_unit_name(s)).map(|u| format!("--unit={u}")),
+    );
     argv
 }
 
@@ -100,14 +104,14 @@ const NO_JOURNAL: &str = "No journal files were found.";
 
 /// The lines that a journal printed, the oldest first; `None` if there is no journal. Of an output
 /// that the record has in part, whole lines only.
-pub(crate) fn lines(output: &str) -> Option<Vec<&str>> {
+pub(crate) fn parse_lines(output: &str) -> Option<Vec<&str>> {
     if output.lines().any(|line| line == NO_JOURNAL) {
         return None;
     }
     let mut entries: Vec<Vec<&str>> = Vec::new();
     let mut cut = false;
     for line in output.lines() {
-        if is_gap(line) {
+        if is_truncation_marker(line) {
             // The line before is cut, and so is the one behind, with what belongs to it.
             if let Some(last) = entries.last_mut() {
                 last.pop();
@@ -120,7 +124,7 @@ pub(crate) fn lines(output: &str) -> Option<Vec<&str>> {
             }
         } else if begins_entry(line) {
             entries.push(vec![line]);
-        } else if let (Some(last), false) = (entries.last_mut(), is_remark(line)) {
+        } else if let (Some(last), false) = (entries.last_mut(), is_journal_notice(line)) {
             last.push(line);
         }
     }
@@ -128,13 +132,13 @@ pub(crate) fn lines(output: &str) -> Option<Vec<&str>> {
 }
 
 /// `[4711 bytes not shown]`, which the recorder puts between both ends of a long output.
-fn is_gap(line: &str) -> bool {
+fn is_truncation_marker(line: &str) -> bool {
     let number = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(" bytes not shown]"));
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
 /// `-- No entries --`, `-- Boot … --`.
-fn is_remark(line: &str) -> bool {
+fn is_journal_notice(line: &str) -> bool {
     line.starts_with("-- ") && line.ends_with(" --")
 }
 
@@ -153,32 +157,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_whole_and_in_the_order_of_time() {
+    fn parsed_lines_are_complete_and_chronological() {
         let one = |text: &str| format!("2026-12-22T10:00:00+0000 n11 web[1]: {text}");
         let (a, b, c, d) = (one("a"), one("b"), one("c"), one("d"));
         let more = "                       more of c";
         let newest_first = format!("{d}\n{c}\n{more}\n-- Boot 1 --\n{b}\n{a}\n");
-        assert_eq!(lines(&newest_first), Some(vec![&*a, &b, &c, more, &d]));
+        assert_eq!(parse_lines(&newest_first), Some(vec![&*a, &b, &c, more, &d]));
         let cut =
             format!("{d}\n{}\n[4711 bytes not shown]\nalf of it\n more\n{b}\n{a}\n", &c[..30]);
-        assert_eq!(lines(&cut), Some(vec![&*a, &b, &d]));
-        assert_eq!(lines("-- No entries --\n"), Some(Vec::new()));
-        assert_eq!(lines("No journal files were found.\n-- No entries --\n"), None);
+        assert_eq!(parse_lines(&cut), Some(vec![&*a, &b, &d]));
+        assert_eq!(parse_lines("-- No entries --\n"), Some(Vec::new()));
+        assert_eq!(parse_lines("No journal files were found.\n-- No entries --\n"), None);
     }
 
     #[test]
-    fn times_and_intervals_become_numbers() {
-        assert_eq!(seconds("1970-01-02 00:00:00"), Some(86_400));
-        assert_eq!(seconds("1970-01-01T01:00:00+01:00"), Some(0));
+    fn parses_times_and_intervals() {
+        assert_eq!(parse_timestamp("1970-01-02 00:00:00"), Some(86_400));
+        assert_eq!(parse_timestamp("1970-01-01T01:00:00+01:00"), Some(0));
         for bad in ["yesterday", "-1h", "1970-01-02", "1970-01-02 00:00:00Z --x", ""] {
-            assert_eq!(seconds(bad), None, "{bad}");
+            assert_eq!(parse_timestamp(bad), None, "{bad}");
         }
-        assert_eq!(interval("90"), Some(90));
-        assert_eq!(interval("1w 2d 3h 4m 5s"), Some(788_645));
+        assert_eq!(parse_interval("90"), Some(90));
+        assert_eq!(parse_interval("1w 2d 3h 4m 5s"), Some(788_645));
         for bad in ["", "0", "-5", "5x", "h", "1h;", "99999999999999999999", "9999999w"] {
-            assert_eq!(interval(bad), None, "{bad}");
+            assert_eq!(parse_interval(bad), None, "{bad}");
         }
-        assert_eq!((priority("WARN"), priority("9")), (Some("warning"), None));
+        assert_eq!((parse_priority("WARN"), parse_priority("9")), (Some("warning"), None));
         assert!(is_identifier("sshd") && !is_identifier("-x") && !is_identifier(""));
     }
 }

@@ -1,10 +1,12 @@
 //! `log_collect`: gathers what services wrote to the journal of nodes.
 
-use crate::batch::{self, Batches, NodeResult, on_nodes};
-use crate::error::{invalid, within};
-use crate::nodes::journalctl::{self, interval, is_identifier, priority, seconds};
+use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
+use crate::error::{check_range, invalid};
+use crate::node_selector;
+use crate::nodes::journalctl::{
+    self, is_identifier, parse_interval, parse_priority, parse_timestamp,
+};
 use crate::nodes::systemctl;
-use crate::select;
 use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType, Params};
@@ -22,10 +24,10 @@ pub(crate) static JOB: Job = Job {
                       truncated}}`, the newest 5,000 lines at most; of more than 64 KiB the lines \
                       in the middle are left out, and a warning says where they are. Always \
                       leaves a record.",
-        way: ExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: &[
             Param::mandatory("services", ParamType::Lines, "units: [sshd, chronyd]"),
-            Param::optional("nodes", ParamType::Nodes, select::ABOUT),
+            Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
             Param::optional("start_time", ParamType::Line, "the earliest time"),
             Param::optional("stop_time", ParamType::Line, "the latest time"),
             Param::optional(
@@ -73,29 +75,29 @@ pub(crate) static JOB: Job = Job {
 fn check(params: &Params) -> Result<(), RpcError> {
     let services = params.get("services").and_then(Value::as_array);
     let services = services.into_iter().flatten().filter_map(Value::as_str);
-    let units: Option<Vec<String>> = services.map(systemctl::unit).collect();
+    let units: Option<Vec<String>> = services.map(systemctl::parse_unit_name).collect();
     if units.is_none_or(|units| units.is_empty() || units.len() > 64) {
         return Err(invalid("services", "`services` must be 1 to 64 names of units"));
     }
-    let wrong = |name: &str, fits: &dyn Fn(&str) -> bool| {
+    let is_invalid = |name: &str, fits: &dyn Fn(&str) -> bool| {
         params.get(name).and_then(Value::as_str).is_some_and(|text| !fits(text))
     };
     for name in ["start_time", "stop_time"] {
-        if wrong(name, &|text| seconds(text).is_some()) {
+        if is_invalid(name, &|text| parse_timestamp(text).is_some()) {
             let error = invalid(name, format!("`{name}` must be a time"));
             return Err(error.hint("2026-11-20 04:05:06 (UTC) or 2026-11-20T04:05:06+01:00"));
         }
     }
     journalctl::check_span(params, "start_time", "stop_time")?;
-    if wrong("default_interval", &|text| interval(text).is_some()) {
+    if is_invalid("default_interval", &|text| parse_interval(text).is_some()) {
         let error = invalid("default_interval", "`default_interval` must be a length of time");
         return Err(error.hint("seconds, or for example 1d 12h"));
     }
-    if wrong("error_level", &|text| priority(text).is_some()) {
+    if is_invalid("error_level", &|text| parse_priority(text).is_some()) {
         let error = invalid("error_level", "`error_level` must be the name of a severity");
         return Err(error.hint("ERR, WARN, NOTICE or INFO"));
     }
-    if wrong("identifier", &is_identifier) {
+    if is_invalid("identifier", &is_identifier) {
         let text = "`identifier` must be a syslog identifier: letters, digits, _.@:/-";
         return Err(invalid("identifier", text));
     }
@@ -105,30 +107,30 @@ fn check(params: &Params) -> Result<(), RpcError> {
         let error = invalid("tag", "`tag`, to go on behind the last call, is not in this version");
         return Err(error.hint("give the last call's end as `start_time`"));
     }
-    within(params, "timeout_s", 1..=3600)?;
-    batch::check(params)
+    check_range(params, "timeout_s", 1..=3600)?;
+    batch::check_batch_params(params)
 }
 
 async fn log_collect(run: Run) -> Result<Value, JobError> {
-    let nodes = select::select_nodes(&run, "nodes")?;
-    let argv = journalctl::argv(&run);
+    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let argv = journalctl::build_argv(&run);
     let each = |node: u32| {
         let request = systemctl::command_request(&run, format!("log-n{node}"), node, &[]);
         let command = run.command(CommandRequest { argv: argv.clone(), ..request });
         let run = run.clone();
         Box::pin(async move {
             let gathered = command.await;
-            let end = NodeResult::of(&gathered);
+            let end = NodeResult::from_result(&gathered);
             let Some(record) = gathered.ok().filter(|r| r.result == "ok") else { return end };
-            let Some(lines) = journalctl::lines(&record.output) else {
-                return end.failed("it keeps no journal");
+            let Some(lines) = journalctl::parse_lines(&record.output) else {
+                return end.into_failure("it keeps no journal");
             };
             if record.truncated {
-                let whole = format!("`tiebeam file ID --command log-n{node}` prints them all");
-                run.warn(format!("lines of node {node} are left out: {whole}"));
+                let hint = format!("`tiebeam file ID --command log-n{node}` prints them all");
+                run.warn(format!("lines of node {node} are left out: {hint}"));
             }
             NodeResult { output: json!({"lines": lines, "truncated": record.truncated}), ..end }
         }) as _
     };
-    on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }

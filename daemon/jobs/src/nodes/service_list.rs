@@ -1,9 +1,9 @@
 //! `service_list`: lists the services of nodes.
 
-use crate::batch::{self, Batches, NodeResult, on_nodes};
-use crate::error::within;
+use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
+use crate::error::check_range;
+use crate::node_selector;
 use crate::nodes::systemctl;
-use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
@@ -16,9 +16,9 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{node: [{unit, load, active, sub, description}]}`: every service \
                       that systemd has loaded, running or not. A list too long for a record is \
                       cut in its middle, with a warning.",
-        way: ExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: &[
-            Param::optional("nodes", ParamType::Nodes, select::ABOUT),
+            Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
@@ -30,8 +30,8 @@ pub(crate) static JOB: Job = Job {
         examples: &["{}", r#"{"nodes": [11]}"#, r#"{"batch": 10}"#],
         deadline_s: Some(3700),
         precheck: |params| {
-            within(params, "timeout_s", 1..=3600)?;
-            batch::check(params)
+            check_range(params, "timeout_s", 1..=3600)?;
+            batch::check_batch_params(params)
         },
         ..Declaration::READ
     },
@@ -39,15 +39,15 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn service_list(run: Run) -> Result<Value, JobError> {
-    let nodes = select::select_nodes(&run, "nodes")?;
+    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
     let each = |node: u32| {
         let run = run.clone();
-        Box::pin(async move { list_on(&run, node).await }) as _
+        Box::pin(async move { list_units_on_node(&run, node).await }) as _
     };
-    on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }
 
-async fn list_on(run: &Run, node: u32) -> NodeResult {
+async fn list_units_on_node(run: &Run, node: u32) -> NodeResult {
     let argv = [
         "systemctl",
         "list-units",
@@ -59,10 +59,10 @@ async fn list_on(run: &Run, node: u32) -> NodeResult {
     ];
     let listed =
         run.command(systemctl::command_request(run, format!("list-n{node}"), node, &argv)).await;
-    let end = NodeResult::of(&listed);
+    let end = NodeResult::from_result(&listed);
     let Some(record) = listed.ok().filter(|record| record.result == "ok") else { return end };
     if record.truncated {
         run.warn(format!("the list of node {node} is not complete"));
     }
-    NodeResult { output: systemctl::read_list(&record), ..end }
+    NodeResult { output: systemctl::parse_unit_list(&record), ..end }
 }

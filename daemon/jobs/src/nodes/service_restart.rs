@@ -25,5 +25,5 @@ pub(crate) static JOB: Job = Job {
         precheck: systemctl::check,
         ..Declaration::ACT
     },
-    run: |run| Box::pin(systemctl::act(run, "restart")),
+    run: |run| Box::pin(systemctl::control_service(run, "restart")),
 };

@@ -23,5 +23,5 @@ pub(crate) static JOB: Job = Job {
         precheck: systemctl::check,
         ..Declaration::ACT
     },
-    run: |run| Box::pin(systemctl::act(run, "start")),
+    run: |run| Box::pin(systemctl::control_service(run, "start")),
 };

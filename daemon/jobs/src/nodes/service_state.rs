@@ -1,8 +1,8 @@
 //! `service_state`: reports the state of a service on nodes.
 
-use crate::batch::{Batches, on_nodes};
+use crate::batch::{BatchPolicy, run_in_batches};
+use crate::node_selector;
 use crate::nodes::systemctl;
-use crate::select;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::declaration::{Declaration, ExecutionMode};
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{node: {unit, load, active, sub, pid, exit_status, enabled, \
                       since, restarts}}` as systemd tells it. A service that a node does not know \
                       is a failure, with the other nodes' states in the output.",
-        way: ExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: systemctl::PARAMS,
         examples: &[
             r#"{"service": "sshd"}"#,
@@ -29,11 +29,11 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn service_state(run: Run) -> Result<Value, JobError> {
-    let nodes = select::select_nodes(&run, "nodes")?;
-    let service = run.text("service").and_then(systemctl::unit).unwrap_or_default();
+    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let service = run.str_param("service").and_then(systemctl::parse_unit_name).unwrap_or_default();
     let each = |node: u32| {
         let (run, service) = (run.clone(), service.clone());
-        Box::pin(async move { systemctl::state_on(&run, node, &service).await }) as _
+        Box::pin(async move { systemctl::state_on_node(&run, node, &service).await }) as _
     };
-    on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }

@@ -22,5 +22,5 @@ pub(crate) static JOB: Job = Job {
         precheck: systemctl::check,
         ..Declaration::ACT
     },
-    run: |run| Box::pin(systemctl::act(run, "stop")),
+    run: |run| Box::pin(systemctl::control_service(run, "stop")),
 };

@@ -3,9 +3,9 @@
 //! The jobs of services share it. A unit's name is checked before it goes into a command, so it
 //! can be neither an option nor a path.
 
-use crate::batch::{self, Batches, NodeResult, on_nodes};
-use crate::error::{invalid, within};
-use crate::select;
+use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
+use crate::error::{check_range, invalid};
+use crate::node_selector;
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
@@ -37,7 +37,7 @@ const SERVICE: Param = Param::mandatory(
     ParamType::Line,
     "the unit: sshd, or sshd.service, or any other suffix",
 );
-const NODES: Param = Param::optional("nodes", ParamType::Nodes, select::ABOUT);
+const NODES: Param = Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP);
 const TIMEOUT: Param =
     Param::optional("timeout_s", ParamType::Int, "seconds per node, 1 to 3600; 60 if not given");
 const SETTLE: Param = Param::optional(
@@ -58,7 +58,7 @@ pub(crate) const START_PARAMS: &[Param] =
 const SETTLE_S: u64 = 3;
 
 /// systemd's names of the jobs that can be pending for a unit.
-const JOBS: [&str; 7] =
+const SYSTEMD_JOB_TYPES: [&str; 7] =
     ["nop", "reload", "reload-or-start", "restart", "start", "stop", "verify-active"];
 
 /// The properties that are asked for, and the names under which they are shown.
@@ -75,9 +75,10 @@ const PROPERTIES: [(&str, &str); 9] = [
 ];
 
 /// The unit's full name; `None` if the text cannot be one.
-pub(crate) fn unit(text: &str) -> Option<String> {
-    let letter = |c: char| c.is_ascii_alphanumeric() || ":_.@\\-".contains(c);
-    let fits = text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(letter);
+pub(crate) fn parse_unit_name(text: &str) -> Option<String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":_.@\\-".contains(c);
+    let fits =
+        text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.chars().all(is_allowed);
     if !fits || text.len() > UNIT_BYTES_MAX {
         return None;
     }
@@ -87,19 +88,24 @@ pub(crate) fn unit(text: &str) -> Option<String> {
 
 /// Checks the parameters [`PARAMS`].
 pub(crate) fn check(params: &Params) -> Result<(), RpcError> {
-    if params.get("service").and_then(Value::as_str).is_some_and(|text| unit(text).is_none()) {
+    if params
+        .get("service")
+        .and_then(Value::as_str)
+        .is_some_and(|text| parse_unit_name(text).is_none())
+    {
         let text = "`service` must be a unit's name: letters, digits and :_.@\\- only";
         return Err(invalid("service", text).hint("for example sshd"));
     }
-    within(params, "timeout_s", 1..=3600)?;
-    within(params, "settle_s", 0..=3600)?;
-    batch::check(params)
+    check_range(params, "timeout_s", 1..=3600)?;
+    check_range(params, "settle_s", 0..=3600)?;
+    batch::check_batch_params(params)
 }
 
 /// One operation at a time on a service of a node.
 pub(crate) fn write_lock(state: &State, params: &Params) -> Vec<Lock> {
-    let service = params.get("service").and_then(Value::as_str).and_then(unit).unwrap_or_default();
-    match params.get("nodes").and_then(|wanted| select::some_of(state, wanted)) {
+    let service =
+        params.get("service").and_then(Value::as_str).and_then(parse_unit_name).unwrap_or_default();
+    match params.get("nodes").and_then(|wanted| node_selector::resolve_subset(state, wanted)) {
         Some(nodes) => nodes.iter().map(|node| Lock::service(&service, Some(*node))).collect(),
         None => vec![Lock::service(&service, None)],
     }
@@ -107,21 +113,21 @@ pub(crate) fn write_lock(state: &State, params: &Params) -> Vec<Lock> {
 
 /// A command of the daemon's own.
 pub(crate) fn command_request(run: &Run, key: String, node: u32, argv: &[&str]) -> CommandRequest {
-    let timeout_s = run.int("timeout_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(60);
+    let timeout_s = run.int_param("timeout_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(60);
     let argv = argv.iter().map(|argument| (*argument).to_owned()).collect();
     CommandRequest { key, node, argv, timeout_s, own: true, ..CommandRequest::default() }
 }
 
 /// Starts, stops or restarts the service on each node and tells its state after.
-pub(crate) async fn act(run: Run, verb: &'static str) -> Result<Value, JobError> {
-    let nodes = select::select_nodes(&run, "nodes")?;
-    let service = run.text("service").and_then(unit).unwrap_or_default();
+pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Value, JobError> {
+    let nodes = node_selector::select_active_nodes(&run, "nodes")?;
+    let service = run.str_param("service").and_then(parse_unit_name).unwrap_or_default();
     check_locked(&run, &service, &nodes)?;
     let each = |node: u32| {
         let (run, service) = (run.clone(), service.clone());
-        Box::pin(async move { act_on(&run, node, &service, verb).await }) as _
+        Box::pin(async move { control_on_node(&run, node, &service, verb).await }) as _
     };
-    on_nodes(&run, &nodes, Batches::of(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }
 
 /// A deferred job has the locks of its call, and labels may name other nodes by now.
@@ -137,96 +143,99 @@ fn check_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError>
     }
 }
 
-async fn act_on(run: &Run, node: u32, service: &str, verb: &str) -> NodeResult {
+async fn control_on_node(run: &Run, node: u32, service: &str, verb: &str) -> NodeResult {
     let argv = ["systemctl", verb, "--", service];
     let acted = run.command(command_request(run, format!("{verb}-n{node}"), node, &argv)).await;
-    let end = NodeResult::of(&acted);
+    let end = NodeResult::from_result(&acted);
     if !acted.is_ok_and(|record| ["ok", "failed"].contains(&record.result.as_str())) {
         return end;
     }
-    let after = look_at(run, "state", node, service).await;
+    let after = query_unit(run, "state", node, service).await;
     if end.outcome == Outcome::Ok {
-        return if verb == "stop" { after } else { settled(run, node, service, after).await };
+        return if verb == "stop" { after } else { verify_start(run, node, service, after).await };
     }
-    if is_unknown(&after.output) {
-        return there_is_none(after, service);
+    if is_unknown_unit(&after.output) {
+        return no_such_service(after, service);
     }
     let mut output = after.output;
     output["result"] = json!("failed");
     output["output"] = end.output["output"].clone();
-    let why = why_refused(&end);
-    NodeResult { output, ..end }.failed(why)
+    let why = failure_message(&end);
+    NodeResult { output, ..end }.into_failure(why)
 }
 
 /// The end of a start, once the service had time to fail. One that has ended well by then, as a
 /// oneshot does, has started.
-async fn settled(run: &Run, node: u32, service: &str, begun: NodeResult) -> NodeResult {
-    let begun = still_up(begun, service);
-    let settle_s = run.int("settle_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(SETTLE_S);
+async fn verify_start(run: &Run, node: u32, service: &str, begun: NodeResult) -> NodeResult {
+    let begun = check_still_up(begun, service);
+    let settle_s =
+        run.int_param("settle_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(SETTLE_S);
     if begun.outcome != Outcome::Ok || begun.output["active"] == "inactive" || settle_s == 0 {
         return begun;
     }
     run.clock().sleep(settle_s.saturating_mul(1_000)).await;
     let restarts = |end: &NodeResult| end.output["restarts"].as_i64();
-    let mut after = still_up(look_at(run, "settled", node, service).await, service);
+    let mut after = check_still_up(query_unit(run, "settled", node, service).await, service);
     if after.outcome == Outcome::Ok && restarts(&after) > restarts(&begun) {
         after.output["result"] = json!("failed");
-        return after.failed(format!("{service} failed after it began; systemd starts it again"));
+        return after
+            .into_failure(format!("{service} failed after it began; systemd starts it again"));
     }
     after
 }
 
 /// The end of a start: a service that ended at once is a failure. Between two tries of systemd's
 /// own to start it again it is not `failed`, and does not run either.
-fn still_up(mut after: NodeResult, service: &str) -> NodeResult {
+fn check_still_up(mut after: NodeResult, service: &str) -> NodeResult {
     let sub = after.output["sub"].as_str().unwrap_or_default();
     if after.output["active"] != "failed" && !sub.starts_with("auto-restart") {
         return after;
     }
     after.output["result"] = json!("failed");
-    after.failed(format!("{service} failed after it began"))
+    after.into_failure(format!("{service} failed after it began"))
 }
 
 /// The exit status, and systemctl's first line: the rest of what it says is advice.
-fn why_refused(end: &NodeResult) -> String {
-    let said = end.output["output"].as_str().unwrap_or_default();
-    match said.lines().next().map(str::trim) {
-        Some(line) if !line.is_empty() => format!("{}: {line}", end.why),
-        _ => end.why.clone(),
+fn failure_message(end: &NodeResult) -> String {
+    let output = end.output["output"].as_str().unwrap_or_default();
+    match output.lines().next().map(str::trim) {
+        Some(line) if !line.is_empty() => format!("{}: {line}", end.error),
+        _ => end.error.clone(),
     }
 }
 
 /// Whether systemd does not know the unit. One whose file is gone may still run.
-fn is_unknown(state: &Value) -> bool {
+fn is_unknown_unit(state: &Value) -> bool {
     state["load"] == "not-found" && state["active"] == "inactive"
 }
 
-fn there_is_none(mut after: NodeResult, service: &str) -> NodeResult {
+fn no_such_service(mut after: NodeResult, service: &str) -> NodeResult {
     after.output["result"] = json!("failed");
-    after.failed(format!("there is no service {service}"))
+    after.into_failure(format!("there is no service {service}"))
 }
 
 /// The state of the service on a node; a unit that systemd does not know is a failure.
-pub(crate) async fn state_on(run: &Run, node: u32, service: &str) -> NodeResult {
-    let state = look_at(run, "state", node, service).await;
-    if is_unknown(&state.output) { there_is_none(state, service) } else { state }
+pub(crate) async fn state_on_node(run: &Run, node: u32, service: &str) -> NodeResult {
+    let state = query_unit(run, "state", node, service).await;
+    if is_unknown_unit(&state.output) { no_such_service(state, service) } else { state }
 }
 
 /// Queries systemd for the service on a node. `what` is the command's key within the job.
-async fn look_at(run: &Run, what: &str, node: u32, service: &str) -> NodeResult {
+async fn query_unit(run: &Run, key_prefix: &str, node: u32, service: &str) -> NodeResult {
     let names: Vec<&str> = PROPERTIES.iter().map(|(property, _)| *property).collect();
     let properties = format!("--property={}", names.join(","));
     let argv = ["systemctl", "show", "--no-pager", &properties, "--", service];
-    let shown = run.command(command_request(run, format!("{what}-n{node}"), node, &argv)).await;
-    let end = NodeResult::of(&shown);
+    let shown =
+        run.command(command_request(run, format!("{key_prefix}-n{node}"), node, &argv)).await;
+    let end = NodeResult::from_result(&shown);
     let Some(record) = shown.ok().filter(|record| record.result == "ok") else { return end };
-    let mut output = read_state(&record.output);
+    let mut output = parse_unit_state(&record.output);
     output["result"] = json!("ok");
     NodeResult { output, ..end }
 }
 
 /// Reads `systemctl show`: lines of `Property=value`.
-pub(crate) fn read_state(text: &str) -> Value {
+pub(crate) fn parse_unit_state(text: &str) -> Value {
     let lines: Vec<(&str, &str)> = text.lines().filter_map(|line| line.split_once('=')).collect();
     let value = |property: &str| {
         let (_, value) = lines.iter().find(|(name, _)| *name == property)?;
@@ -246,12 +255,12 @@ pub(crate) fn read_state(text: &str) -> Value {
 /// Reads `systemctl list-units --plain --no-legend`: unit, load, active, sub, description. While a
 /// job waits there is one column more, `start` or so, that is blank for other units; descriptions
 /// stand in the last one.
-pub(crate) fn read_list(record: &CommandRecord) -> Value {
-    let rows: Vec<UnitRow<'_>> = record.output.lines().filter_map(UnitRow::read).collect();
-    let last = rows.iter().filter(|row| !row.waits()).filter_map(|row| row.fifth).max();
+pub(crate) fn parse_unit_list(record: &CommandRecord) -> Value {
+    let rows: Vec<UnitRow<'_>> = record.output.lines().filter_map(UnitRow::parse).collect();
+    let last = rows.iter().filter(|row| !row.has_pending_job()).filter_map(|row| row.fifth).max();
     let shown = |row: &UnitRow<'_>| {
         let [unit, load, active, sub] = row.words;
-        let begin = if row.waits() { last.or(row.fifth) } else { row.fifth };
+        let begin = if row.has_pending_job() { last.or(row.fifth) } else { row.fifth };
         let rest = row.line.get(begin.unwrap_or(row.line.len())..);
         let description: Vec<&str> = rest.unwrap_or_default().split_whitespace().collect();
         json!({
@@ -274,7 +283,7 @@ struct UnitRow<'a> {
 }
 
 impl<'a> UnitRow<'a> {
-    fn read(line: &'a str) -> Option<UnitRow<'a>> {
+    fn parse(line: &'a str) -> Option<UnitRow<'a>> {
         let unmarked = line.trim_start_matches(['●', '○', '×', '*', ' ', '\t']);
         let mut words = unmarked.split_whitespace();
         let four = [words.next()?, words.next()?, words.next()?, words.next()?];
@@ -285,11 +294,13 @@ impl<'a> UnitRow<'a> {
 
     /// Whether a systemd job is pending for the unit. Its name then fills a column that is blank
     /// for other units.
-    fn waits(&self) -> bool {
+    fn has_pending_job(&self) -> bool {
         let rest = self.fifth.and_then(|fifth| self.line.get(fifth..)).unwrap_or_default();
-        JOBS.iter().any(|job| rest.strip_prefix(job).is_some_and(|more| more.starts_with("  ")))
+        SYSTEMD_JOB_TYPES
+            .iter()
+            .any(|job| rest.strip_prefix(job).is_some_and(|more| more.starts_with("  ")))
             || self.words[2].ends_with("ing")
-                && JOBS.iter().any(|job| rest.split(' ').next() == Some(job))
+                && SYSTEMD_JOB_TYPES.iter().any(|job| rest.split(' ').next() == Some(job))
     }
 }
 
@@ -298,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_is_a_name_and_nothing_else() {
+    fn unit_names_are_validated_and_completed() {
         for (given, expected) in [
             ("sshd", "sshd.service"),
             ("sshd.service", "sshd.service"),
@@ -308,28 +319,28 @@ mod tests {
             ("data.automount", "data.automount"),
             ("org.example.web", "org.example.web.service"),
         ] {
-            assert_eq!(unit(given).as_deref(), Some(expected));
+            assert_eq!(parse_unit_name(given).as_deref(), Some(expected));
         }
         for bad in ["", "-H", "--help", "../x", "a/b", "a b", "a;b", "a\nb", "é", "*", ".x"] {
-            assert_eq!(unit(bad), None, "{bad:?}");
+            assert_eq!(parse_unit_name(bad), None, "{bad:?}");
         }
-        assert_eq!(unit(&"x".repeat(256)), None);
+        assert_eq!(parse_unit_name(&"x".repeat(256)), None);
     }
 
     #[test]
-    fn systemctl_s_output_is_read() {
+    fn parses_systemctl_output() {
         let shown = "Id=sshd.service\nLoadState=loaded\nActiveState=active\nSubState=running\n\
                      MainPID=812\nExecMainStatus=0\nUnitFileState=enabled\n\
                      StateChangeTimestamp=Fri 2026-11-20 04:05:06 UTC\n";
-        let state = read_state(shown);
+        let state = parse_unit_state(shown);
         assert_eq!(state["unit"], "sshd.service");
         assert_eq!((&state["pid"], &state["enabled"]), (&json!(812), &json!("enabled")));
         assert_eq!(state["since"], "Fri 2026-11-20 04:05:06 UTC");
-        assert_eq!(read_state("")["active"], Value::Null);
+        assert_eq!(parse_unit_state("")["active"], Value::Null);
         let output = "cron.service loaded active running Regular background program\n\
                       ● bad.service not-found failed failed bad.service\n\n garbage\n"
             .to_owned();
-        let list = read_list(&CommandRecord { output, ..CommandRecord::default() });
+        let list = parse_unit_list(&CommandRecord { output, ..CommandRecord::default() });
         assert_eq!(list[0]["description"], "Regular background program");
         assert_eq!(
             (&list[1]["unit"], &list[1]["load"]),
@@ -339,7 +350,7 @@ mod tests {
         let output = "a.service    loaded active     running       start a web server\n\
                       long.service loaded activating start   start Another one\n"
             .to_owned();
-        let list = read_list(&CommandRecord { output, ..CommandRecord::default() });
+        let list = parse_unit_list(&CommandRecord { output, ..CommandRecord::default() });
         assert_eq!(list[0]["description"], "start a web server");
         assert_eq!(list[1]["description"], "Another one", "its job is no part of it");
     }

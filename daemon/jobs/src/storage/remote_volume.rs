@@ -1,7 +1,7 @@
 //! ConfD's four jobs on remote volumes: stores of files outside the cluster.
 
 use crate::devices::params;
-use crate::error::within;
+use crate::error::check_range;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Secrecy, no_locks};
@@ -9,9 +9,9 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::tree::merge_patch;
 use tiebeam_core::{State, level};
-use tiebeam_devices::entry::check_name;
+use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image_requests::RemoteVolume;
-use tiebeam_devices::registry::{Registry, find};
+use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Kind, RpcError};
 
 const SECTION: &str = "remote_volumes";
@@ -23,14 +23,14 @@ const FIRST_ID: u32 = 10_000;
 const MODIFY: Declaration =
     Declaration { group: "storage", since_level: level::FIRMWARE, ..Declaration::MODIFY };
 
-const ONE: Declaration = Declaration {
+const SINGLE_VOLUME: Declaration = Declaration {
     params: &[
-        Param::mandatory(NAME, ParamType::Line, "the volume's name").or(&[ID]),
+        Param::mandatory(NAME, ParamType::Line, "the volume's name").with_substitutes(&[ID]),
         Param::optional(ID, ParamType::Int, "the volume's number"),
     ],
     examples: &[r#"{"remote_volume_name": "depot"}"#],
     locks: |_, _| vec![Lock::write(SECTION), Lock::write("credentials")],
-    state_check: |state, _, params| named(state, params).map(drop),
+    state_check: |state, _, params| find_volume(state, params).map(drop),
     ..MODIFY
 };
 
@@ -60,11 +60,11 @@ pub(crate) static ADD: Job = Job {
             ),
         ],
         examples: &[r#"{"vol_type": "s3", "url": "https://s3.example/fw"}"#],
-        precheck: |params| within(params, ID, FIRST_ID.into()..=i32::MAX.into()),
-        state_check: |state, _, params| new(state, params).map(drop),
-        ..ONE
+        precheck: |params| check_range(params, ID, FIRST_ID.into()..=i32::MAX.into()),
+        state_check: |state, _, params| volume_from_params(state, params).map(drop),
+        ..SINGLE_VOLUME
     },
-    run: |run| Box::pin(add(run)),
+    run: |run| Box::pin(remote_volume_add(run)),
 };
 
 pub(crate) static INFO: Job = Job {
@@ -74,11 +74,11 @@ pub(crate) static INFO: Job = Job {
         summary: "Show a remote volume",
         description: "Returns `{name, id, type, url, credential, region, authority}`.",
         locks: no_locks,
-        ..ONE
+        ..SINGLE_VOLUME
     },
     run: |run| {
         Box::pin(async move {
-            let (name, volume) = named(&run.state(), run.params())?;
+            let (name, volume) = find_volume(&run.state(), run.params())?;
             Ok(merge_patch(Some(json!({"name": name})), &json!(volume)))
         })
     },
@@ -87,14 +87,16 @@ pub(crate) static INFO: Job = Job {
 pub(crate) static LIST: Job = Job {
     declaration: Declaration {
         name: "remote_volume_list",
-        group: ONE.group,
+        group: SINGLE_VOLUME.group,
         kind: Kind::Read,
         summary: "List the remote volumes",
         description: "Returns their names.",
         ..MODIFY
     },
     run: |run| {
-        Box::pin(async move { Ok(Registry::of(&run.state().config).volumes.into_keys().collect()) })
+        Box::pin(async move {
+            Ok(DeviceRegistry::from_config(&run.state().config).volumes.into_keys().collect())
+        })
     },
 };
 
@@ -103,28 +105,28 @@ pub(crate) static REMOVE: Job = Job {
         name: "remote_volume_remove",
         summary: "Forget a remote volume",
         description: "The volume's files and its credential stay.",
-        ..ONE
+        ..SINGLE_VOLUME
     },
     run: |run| {
         Box::pin(async move {
-            let (name, _) = named(&run.state(), run.params())?;
+            let (name, _) = find_volume(&run.state(), run.params())?;
             run.remove(&path(&[SECTION, &name]))?;
             Ok(Value::Null)
         })
     },
 };
 
-fn named(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
-    let volumes = Registry::of(&state.config).volumes;
+fn find_volume(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
+    let volumes = DeviceRegistry::from_config(&state.config).volumes;
     let name = params::text(params, NAME);
     let Some(id) = params.get(ID) else {
-        return Ok((name.to_owned(), find(&volumes, (NAME, "remote volume"), name)?.clone()));
+        return Ok((name.to_owned(), find_entry(&volumes, (NAME, "remote volume"), name)?.clone()));
     };
     let found = volumes.into_iter().find(|(_, volume)| *id == volume.id);
     found.ok_or_else(|| RpcError::invalid(ID, "no remote volume has this number"))
 }
 
-fn is_url_of(kind: &str, url: &str) -> bool {
+fn is_valid_url(kind: &str, url: &str) -> bool {
     match (kind, url.split_once("://")) {
         ("file", Some(("file", folder))) => folder.starts_with('/'),
         ("s3", Some(("http" | "https", rest))) => {
@@ -136,8 +138,8 @@ fn is_url_of(kind: &str, url: &str) -> bool {
     }
 }
 
-fn new(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
-    let Registry { volumes, credentials, .. } = Registry::of(&state.config);
+fn volume_from_params(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcError> {
+    let DeviceRegistry { volumes, credentials, .. } = DeviceRegistry::from_config(&state.config);
     let text = |name: &str| Some(params.get(name)?.as_str()?.to_owned());
     let has = |name| params.contains_key(name);
     let next = volumes.values().map(|volume| volume.id + 1).max().unwrap_or(FIRST_ID);
@@ -145,20 +147,24 @@ fn new(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcErro
     let name = text(NAME).unwrap_or_else(|| format!("r{:04}", id - FIRST_ID));
     let kind = params::text(params, "vol_type").to_owned();
     let url = params::text(params, "url").to_owned();
-    let own = has("username").then(|| format!("volume-{name:.56}"));
+    let new_credential = has("username").then(|| format!("volume-{name:.56}"));
     check_name(NAME, &name)?;
     text("credential")
-        .map(|name| find(&credentials, ("credential", "credential"), &name))
+        .map(|name| find_entry(&credentials, ("credential", "credential"), &name))
         .transpose()?;
     let rules = [
         (["s3", "file"].contains(&kind.as_str()), "vol_type", "this version knows s3 and file"),
-        (is_url_of(&kind, &url), "url", "give https://HOST/BUCKET without a login, or file:///…"),
+        (
+            is_valid_url(&kind, &url),
+            "url",
+            "give https://HOST/BUCKET without a login, or file:///…",
+        ),
         (!volumes.contains_key(&name), NAME, "a remote volume has this name already"),
         (volumes.values().all(|other| other.id != id), ID, "a remote volume has this number"),
         (has("username") == has("password"), "password", "give `username` and `password`"),
         (!(has("username") && has("credential")), "credential", "give this or `username`"),
         (
-            own.iter().all(|own| !credentials.contains_key(own)),
+            new_credential.iter().all(|own| !credentials.contains_key(own)),
             "username",
             "the credential volume-NAME exists; name it, or remove it",
         ),
@@ -166,7 +172,7 @@ fn new(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcErro
     if let Some((_, field, why)) = rules.into_iter().find(|(holds, ..)| !holds) {
         return Err(RpcError::invalid(field, why));
     }
-    let credential = own.or(text("credential"));
+    let credential = new_credential.or(text("credential"));
     Ok((
         name,
         RemoteVolume {
@@ -180,12 +186,12 @@ fn new(state: &State, params: &Params) -> Result<(String, RemoteVolume), RpcErro
     ))
 }
 
-async fn add(run: Run) -> Result<Value, JobError> {
+async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
     run.revision_at(&path(&[SECTION]));
-    let (name, volume) = new(&run.state(), run.params())?;
+    let (name, volume) = volume_from_params(&run.state(), run.params())?;
     if let Some((own, secret)) = volume.credential.as_ref().zip(run.param("password")) {
         let at = path(&["credentials", own]);
-        run.set(&at, json!({"user": run.text("username"), "ipmi": false}))?;
+        run.set(&at, json!({"user": run.str_param("username"), "ipmi": false}))?;
         run.set_secret(&at.child("secret"), secret)?;
     }
     run.set(&path(&[SECTION, &name]), merge_patch(None, &json!(volume)))?;

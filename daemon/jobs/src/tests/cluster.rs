@@ -1,14 +1,14 @@
 //! A State with three nodes and a history, to run jobs against: admission, plan, one entry.
 
 use super::world::FakeWorld;
-use crate::{Job, Run, find, needs};
+use crate::{Job, Run, declared_rights, find_job};
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use tiebeam_core::admit::check_params;
 use tiebeam_core::genesis::Genesis;
 use tiebeam_core::proposal::{Body, Header, Plan, Proposal, RunOnce, Submission};
+use tiebeam_core::validate_call::check_params;
 use tiebeam_core::{ApplyResult, Path, State, Tree};
 use tiebeam_proto::record::{Change, CommandRecord, JobRecord, RequestFacts, Stages};
 use tiebeam_proto::{Outcome, RpcError, time::Time};
@@ -20,7 +20,7 @@ pub(super) struct Cluster {
 
 /// How a job ended.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct AppliedJobResult {
     pub outcome: Outcome,
     pub text: String,
     pub output: Value,
@@ -30,14 +30,14 @@ pub(super) struct Ended {
 }
 
 /// A plan that was made and not yet applied.
-pub(super) struct Pending(pub RunOnce);
+pub(super) struct UnappliedPlan(pub RunOnce);
 
-pub(super) fn p(text: &str) -> Path {
+pub(super) fn parse_path(text: &str) -> Path {
     Path::parse(text).unwrap()
 }
 
 /// A command's record.
-pub(super) fn record(key: &str, node: u32, result: &str, output: &str) -> CommandRecord {
+pub(super) fn command_record(key: &str, node: u32, result: &str, output: &str) -> CommandRecord {
     let status = match result {
         "ok" => Some(0),
         "failed" => Some(3),
@@ -55,7 +55,7 @@ pub(super) fn record(key: &str, node: u32, result: &str, output: &str) -> Comman
 }
 
 /// The record of a part that has ended.
-pub(super) fn part(id: &str, outcome: Outcome) -> JobRecord {
+pub(super) fn child_record(id: &str, outcome: Outcome) -> JobRecord {
     let bad = outcome != Outcome::Ok;
     let result = json!({
         "result_code": outcome.code(),
@@ -103,28 +103,28 @@ impl Cluster {
             state.config = state.config.set(&State::node_path(id), &entry, 1).unwrap();
         }
         let cluster = Cluster { state, world: Arc::new(FakeWorld::default()) };
-        cluster.keep(None);
+        cluster.store_revision(None);
         cluster
     }
 
     /// The same with users, a group and values, as the examples of the jobs name them.
-    pub fn furnished() -> Cluster {
+    pub fn with_sample_data() -> Cluster {
         let mut cluster = Cluster::new();
         for (job, params) in [
             ("group_create", json!({"groupname": "operators", "groupid": 2001})),
             ("user_create", json!({"username": "alice", "userid": 1001, "group": "exausers"})),
             ("config_set", json!({"path": "app/web", "value": {"port": 80, "debug": true}})),
         ] {
-            cluster.exec("root", job, params).ok();
+            cluster.exec("root", job, params).assert_ok();
         }
         for revision in 5..=20 {
             let params = json!({"path": "app/count", "value": revision});
-            cluster.exec("root", "config_set", params).ok();
+            cluster.exec("root", "config_set", params).assert_ok();
         }
         cluster
     }
 
-    fn keep(&self, record: Option<Arc<JobRecord>>) {
+    fn store_revision(&self, record: Option<Arc<JobRecord>>) {
         let shown = self.state.config.root().to_value();
         let tree = Tree::new().set(&Path::root(), &shown, self.state.revision).unwrap();
         self.world.history.lock().unwrap().insert(self.state.revision, (record, tree));
@@ -141,7 +141,7 @@ impl Cluster {
     }
 
     /// Makes everything for one entry.
-    pub fn prepare(&self, user: &str, job: &Job, params: Value) -> Result<Pending, RpcError> {
+    pub fn prepare(&self, user: &str, job: &Job, params: Value) -> Result<UnappliedPlan, RpcError> {
         let d = &job.declaration;
         let checked = check_params(d, params.as_object().unwrap())?;
         let submission: Submission = serde_json::from_value(json!({
@@ -151,7 +151,7 @@ impl Cluster {
             "credential_revision": self.state.credential_revision(user).unwrap_or(0),
             "parameters": {},
             "request": {"protocol": "internal", "path": "", "peer": ""},
-            "needs": needs(d, &checked),
+            "needs": declared_rights(d, &checked),
             "locks": (d.locks)(&self.state, &checked),
             "master": 11,
             "term": 1,
@@ -163,11 +163,11 @@ impl Cluster {
         let at = Some(Time(1_750_000_000_000_000 + self.state.applied as i64));
         let times =
             Stages { submitted: at, scheduled: at, executed: at, finished: at, committed: None };
-        Ok(Pending(RunOnce { submission, plan, times }))
+        Ok(UnappliedPlan(RunOnce { submission, plan, times }))
     }
 
     /// Applies what was prepared; `None` if it was stale.
-    pub fn apply(&mut self, pending: Pending) -> Option<Ended> {
+    pub fn apply(&mut self, pending: UnappliedPlan) -> Option<AppliedJobResult> {
         let header = Header { wall: Time(1_800_000_000_000_000), elapsed_us: 1000, proposer: 11 };
         let proposal = Proposal { header, body: Body::RunOnce(Box::new(pending.0)) };
         let proposal = Proposal::decode(&proposal.encode()).unwrap();
@@ -179,9 +179,9 @@ impl Cluster {
             other => panic!("{other:?}"),
         };
         if record.result.result_revision.is_some() {
-            self.keep(Some(record.clone()));
+            self.store_revision(Some(record.clone()));
         }
-        Some(Ended {
+        Some(AppliedJobResult {
             outcome: record.outcome.unwrap(),
             text: record.result.result_desc.clone().unwrap_or_default(),
             output: record.result.result_output.as_deref().cloned().unwrap_or(Value::Null),
@@ -191,37 +191,37 @@ impl Cluster {
         })
     }
 
-    pub fn exec_job(&mut self, user: &str, job: &Job, params: Value) -> Ended {
+    pub fn exec_job(&mut self, user: &str, job: &Job, params: Value) -> AppliedJobResult {
         let pending = self.prepare(user, job, params).unwrap();
         self.apply(pending).expect("nothing changed meanwhile")
     }
 
-    pub fn exec(&mut self, user: &str, name: &str, params: Value) -> Ended {
-        self.exec_job(user, find(name).unwrap(), params)
+    pub fn exec(&mut self, user: &str, name: &str, params: Value) -> AppliedJobResult {
+        self.exec_job(user, find_job(name).unwrap(), params)
     }
 
     /// The refusal of a call that makes no job.
-    pub fn refusal(&self, name: &str, params: Value) -> RpcError {
-        match self.prepare("root", find(name).unwrap(), params) {
+    pub fn admission_error(&self, name: &str, params: Value) -> RpcError {
+        match self.prepare("root", find_job(name).unwrap(), params) {
             Err(error) => error,
             Ok(_) => panic!("{name} was taken"),
         }
     }
 
     pub fn value(&self, path: &str) -> Option<Value> {
-        self.state.config.value(&p(path))
+        self.state.config.value(&parse_path(path))
     }
 }
 
-impl Ended {
+impl AppliedJobResult {
     #[track_caller]
-    pub fn ok(self) -> Ended {
+    pub fn assert_ok(self) -> AppliedJobResult {
         assert_eq!(self.outcome, Outcome::Ok, "{}", self.text);
         self
     }
 
     #[track_caller]
-    pub fn ended(self, outcome: Outcome, text: &str) -> Ended {
+    pub fn assert_outcome(self, outcome: Outcome, text: &str) -> AppliedJobResult {
         assert_eq!(self.outcome, outcome, "{}", self.text);
         assert!(self.text.contains(text), "{} does not say {text:?}", self.text);
         assert!(self.change.is_empty());

@@ -1,11 +1,11 @@
 //! Commands on nodes: which, in which order, and what comes of it.
 
-use super::cluster::{Cluster, p, record};
+use super::cluster::{Cluster, command_record, parse_path};
 use crate::error::JobError;
 use serde_json::{Value, json};
-use tiebeam_core::admit::check_params;
 use tiebeam_core::lock::Lock;
 use tiebeam_core::state::InDoubtLocks;
+use tiebeam_core::validate_call::check_params;
 use tiebeam_proto::Outcome::{Cancelled, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
@@ -14,10 +14,10 @@ fn argv() -> Value {
     json!(["/usr/bin/uptime"])
 }
 
-fn keys(cluster: &mut Cluster, nodes: Value) -> Vec<String> {
+fn command_keys(cluster: &mut Cluster, nodes: Value) -> Vec<String> {
     let params = json!({"argv": argv(), "nodes": nodes});
-    cluster.exec("root", "command_run", params).ok();
-    cluster.world.keys_asked()
+    cluster.exec("root", "command_run", params).assert_ok();
+    cluster.world.take_request_keys()
 }
 
 #[test]
@@ -31,14 +31,17 @@ fn nodes_are_chosen_by_id_name_label_or_all() {
         (json!(["rack=a", 11]), vec!["run-n11", "run-n12"]),
         (json!(["13", "n11"]), vec!["run-n11", "run-n13"]),
     ] {
-        assert_eq!(keys(&mut cluster, nodes.clone()), expected, "{nodes}");
+        assert_eq!(command_keys(&mut cluster, nodes.clone()), expected, "{nodes}");
     }
     for (node, groups) in [(11, "web"), (12, "db, web"), (13, "db2")] {
         let set = json!({"nid": node, "set": {"group": groups}});
-        cluster.exec("root", "node_label", set).ok();
+        cluster.exec("root", "node_label", set).assert_ok();
     }
-    assert_eq!(keys(&mut cluster, json!("group:db")), ["run-n12"]);
-    assert_eq!(keys(&mut cluster, json!(["group:web", 13])), ["run-n11", "run-n12", "run-n13"]);
+    assert_eq!(command_keys(&mut cluster, json!("group:db")), ["run-n12"]);
+    assert_eq!(
+        command_keys(&mut cluster, json!(["group:web", 13])),
+        ["run-n11", "run-n12", "run-n13"]
+    );
     for (nodes, text) in [
         (json!("group:g"), "`nodes`: no node is in \"group:g\""),
         (json!(["n11", "group:"]), "`nodes`: no node is in \"group:\""),
@@ -47,23 +50,23 @@ fn nodes_are_chosen_by_id_name_label_or_all() {
         (json!([]), "empty"),
     ] {
         let params = json!({"argv": argv(), "nodes": nodes});
-        cluster.exec("root", "command_run", params).ended(Failed, text);
+        cluster.exec("root", "command_run", params).assert_outcome(Failed, text);
     }
     let config = &cluster.state.config;
-    cluster.state.config = config.set(&p("nodes/12/suspended"), &json!(true), 1).unwrap();
+    cluster.state.config = config.set(&parse_path("nodes/12/suspended"), &json!(true), 1).unwrap();
     let params = json!({"argv": argv(), "nodes": "rack=a"});
-    let ended = cluster.exec("root", "command_run", params).ok();
+    let ended = cluster.exec("root", "command_run", params).assert_ok();
     assert!(ended.warnings[0].contains("node 12 is suspended"), "{:?}", ended.warnings);
-    assert_eq!(cluster.world.keys_asked(), ["run-n11"]);
+    assert_eq!(cluster.world.take_request_keys(), ["run-n11"]);
     let only = json!({"argv": argv(), "nodes": 12});
-    cluster.exec("root", "command_run", only).ended(Failed, "suspended");
-    let states = cluster.exec("root", "node_state", json!({})).ok().output;
+    cluster.exec("root", "command_run", only).assert_outcome(Failed, "suspended");
+    let states = cluster.exec("root", "node_state", json!({})).assert_ok().output;
     assert_eq!((&states["11"], &states["12"]), (&json!("online"), &json!("suspended")));
     assert_eq!((&states["13"], states["booted"].get("12")), (&json!("offline"), None));
 }
 
 #[test]
-fn a_bad_command_is_refused_before_there_is_a_job() {
+fn an_invalid_command_is_rejected_at_admission() {
     let cluster = Cluster::new();
     for (key, value) in [
         ("argv", json!([])),
@@ -81,19 +84,20 @@ fn a_bad_command_is_refused_before_there_is_a_job() {
     ] {
         let mut params = json!({"argv": argv()});
         params[key] = value;
-        let error = cluster.refusal("command_run", params);
+        let error = cluster.admission_error("command_run", params);
         assert_eq!(error.field.as_deref(), Some(key));
         assert!(!format!("{error:?}").contains("canary"), "{error:?}");
     }
 }
 
 #[test]
-fn one_failed_node_fails_the_job_and_every_result_is_there() {
+fn one_failed_node_fails_the_job_and_all_results_are_reported() {
     let mut cluster = Cluster::new();
-    cluster.world.script("run-n12", Ok(record("run-n12", 12, "failed", "no\n")));
+    cluster.world.script("run-n12", Ok(command_record("run-n12", 12, "failed", "no\n")));
     let run = json!({"argv": argv()});
     let ended = cluster.exec("root", "command_run", run.clone());
-    let ended = ended.ended(Failed, "1 of 3 nodes did not succeed: node 12: exit status 3");
+    let ended =
+        ended.assert_outcome(Failed, "1 of 3 nodes did not succeed: node 12: exit status 3");
     assert_eq!(
         (&ended.output["11"]["result"], &ended.output["12"]["status"]),
         (&json!("ok"), &json!(3))
@@ -102,14 +106,15 @@ fn one_failed_node_fails_the_job_and_every_result_is_there() {
     let lost = JobError::Indeterminate("the node is gone".to_owned());
     cluster.world.script("run-n13", Err(lost));
     let ended = cluster.exec("root", "command_run", run);
-    let ended = ended.ended(Indeterminate, "node 12: exit status 3; node 13: the node is gone");
+    let ended =
+        ended.assert_outcome(Indeterminate, "node 12: exit status 3; node 13: the node is gone");
     assert_eq!(ended.output["13"]["result"], "indeterminate");
 }
 
 #[test]
 fn batches_stop_after_failures() {
     let failing = |cluster: &Cluster| {
-        cluster.world.script("run-n11", Ok(record("run-n11", 11, "failed", "")));
+        cluster.world.script("run-n11", Ok(command_record("run-n11", 11, "failed", "")));
     };
     for (batch, stop, asked) in [
         (json!(1), 1, vec!["run-n11"]),
@@ -121,8 +126,8 @@ fn batches_stop_after_failures() {
         let mut cluster = Cluster::new();
         failing(&cluster);
         let params = json!({"argv": argv(), "batch": batch, "stop_after_failures": stop});
-        let ended = cluster.exec("root", "command_run", params).ended(Failed, "node 11");
-        assert_eq!(cluster.world.keys_asked(), asked, "{batch} {stop}");
+        let ended = cluster.exec("root", "command_run", params).assert_outcome(Failed, "node 11");
+        assert_eq!(cluster.world.take_request_keys(), asked, "{batch} {stop}");
         assert_eq!(ended.output.as_object().unwrap().len(), 3);
         let not_run = asked.len() < 3;
         assert_eq!(ended.text.contains("not run on"), not_run, "{}", ended.text);
@@ -131,12 +136,12 @@ fn batches_stop_after_failures() {
     let mut cluster = Cluster::new();
     cluster.world.script("run-n11", Err(JobError::Cancelled("cancelled by admin".to_owned())));
     let params = json!({"argv": argv(), "batch": 1});
-    cluster.exec("root", "command_run", params).ended(Cancelled, "cancelled by admin");
-    assert_eq!(cluster.world.keys_asked(), ["run-n11"]);
+    cluster.exec("root", "command_run", params).assert_outcome(Cancelled, "cancelled by admin");
+    assert_eq!(cluster.world.take_request_keys(), ["run-n11"]);
 }
 
 #[test]
-fn a_restart_goes_through_the_nodes_as_it_is_told() {
+fn a_restart_honours_batch_and_stop_after_failures() {
     let all = ["restart-n11", "restart-n12", "restart-n13"];
     for (more, restarted) in [
         (json!({}), &all[..]),
@@ -146,11 +151,12 @@ fn a_restart_goes_through_the_nodes_as_it_is_told() {
         (json!({"batch": "50%", "stop_after_failures": 1}), &all[..2]),
     ] {
         let mut cluster = Cluster::new();
-        cluster.world.script("restart-n11", Ok(record("restart-n11", 11, "failed", "no")));
+        cluster.world.script("restart-n11", Ok(command_record("restart-n11", 11, "failed", "no")));
         let mut params = json!({"service": "web"});
         params.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        let ended = cluster.exec("root", "service_restart", params).ended(Failed, "node 11");
-        let mut asked = cluster.world.keys_asked();
+        let ended =
+            cluster.exec("root", "service_restart", params).assert_outcome(Failed, "node 11");
+        let mut asked = cluster.world.take_request_keys();
         asked.retain(|key| key.starts_with("restart-"));
         assert_eq!(asked, restarted, "{more}");
         let left = ended.output.as_object().unwrap().values();
@@ -172,83 +178,84 @@ fn every_job_on_nodes_takes_batches() {
         let mut cluster = Cluster::new();
         let mut one = params.clone();
         (one["batch"], one["stop_after_failures"]) = (json!(1), json!(1));
-        let ended = cluster.exec("root", job, one.clone()).ok();
+        let ended = cluster.exec("root", job, one.clone()).assert_ok();
         assert_eq!(ended.output.as_object().unwrap().len(), 3, "{job}: {}", ended.output);
-        let first = cluster.world.keys_asked()[0].clone();
+        let first = cluster.world.take_request_keys()[0].clone();
         cluster.world.script(&first, Err(JobError::Indeterminate("the node is gone".to_owned())));
-        let ended = cluster.exec("root", job, one).ended(Indeterminate, "not run on");
+        let ended = cluster.exec("root", job, one).assert_outcome(Indeterminate, "not run on");
         assert_eq!(ended.output["13"]["result"], "not_run", "{job}");
         for (key, value) in [("batch", json!("0%")), ("stop_after_failures", json!(0))] {
             let mut bad = params.clone();
             bad[key] = value;
-            assert_eq!(cluster.refusal(job, bad).field.as_deref(), Some(key), "{job}");
+            assert_eq!(cluster.admission_error(job, bad).field.as_deref(), Some(key), "{job}");
         }
     }
 }
 
 #[test]
-fn a_service_is_told_after_it_was_started() {
+fn service_start_reports_the_state_of_the_unit() {
     let mut cluster = Cluster::new();
     let params = json!({"service": "web", "nodes": 11});
-    let ended = cluster.exec("root", "service_start", params.clone()).ok();
+    let ended = cluster.exec("root", "service_start", params.clone()).assert_ok();
     assert_eq!(ended.output["11"]["active"], "active");
-    let asked = cluster.world.take_asked();
+    let asked = cluster.world.take_requests();
     assert_eq!(asked[0].argv, ["systemctl", "start", "--", "web.service"]);
     assert!(asked.iter().all(|request| request.own && request.timeout_s == 60));
 
     let unknown = "Id=web.service\nLoadState=not-found\nActiveState=inactive\n";
-    cluster.world.script("start-n11", Ok(record("start-n11", 11, "failed", "not found")));
-    cluster.world.script("state-n11", Ok(record("state-n11", 11, "ok", unknown)));
+    cluster.world.script("start-n11", Ok(command_record("start-n11", 11, "failed", "not found")));
+    cluster.world.script("state-n11", Ok(command_record("state-n11", 11, "ok", unknown)));
     let ended = cluster.exec("root", "service_start", params.clone());
-    ended.ended(Failed, "there is no service web.service");
+    ended.assert_outcome(Failed, "there is no service web.service");
     // Another job's commands.
-    cluster.world.take_asked();
+    cluster.world.take_requests();
     let ended = cluster.exec("root", "service_state", params.clone());
-    ended.ended(Failed, "there is no service web.service");
-    cluster.world.take_asked();
+    ended.assert_outcome(Failed, "there is no service web.service");
+    cluster.world.take_requests();
 
-    let said = "Failed to start web.service: Access denied\nSee the logs.\n";
+    let message = "Failed to start web.service: Access denied\nSee the logs.\n";
     let off = "Id=web.service\nLoadState=loaded\nActiveState=inactive\n";
-    cluster.world.script("start-n11", Ok(record("start-n11", 11, "failed", said)));
-    cluster.world.script("state-n11", Ok(record("state-n11", 11, "ok", off)));
+    cluster.world.script("start-n11", Ok(command_record("start-n11", 11, "failed", message)));
+    cluster.world.script("state-n11", Ok(command_record("state-n11", 11, "ok", off)));
     let ended = cluster.exec("root", "service_start", params.clone());
-    let ended = ended.ended(Failed, "exit status 3: Failed to start web.service: Access denied");
-    assert_eq!(ended.output["11"]["output"], said);
+    let ended =
+        ended.assert_outcome(Failed, "exit status 3: Failed to start web.service: Access denied");
+    assert_eq!(ended.output["11"]["output"], message);
 
     let dead = "Id=web.service\nLoadState=loaded\nActiveState=failed\nExecMainStatus=1\n";
-    cluster.world.script("start-n11", Ok(record("start-n11", 11, "ok", "")));
-    cluster.world.script("state-n11", Ok(record("state-n11", 11, "ok", dead)));
+    cluster.world.script("start-n11", Ok(command_record("start-n11", 11, "ok", "")));
+    cluster.world.script("state-n11", Ok(command_record("state-n11", 11, "ok", dead)));
     let ended = cluster.exec("root", "service_start", params.clone());
-    let ended = ended.ended(Failed, "failed after it began");
+    let ended = ended.assert_outcome(Failed, "failed after it began");
     assert_eq!(ended.output["11"]["exit_status"], 1);
-    cluster.world.take_asked();
-    cluster.exec("root", "service_stop", params).ok();
-    let bad = cluster.refusal("service_stop", json!({"service": "--force"}));
+    cluster.world.take_requests();
+    cluster.exec("root", "service_stop", params).assert_ok();
+    let bad = cluster.admission_error("service_stop", json!({"service": "--force"}));
     assert_eq!(bad.field.as_deref(), Some("service"));
-    cluster.world.take_asked();
-    let listed = cluster.exec("root", "service_list", json!({"nodes": [12]})).ok().output;
+    cluster.world.take_requests();
+    let listed = cluster.exec("root", "service_list", json!({"nodes": [12]})).assert_ok().output;
     assert_eq!(listed["12"][0]["description"], "The service x");
 }
 
 #[test]
-fn a_service_that_systemd_starts_again_and_again_does_not_run() {
+fn a_service_in_a_restart_loop_counts_as_failed() {
     let unit = "Id=web.service\nLoadState=loaded\nActiveState=";
     for state in ["failed\nSubState=failed\n", "activating\nSubState=auto-restart\n"] {
         let mut cluster = Cluster::new();
-        let after = record("state-n11", 11, "ok", &format!("{unit}{state}"));
+        let after = command_record("state-n11", 11, "ok", &format!("{unit}{state}"));
         cluster.world.script("state-n11", Ok(after));
         let params = json!({"service": "web", "batch": 1, "stop_after_failures": 1});
         let ended = cluster.exec("root", "service_restart", params);
-        let ended = ended.ended(Failed, "node 11: web.service failed after it began");
+        let ended = ended.assert_outcome(Failed, "node 11: web.service failed after it began");
         assert_eq!(ended.output["11"]["result"], "failed", "{}", ended.output);
         assert_eq!(ended.output["12"]["result"], "not_run", "{}", ended.output);
     }
 }
 
 /// What `systemctl show` says of a unit that is loaded.
-fn shown(key: &str, more: &str) -> Result<CommandRecord, JobError> {
+fn systemctl_show(key: &str, more: &str) -> Result<CommandRecord, JobError> {
     let text = format!("Id=web.service\nLoadState=loaded\n{more}\n");
-    Ok(record(key, 11, "ok", &text))
+    Ok(command_record(key, 11, "ok", &text))
 }
 
 #[test]
@@ -263,49 +270,53 @@ fn a_service_has_started_if_it_is_still_up_after_a_while() {
     ] {
         for job in ["service_start", "service_restart"] {
             let mut cluster = Cluster::new();
-            cluster.world.script("state-n11", shown("state-n11", up));
-            cluster.world.script("settled-n11", shown("settled-n11", then));
+            cluster.world.script("state-n11", systemctl_show("state-n11", up));
+            cluster.world.script("settled-n11", systemctl_show("settled-n11", then));
             let params = json!({"service": "web", "settle_s": settle_s, "batch": 1,
                                 "stop_after_failures": 1});
             let params = params.as_object().unwrap().clone();
             let params = params.into_iter().filter(|(_, value)| !value.is_null()).collect();
             let ended = cluster.exec("root", job, Value::Object(params));
             let Some(why) = why else {
-                ended.ok();
+                ended.assert_ok();
                 continue;
             };
-            let ended = ended.ended(Failed, why);
+            let ended = ended.assert_outcome(Failed, why);
             assert_eq!(ended.output["12"]["result"], "not_run", "{job}: {}", ended.output);
         }
     }
     let mut cluster = Cluster::new();
     let done = "ActiveState=inactive\nSubState=dead\nExecMainStatus=0";
-    cluster.world.script("state-n11", shown("state-n11", done));
-    cluster.exec("root", "service_start", json!({"service": "web", "nodes": 11})).ok();
-    assert_eq!(cluster.world.keys_asked(), ["start-n11", "state-n11"], "a oneshot has ended");
+    cluster.world.script("state-n11", systemctl_show("state-n11", done));
+    cluster.exec("root", "service_start", json!({"service": "web", "nodes": 11})).assert_ok();
+    assert_eq!(
+        cluster.world.take_request_keys(),
+        ["start-n11", "state-n11"],
+        "a oneshot has ended"
+    );
 }
 
 #[test]
 fn a_unit_without_its_file_is_shown_and_stopped() {
     let gone = |active: &str| {
         let text = format!("Id=web.service\nLoadState=not-found\nActiveState={active}\n");
-        Ok(record("state-n11", 11, "ok", &text))
+        Ok(command_record("state-n11", 11, "ok", &text))
     };
     let params = json!({"service": "web", "nodes": 11});
     let mut cluster = Cluster::new();
     cluster.world.script("state-n11", gone("active"));
-    let state = cluster.exec("root", "service_state", params.clone()).ok().output;
+    let state = cluster.exec("root", "service_state", params.clone()).assert_ok().output;
     assert_eq!(state["11"]["active"], "active");
-    cluster.world.take_asked();
+    cluster.world.take_requests();
     cluster.world.script("state-n11", gone("inactive"));
-    cluster.exec("root", "service_stop", params).ok();
+    cluster.exec("root", "service_stop", params).assert_ok();
 }
 
 #[test]
 fn a_service_is_locked_on_the_nodes_that_are_named() {
     let cluster = Cluster::new();
     let locks = |nodes: Value| -> Vec<String> {
-        let job = &crate::find("service_restart").unwrap().declaration;
+        let job = &crate::find_job("service_restart").unwrap().declaration;
         let params = json!({"service": "web", "nodes": nodes});
         let params = check_params(job, params.as_object().unwrap()).unwrap();
         (job.locks)(&cluster.state, &params).iter().map(ToString::to_string).collect()
@@ -319,41 +330,44 @@ fn a_service_is_locked_on_the_nodes_that_are_named() {
 }
 
 #[test]
-fn what_a_program_leaves_behind_is_told() {
+fn leftover_processes_are_reported_as_a_warning() {
     let mut cluster = Cluster::new();
     let remark = "1 processes outlived the program and were killed: httpd (process 7)";
-    let left = CommandRecord { evidence: Some(remark.into()), ..record("run-n11", 11, "ok", "") };
+    let left =
+        CommandRecord { evidence: Some(remark.into()), ..command_record("run-n11", 11, "ok", "") };
     cluster.world.script("run-n11", Ok(left));
     let run = json!({"argv": argv(), "nodes": 11, "leave": true});
-    let ended = cluster.exec("root", "command_run", run.clone()).ok();
+    let ended = cluster.exec("root", "command_run", run.clone()).assert_ok();
     assert_eq!(ended.warnings, [format!("node 11: {remark}")]);
-    assert!(cluster.world.take_asked()[0].leave);
+    assert!(cluster.world.take_requests()[0].leave);
     cluster.state.feature_level = 1;
-    cluster.exec("root", "command_run", run).ended(Declined, "once every member");
+    cluster.exec("root", "command_run", run).assert_outcome(Declined, "once every member");
 }
 
 #[test]
-fn a_node_that_stays_away_fails_and_holds_up_no_other_group() {
+fn an_offline_node_fails_the_job_without_blocking_later_batches() {
     let mut cluster = Cluster::new();
     let away = JobError::NotRun("was offline, and nothing was begun there".to_owned());
     cluster.world.script("run-n11", Err(away));
     let run = json!({"argv": argv(), "batch": 1});
-    let ended = cluster.exec("root", "command_run", run.clone()).ended(Failed, "was offline");
+    let ended =
+        cluster.exec("root", "command_run", run.clone()).assert_outcome(Failed, "was offline");
     assert_eq!(ended.output["11"]["result"], "not_run");
     assert_eq!(ended.output["13"]["result"], "ok");
     let silent = JobError::Silent("went offline".to_owned());
     cluster.world.script("run-n11", Err(silent));
-    cluster.world.take_asked();
-    let ended = cluster.exec("root", "command_run", run).ended(Indeterminate, "went offline");
+    cluster.world.take_requests();
+    let ended =
+        cluster.exec("root", "command_run", run).assert_outcome(Indeterminate, "went offline");
     assert_eq!(ended.output["13"]["result"], "ok");
 }
 
 #[test]
-fn nothing_odd_reaches_journalctl() {
+fn journalctl_arguments_are_validated() {
     let mut cluster = Cluster::new();
     let params = json!({"services": "web", "nodes": 11, "stop_time": "2026-11-20 04:00:00",
         "default_interval": "1h 30m", "error_level": "WARN", "identifier": "web"});
-    let ended = cluster.exec("root", "log_collect", params).ok();
+    let ended = cluster.exec("root", "log_collect", params).assert_ok();
     assert_eq!(ended.output["11"]["lines"], json!([]), "what has no time is no entry");
     let expected = [
         "journalctl",
@@ -367,7 +381,7 @@ fn nothing_odd_reaches_journalctl() {
         "--identifier=web",
         "--unit=web.service",
     ];
-    assert_eq!(cluster.world.take_asked()[0].argv, expected);
+    assert_eq!(cluster.world.take_requests()[0].argv, expected);
     for (key, value) in [
         ("services", json!(["--root=/"])),
         ("services", json!([])),
@@ -379,22 +393,22 @@ fn nothing_odd_reaches_journalctl() {
     ] {
         let mut params = json!({"services": ["web"]});
         params[key] = value;
-        assert_eq!(cluster.refusal("log_collect", params).field.as_deref(), Some(key));
+        assert_eq!(cluster.admission_error("log_collect", params).field.as_deref(), Some(key));
     }
     let (late, early) = ("2026-11-20 05:00:00", "2026-11-20T04:00:00Z");
     let turned = json!({"services": "web", "start_time": late, "stop_time": early});
-    let refused = cluster.refusal("log_collect", turned);
+    let refused = cluster.admission_error("log_collect", turned);
     assert_eq!(refused.field.as_deref(), Some("stop_time"));
     let turned = json!({"start_date": late, "end_date": early});
-    let refused = cluster.refusal("debug_collect", turned);
+    let refused = cluster.admission_error("debug_collect", turned);
     assert_eq!(refused.field.as_deref(), Some("end_date"));
 }
 
 #[test]
-fn locks_in_doubt_are_listed_and_let_go() {
+fn in_doubt_locks_can_be_listed_and_released() {
     let mut cluster = Cluster::new();
     let locks = vec![Lock::write("services/web.service")];
-    cluster.state.locks_held.take(&locks);
+    cluster.state.locks_held.acquire(&locks);
     let doubt = InDoubtLocks {
         job: "11.1".to_owned(),
         locks,
@@ -407,34 +421,34 @@ fn locks_in_doubt_are_listed_and_let_go() {
     cluster.state.doubts.insert(1, doubt);
     cluster.state.doubts.insert(3, without);
     cluster.state.last_job = 3;
-    let listed = cluster.exec("root", "lock_list", json!({})).ok().output;
+    let listed = cluster.exec("root", "lock_list", json!({})).assert_ok().output;
     assert_eq!(listed.as_array().map(Vec::len), Some(1), "a doubt without locks holds none");
     assert_eq!(
         (&listed[0]["state"], &listed[0]["locks"]),
         (&json!("in_doubt"), &json!(["write services/web.service"]))
     );
     let params = json!({"job_id": "11.2", "reason": "gone"});
-    cluster.exec("root", "lock_release", params).ended(Failed, "11.2 is not in doubt");
-    let empty = cluster.refusal("lock_release", json!({"job_id": "11.1", "reason": " "}));
+    cluster.exec("root", "lock_release", params).assert_outcome(Failed, "11.2 is not in doubt");
+    let empty = cluster.admission_error("lock_release", json!({"job_id": "11.1", "reason": " "}));
     assert_eq!(empty.field.as_deref(), Some("reason"));
     let params = json!({"job_id": "11.1", "reason": "reinstalled"});
-    cluster.exec("root", "lock_release", params).ok();
+    cluster.exec("root", "lock_release", params).assert_ok();
     assert!(cluster.state.locks_held.is_empty());
     assert_eq!(cluster.state.doubts.len(), 1, "the other one still waits for its evidence");
     let params = json!({"job_id": "11.3", "reason": "nobody asks for it any more"});
-    let released = cluster.exec("root", "lock_release", params).ok().output;
+    let released = cluster.exec("root", "lock_release", params).assert_ok().output;
     assert_eq!((&released["locks"], cluster.state.doubts.len()), (&json!([]), 0));
 }
 
 #[test]
-fn the_cluster_and_its_nodes_are_told() {
+fn info_jobs_describe_the_cluster_and_its_nodes() {
     let mut cluster = Cluster::new();
-    let info = cluster.exec("root", "cluster_info", json!({})).ok().output;
+    let info = cluster.exec("root", "cluster_info", json!({})).assert_ok().output;
     assert_eq!((&info["master"], &info["members"]), (&json!(11), &json!({"11": "voter"})));
     assert_eq!(info["versions"]["11"], "0.1.0");
-    let one = cluster.exec("root", "node_info", json!({"nid": "n12"})).ok().output;
+    let one = cluster.exec("root", "node_info", json!({"nid": "n12"})).assert_ok().output;
     assert_eq!((&one["applied"], &one["name"]), (&json!(112), &json!("n12")));
-    let two = cluster.exec("root", "node_info", json!({"nid": [11, "n13"]})).ok().output;
+    let two = cluster.exec("root", "node_info", json!({"nid": [11, "n13"]})).assert_ok().output;
     assert_eq!((&two["11"]["master"], &two["13"]["state"]), (&json!(true), &json!("offline")));
-    assert_eq!(cluster.exec("root", "db_list", json!({})).ok().output, json!([]));
+    assert_eq!(cluster.exec("root", "db_list", json!({})).assert_ok().output, json!([]));
 }

@@ -1,18 +1,18 @@
 //! The registry's rules, and what `device_power` makes of each answer.
 
-use super::cluster::{Cluster, record};
+use super::cluster::{Cluster, command_record};
 use crate::{CommandRequest, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::{Job, act, fixture, level};
-use tiebeam_devices::cell::CheckFailureKind;
 use tiebeam_devices::check::Check;
-use tiebeam_devices::probe_protocol::{DeviceReport, System};
+use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport};
 use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
 
 /// Devices `d1` to `d3` with BMCs.
-fn rack() -> Cluster {
+fn cluster_with_devices() -> Cluster {
     let mut cluster = Cluster::new();
     let fields = json!({"bmc": {"address": "{name}-bmc", "credential": "a"}, "down_s": 1});
     for (job, params) in [
@@ -20,16 +20,16 @@ fn rack() -> Cluster {
         ("device_define", json!({"what": "profile", "name": "r750", "as": fields})),
         ("device_set", json!({"devices": "d[1-3]", "profile": "r750", "labels": {"rack": 7}})),
     ] {
-        let ended = cluster.exec("root", job, params).ok();
+        let ended = cluster.exec("root", job, params).assert_ok();
         assert!(!format!("{ended:?}").contains("canary"), "{ended:?}");
     }
     cluster
 }
 
 #[test]
-fn fields_are_merged_and_the_answer_is_host_lists() {
-    let mut cluster = rack();
-    let mut set = |params: Value| cluster.exec("root", "device_set", params).ok().output;
+fn device_set_merges_fields_and_returns_host_lists() {
+    let mut cluster = cluster_with_devices();
+    let mut set = |params: Value| cluster.exec("root", "device_set", params).assert_ok().output;
     let output = set(json!({"devices": "d[2-5]", "labels": {"rack": "7"}}));
     assert_eq!(output, json!({"added": "d[4-5]", "kept": "d[2-3]", "summary": "added 2, kept 2"}));
     set(json!({"devices": "rack=7,!d2", "labels": {"rack": null, "row": "b"}, "unset": "profile"}));
@@ -38,8 +38,8 @@ fn fields_are_merged_and_the_answer_is_host_lists() {
 }
 
 #[test]
-fn what_would_break_the_registry_is_refused_with_its_reason() {
-    let mut cluster = rack();
+fn an_invalid_registry_change_is_rejected_with_a_reason() {
+    let mut cluster = cluster_with_devices();
     for (fields, why) in [
         (json!({"devices": "D1"}), "case aside"),
         (json!({"devices": "d9", "also": "d2"}), "both called d2"),
@@ -53,21 +53,23 @@ fn what_would_break_the_registry_is_refused_with_its_reason() {
         (json!({"devices": "d1", "labels": {"maker": "x"}}), "`labels`"),
         (json!({"devices": "d1", "checks": "df:scratch"}), "no check"),
     ] {
-        cluster.exec("root", "device_set", fields).ended(Failed, why);
+        cluster.exec("root", "device_set", fields).assert_outcome(Failed, why);
     }
-    cluster.exec("root", "credential_remove", json!({"name": "a"})).ended(Failed, "in use");
+    cluster
+        .exec("root", "credential_remove", json!({"name": "a"}))
+        .assert_outcome(Failed, "in use");
     let profile = json!({"what": "profile", "name": "r750"});
-    cluster.exec("root", "device_undefine", profile.clone()).ended(Failed, "in use");
-    cluster.exec("root", "device_remove", json!({"devices": "all"})).ok();
-    cluster.exec("root", "device_undefine", profile).ok();
-    cluster.exec("root", "credential_remove", json!({"name": "a"})).ok();
+    cluster.exec("root", "device_undefine", profile.clone()).assert_outcome(Failed, "in use");
+    cluster.exec("root", "device_remove", json!({"devices": "all"})).assert_ok();
+    cluster.exec("root", "device_undefine", profile).assert_ok();
+    cluster.exec("root", "credential_remove", json!({"name": "a"})).assert_ok();
 }
 
 #[test]
-fn an_import_fills_in_and_a_second_one_changes_nothing() {
-    let mut cluster = rack();
+fn an_import_fills_missing_fields_and_is_idempotent() {
+    let mut cluster = cluster_with_devices();
     let mut import = |format: &str, text: &str| {
-        cluster.exec("root", "device_import", json!({"format": format, "text": text})).ok()
+        cluster.exec("root", "device_import", json!({"format": format, "text": text})).assert_ok()
     };
     for (format, text) in [("hosts", "10.0.0.1 d1.lab d1"), ("genders", "d[1,4] gpu,rack=8")] {
         assert!(import(format, text).revision.is_some() && import(format, text).revision.is_none());
@@ -79,22 +81,25 @@ fn an_import_fills_in_and_a_second_one_changes_nothing() {
 }
 
 #[test]
-fn a_rollback_leaves_devices_alone_and_an_older_level_has_none() {
-    let ended = rack().exec("root", "config_rollback", json!({"revision": 1})).ok();
+fn devices_are_not_rolled_back_and_need_their_feature_level() {
+    let ended =
+        cluster_with_devices().exec("root", "config_rollback", json!({"revision": 1})).assert_ok();
     assert!(ended.change.is_empty() && ended.warnings.concat().contains("devices: is not rolled"));
     let mut cluster = Cluster::new();
     cluster.state.feature_level = level::DEVICES - 1;
-    cluster.exec("root", "device_set", json!({"devices": "d1"})).ended(Declined, "no section");
+    cluster
+        .exec("root", "device_set", json!({"devices": "d1"}))
+        .assert_outcome(Declined, "no section");
 }
 
-fn finding(power: &str) -> DeviceReport {
+fn power_report(power: &str) -> DeviceReport {
     if power == "silent" {
-        return DeviceReport::missed(
+        return DeviceReport::all_failed(
             &[Check::Power],
-            &CheckFailureKind::Silent.because("no answer"),
+            &CheckFailureKind::Silent.with_reason("no answer"),
         );
     }
-    let systems = vec![System { power: Some(power.into()), ..System::default() }];
+    let systems = vec![BmcSystem { power: Some(power.into()), ..BmcSystem::default() }];
     DeviceReport {
         cells: [(Check::Power, Ok(power.into()))].into(),
         systems,
@@ -103,12 +108,12 @@ fn finding(power: &str) -> DeviceReport {
 }
 
 #[test]
-fn the_power_that_is_read_decides_and_a_second_run_sends_the_same() {
+fn the_polled_power_state_decides_the_outcome_and_reruns_match() {
     let ran = |result, status| {
-        Ok(CommandRecord { started: Some(Time(1)), status, ..record("", 11, result, "") })
+        Ok(CommandRecord { started: Some(Time(1)), status, ..command_record("", 11, result, "") })
     };
     let lost = || Err(JobError::Silent(String::new()));
-    for (looks, request, outcome, sent) in [
+    for (readings, request, outcome, sent) in [
         ("off", ran("ok", Some(0)), Outcome::Ok, 0),
         ("silent", ran("ok", Some(0)), Failed, 0),
         ("on off", ran("timeout", None), Outcome::Ok, 1),
@@ -119,27 +124,28 @@ fn the_power_that_is_read_decides_and_a_second_run_sends_the_same() {
         ("on off", lost(), Outcome::Ok, 1),
         ("on on", lost(), Indeterminate, 1),
     ] {
-        let cluster = rack();
+        let cluster = cluster_with_devices();
         let job = Job::submitted(&fixture::submission(&cluster.state), 1, 0);
         let job = Job { locks: [act::lock("d1")].into(), deadline_us: u64::MAX, ..job };
         *cluster.world.own_job.lock().unwrap() = Some(job.into());
         *cluster.world.newest.lock().unwrap() = cluster.state.clone().into();
-        *cluster.world.findings.lock().unwrap() = looks.split(' ').map(finding).collect();
+        *cluster.world.findings.lock().unwrap() = readings.split(' ').map(power_report).collect();
         (1..=5).for_each(|nth| cluster.world.script(&format!("power-{nth}"), request.clone()));
         let (job, off) =
-            (crate::find("device_power").unwrap(), json!({"devices": "d1", "to": "off"}));
-        let run =
-            || (cluster.plan("root", job, off.clone(), false).outcome, cluster.world.take_asked());
+            (crate::find_job("device_power").unwrap(), json!({"devices": "d1", "to": "off"}));
+        let run = || {
+            (cluster.plan("root", job, off.clone(), false).outcome, cluster.world.take_requests())
+        };
         let first = run();
-        assert_eq!((first.0, first.1.len()), (outcome, sent), "{looks}");
-        assert_eq!(run(), first, "{looks}");
+        assert_eq!((first.0, first.1.len()), (outcome, sent), "{readings}");
+        assert_eq!(run(), first, "{readings}");
     }
 }
 
 /// An intent holds the digest of this JSON. One more member would end every command in doubt that
 /// runs during an upgrade.
 #[test]
-fn a_command_without_an_act_is_written_as_the_first_release_wrote_it() {
+fn a_command_without_an_act_serializes_as_in_the_first_release() {
     let released = json!({"key": "", "node": 0, "argv": [], "user": null, "cwd": null, "env": {},
         "stdin": "", "timeout_s": 0, "output_bytes_max": null, "own": false});
     assert_eq!(json!(CommandRequest::default()), released);

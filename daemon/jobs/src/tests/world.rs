@@ -3,7 +3,8 @@
 use crate::CommandRequest;
 use crate::error::JobError;
 use crate::reader::{
-    ChangeQuery, Coverage, FoundRecord, HistoryReader, Reading, RecordQuery, Visitor,
+    ChangeQuery, FoundRecord, HistoryReadFn, HistoryReader, RecordQuery, RecordVisitor,
+    ScanCoverage,
 };
 use crate::world::stub;
 use crate::world::{
@@ -20,8 +21,8 @@ use std::sync::{Arc, Mutex};
 use tiebeam_core::expiry::Now;
 use tiebeam_core::member::NodeState;
 use tiebeam_core::{Path, State, Tree};
-use tiebeam_devices::cell::CheckFailureKind;
-use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind, SurveyResult};
+use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, SurveyResult};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -35,7 +36,7 @@ pub(super) struct FakeWorld {
     /// What commands end with, by key; every other one ends well.
     script: Mutex<BTreeMap<String, Result<CommandRecord, JobError>>>,
     /// What was asked for, in order.
-    asked: Mutex<Vec<CommandRequest>>,
+    requests: Mutex<Vec<CommandRequest>>,
     /// What surveys find of their first device, one after the other.
     pub findings: Mutex<VecDeque<DeviceReport>>,
     /// The job in State, for functions that ask.
@@ -43,9 +44,9 @@ pub(super) struct FakeWorld {
     /// Cluster time; a second passes with each survey.
     clock_s: AtomicU32,
     /// What parts end with, by key; every other one ends well.
-    pub parts_end: Mutex<BTreeMap<String, Result<Outcome, JobError>>>,
+    pub child_outcomes: Mutex<BTreeMap<String, Result<Outcome, JobError>>>,
     /// Parts that were asked for, in order.
-    pub parts: Mutex<Vec<ChildJob>>,
+    pub children: Mutex<Vec<ChildJob>>,
     /// What was recorded.
     pub recorded: Mutex<BTreeMap<String, Value>>,
     /// Records and trees by revision.
@@ -63,13 +64,13 @@ pub(super) struct FakeWorld {
     /// The master; 11 if it is 0.
     pub master: AtomicU32,
     /// Who was asked to take the leadership.
-    pub handed: Mutex<Vec<Vec<u32>>>,
+    pub transfers: Mutex<Vec<Vec<u32>>>,
     /// The newest State.
     pub newest: Mutex<Arc<State>>,
 }
 
 /// Hex SHA-256.
-pub(super) fn hex(text: &str) -> String {
+pub(super) fn sha256_hex(text: &str) -> String {
     Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -78,33 +79,38 @@ impl FakeWorld {
         self.script.lock().unwrap().insert(key.to_owned(), end);
     }
 
-    pub fn take_asked(&self) -> Vec<CommandRequest> {
-        std::mem::take(&mut self.asked.lock().unwrap())
+    pub fn take_requests(&self) -> Vec<CommandRequest> {
+        std::mem::take(&mut self.requests.lock().unwrap())
     }
 
-    pub fn keys_asked(&self) -> Vec<String> {
-        self.take_asked().into_iter().map(|request| request.key).collect()
+    pub fn take_request_keys(&self) -> Vec<String> {
+        self.take_requests().into_iter().map(|request| request.key).collect()
     }
 }
 
-fn well(request: &CommandRequest) -> CommandRecord {
+fn success_record(request: &CommandRequest) -> CommandRecord {
     let output = match request.argv.get(1).map(String::as_str) {
         Some("show") => "Id=x.service\nLoadState=loaded\nActiveState=active\nSubState=running\n",
         Some("list-units") => "x.service loaded active running The service x\n",
         _ => "done\n",
     };
-    super::cluster::record(&request.key, request.node, "ok", output)
+    super::cluster::command_record(&request.key, request.node, "ok", output)
 }
 
 impl HistoryReader for FakeWorld {
-    fn records(&self, _: &RecordQuery, _: Visitor<'_>) -> Result<Coverage, JobError> {
-        Ok(Coverage::Whole)
+    fn records(&self, _: &RecordQuery, _: RecordVisitor<'_>) -> Result<ScanCoverage, JobError> {
+        Ok(ScanCoverage::Complete)
     }
 
-    fn changes(&self, query: &ChangeQuery, visit: Visitor<'_>) -> Result<Coverage, JobError> {
+    fn changes(
+        &self,
+        query: &ChangeQuery,
+        visit: RecordVisitor<'_>,
+    ) -> Result<ScanCoverage, JobError> {
         let history = self.history.lock().unwrap();
-        let kept = history.range(..=query.last_revision.unwrap_or(u64::MAX)).rev();
-        for (index, record) in kept.filter_map(|(made, (record, _))| Some((*made, record.clone()?)))
+        let revisions = history.range(..=query.last_revision.unwrap_or(u64::MAX)).rev();
+        for (index, record) in
+            revisions.filter_map(|(made, (record, _))| Some((*made, record.clone()?)))
         {
             let touches =
                 |change| tiebeam_proto::timeline::answers::touches(change, query.path.as_str());
@@ -115,7 +121,7 @@ impl HistoryReader for FakeWorld {
                 break;
             }
         }
-        Ok(Coverage::Whole)
+        Ok(ScanCoverage::Complete)
     }
 
     fn clock_steps(&self) -> Result<&[(u64, Seen)], JobError> {
@@ -153,13 +159,13 @@ impl stub::StubWorld for FakeWorld {
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         let scripted = self.script.lock().unwrap().get(&request.key).cloned();
-        let end = scripted.unwrap_or_else(|| Ok(well(&request)));
-        self.asked.lock().unwrap().push(request);
+        let end = scripted.unwrap_or_else(|| Ok(success_record(&request)));
+        self.requests.lock().unwrap().push(request);
         Box::pin(ready(end))
     }
 
     fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
-        let known = self.asked.lock().unwrap();
+        let known = self.requests.lock().unwrap();
         known.iter().map(|request| &request.key).find(|key| !asked.contains(*key)).cloned()
     }
 
@@ -173,16 +179,16 @@ impl stub::StubWorld for FakeWorld {
         Box::pin(ready(Ok(first)))
     }
 
-    fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
-        let scripted = self.parts_end.lock().unwrap().get(&part.key).cloned();
-        let mut parts = self.parts.lock().unwrap();
-        let at = parts.iter().position(|known| known.key == part.key).unwrap_or(parts.len());
-        if at == parts.len() {
-            parts.push(part);
+    fn run_child(&self, child: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+        let scripted = self.child_outcomes.lock().unwrap().get(&child.key).cloned();
+        let mut children = self.children.lock().unwrap();
+        let at = children.iter().position(|known| known.key == child.key).unwrap_or(children.len());
+        if at == children.len() {
+            children.push(child);
         }
         let id = format!("11.{}", 101 + at);
         let ended = scripted.unwrap_or(Ok(Outcome::Ok));
-        Box::pin(ready(ended.map(|outcome| Arc::new(super::cluster::part(&id, outcome)))))
+        Box::pin(ready(ended.map(|outcome| Arc::new(super::cluster::child_record(&id, outcome)))))
     }
 
     fn latest_state(&self) -> Arc<State> {
@@ -225,7 +231,7 @@ impl stub::StubClock for FakeWorld {
 
 impl stub::StubSecrets for FakeWorld {
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
-        Box::pin(ready(Ok(format!("$argon2id${}", hex(&password)))))
+        Box::pin(ready(Ok(format!("$argon2id${}", sha256_hex(&password)))))
     }
 
     fn check_ready_hash(&self, hash: &str) -> Result<(), JobError> {
@@ -233,13 +239,13 @@ impl stub::StubSecrets for FakeWorld {
         if known { Ok(()) } else { Err(JobError::failed("this is no password hash")) }
     }
 
-    fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError> {
-        let digest = format!("sha256:{}", hex(&format!("{place} {value}")));
-        Ok(SealedSecret { text: format!("sealed {}", hex(&value.to_string())), digest })
+    fn seal(&self, path: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+        let digest = format!("sha256:{}", sha256_hex(&format!("{path} {value}")));
+        Ok(SealedSecret { text: format!("sealed {}", sha256_hex(&value.to_string())), digest })
     }
 
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
-        let hash = hex(&format!("{purpose} of {subject}"));
+        let hash = sha256_hex(&format!("{purpose} of {subject}"));
         DerivedSecret { hash, nonce: "nonce".to_owned() }
     }
 
@@ -257,7 +263,7 @@ impl stub::StubSecrets for FakeWorld {
     }
 
     fn ca_fingerprint(&self) -> Result<String, JobError> {
-        Ok(hex("authority"))
+        Ok(sha256_hex("authority"))
     }
 }
 
@@ -269,11 +275,11 @@ impl stub::StubHistory for FakeWorld {
 
     fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
         let history = self.history.lock().unwrap();
-        let kept = history.get(&revision).map(|(_, tree)| tree.clone());
-        kept.ok_or_else(|| JobError::failed("the revision is not kept"))
+        let stored = history.get(&revision).map(|(_, tree)| tree.clone());
+        stored.ok_or_else(|| JobError::failed("the revision is not kept"))
     }
 
-    fn read_history(&self, reading: Reading) -> BoxFuture<'static, Result<Value, JobError>> {
+    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>> {
         Box::pin(ready(reading(self)))
     }
 
@@ -322,7 +328,7 @@ impl stub::StubCluster for FakeWorld {
     }
 
     fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
-        self.handed.lock().unwrap().push(to.to_vec());
+        self.transfers.lock().unwrap().push(to.to_vec());
         Box::pin(ready(Ok(())))
     }
 
@@ -339,7 +345,7 @@ impl stub::StubCluster for FakeWorld {
 }
 
 impl stub::StubDevices for FakeWorld {
-    fn survey(&self, _: u32, survey: Survey) -> BoxFuture<'static, SurveyResult> {
+    fn survey(&self, _: u32, survey: DeviceSurvey) -> BoxFuture<'static, SurveyResult> {
         self.clock_s.fetch_add(1, Relaxed);
         if survey.question == SurveyKind::Machine {
             return Box::pin(ready(Ok(BTreeMap::new())));
@@ -347,7 +353,7 @@ impl stub::StubDevices for FakeWorld {
         let next = self.findings.lock().unwrap().pop_front();
         let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
         Box::pin(ready(
-            found.ok_or_else(|| CheckFailureKind::Failed.because("nothing is scripted")),
+            found.ok_or_else(|| CheckFailureKind::Failed.with_reason("nothing is scripted")),
         ))
     }
 }

@@ -1,6 +1,6 @@
 //! `group_create`: creates a group.
 
-use crate::error::within;
+use crate::error::check_range;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -28,20 +28,20 @@ pub(crate) static JOB: Job = Job {
             let name = params.get("groupname").and_then(Value::as_str).unwrap_or_default();
             vec![Lock::write(format!("groups/{name}"))]
         },
-        precheck: |params| within(params, "groupid", 0..=users::ID_MAX),
+        precheck: |params| check_range(params, "groupid", 0..=users::ID_MAX),
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(group_create(run)),
 };
 
 async fn group_create(run: Run) -> Result<Value, JobError> {
-    let name = run.text("groupname").unwrap_or_default();
-    let id = run.int("groupid").unwrap_or_default();
+    let name = run.str_param("groupname").unwrap_or_default();
+    let id = run.int_param("groupid").unwrap_or_default();
     let at = path(&["groups", name]);
-    if run.has(&at) {
+    if run.has_path(&at) {
         return Err(JobError::Failed(format!("the group {name} exists already")));
     }
-    let groups = users::entries(&run.state(), "groups");
+    let groups = users::section_entries(&run.state(), "groups");
     if let Some((other, _)) = groups.iter().find(|(_, group)| group["id"] == id) {
         return Err(JobError::Failed(format!("the group id {id} belongs to {other}")));
     }

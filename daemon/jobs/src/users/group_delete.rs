@@ -19,7 +19,8 @@ pub(crate) static JOB: Job = Job {
         description: "Refused while a user is in the group (user_modify takes users out), and for \
                       the groups that are built in.",
         params: &[
-            Param::mandatory("groupname", ParamType::Name, "which, by name").or(&["groupid"]),
+            Param::mandatory("groupname", ParamType::Name, "which, by name")
+                .with_substitutes(&["groupid"]),
             Param::optional("groupid", ParamType::Int, "which, by numeric id"),
         ],
         examples: &[r#"{"groupname": "operators"}"#, r#"{"groupid": 2001}"#],

@@ -13,7 +13,8 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{name, id, users}`; `users` are those that have it as their first \
                       or an additional group.",
         params: &[
-            Param::mandatory("groupname", ParamType::Name, "which, by name").or(&["groupid"]),
+            Param::mandatory("groupname", ParamType::Name, "which, by name")
+                .with_substitutes(&["groupid"]),
             Param::optional("groupid", ParamType::Int, "which, by numeric id"),
         ],
         examples: &[r#"{"groupname": "exaadm"}"#, r#"{"groupid": 499}"#],

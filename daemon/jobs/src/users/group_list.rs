@@ -19,5 +19,5 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn group_list(run: Run) -> Result<Value, JobError> {
-    Ok(Value::Object(users::entries(&run.state(), "groups")))
+    Ok(Value::Object(users::section_entries(&run.state(), "groups")))
 }

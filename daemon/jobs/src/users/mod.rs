@@ -44,7 +44,7 @@ pub(crate) fn write_lock(_: &State, params: &Params) -> Vec<Lock> {
 }
 
 /// The entries of a section, by name.
-pub(crate) fn entries(state: &State, section: &str) -> Map<String, Value> {
+pub(crate) fn section_entries(state: &State, section: &str) -> Map<String, Value> {
     match state.config.value(&path(&[section])) {
         Some(Value::Object(entries)) => entries,
         _ => Map::new(),
@@ -53,10 +53,10 @@ pub(crate) fn entries(state: &State, section: &str) -> Map<String, Value> {
 
 /// The user that `username` or `userid` names; remembered as read.
 pub(crate) fn find_user(run: &Run) -> Result<(String, Value), JobError> {
-    let name = match (run.text("username"), run.int("userid")) {
+    let name = match (run.str_param("username"), run.int_param("userid")) {
         (Some(name), _) => name.to_owned(),
         (None, Some(id)) => {
-            let users = entries(&run.state(), "users");
+            let users = section_entries(&run.state(), "users");
             let found = users.into_iter().find(|(_, user)| user["id"] == id);
             let missing = || JobError::Failed(format!("there is no user with the id {id}"));
             found.ok_or_else(missing)?.0
@@ -73,7 +73,7 @@ pub(crate) fn find_user(run: &Run) -> Result<(String, Value), JobError> {
 
 /// The name of the group that a text means, by name or id.
 pub(crate) fn group_name(run: &Run, text: &str) -> Result<String, JobError> {
-    let groups = entries(&run.state(), "groups");
+    let groups = section_entries(&run.state(), "groups");
     if groups.contains_key(text) {
         return Ok(text.to_owned());
     }
@@ -88,7 +88,7 @@ pub(crate) fn group_name(run: &Run, text: &str) -> Result<String, JobError> {
 /// The names of the groups in a list parameter; a text with commas counts as several.
 pub(crate) fn group_names(run: &Run, param: &str) -> Result<Vec<String>, JobError> {
     let mut names: Vec<String> = Vec::new();
-    let given = run.texts(param);
+    let given = run.list_param(param);
     for text in given.iter().flat_map(|text| text.split(',')).map(str::trim) {
         let name = group_name(run, text)?;
         if !names.contains(&name) {
@@ -100,8 +100,8 @@ pub(crate) fn group_names(run: &Run, param: &str) -> Result<Vec<String>, JobErro
 
 /// The group that `groupname` or `groupid` names; remembered as read.
 pub(crate) fn find_group(run: &Run) -> Result<(String, Value), JobError> {
-    let id = run.int("groupid").map(|id| id.to_string());
-    let name = match run.text("groupname") {
+    let id = run.int_param("groupid").map(|id| id.to_string());
+    let name = match run.str_param("groupname") {
         Some(name) => name.to_owned(),
         None => group_name(run, &id.unwrap_or_default())?,
     };
@@ -113,12 +113,12 @@ pub(crate) fn find_group(run: &Run) -> Result<(String, Value), JobError> {
 
 /// Users in a group, by name.
 pub(crate) fn members_of(state: &State, group: &str) -> Vec<String> {
-    let users = entries(state, "users");
-    users.into_iter().map(|(name, _)| name).filter(|u| state.is_in_any(u, &[group])).collect()
+    let users = section_entries(state, "users");
+    users.into_iter().map(|(name, _)| name).filter(|u| state.is_in_any_group(u, &[group])).collect()
 }
 
 /// A user's entry as callers see it.
-pub(crate) fn shown(state: &State, name: &str, mut entry: Value) -> Value {
+pub(crate) fn public_user_entry(state: &State, name: &str, mut entry: Value) -> Value {
     if let Some(object) = entry.as_object_mut() {
         let credential = state.credentials.get(name);
         object.remove("credential");
@@ -130,20 +130,20 @@ pub(crate) fn shown(state: &State, name: &str, mut entry: Value) -> Value {
 }
 
 /// The error for a caller other than root who tries to change root.
-const GUARDED: &str = "only root itself may change the user root";
+const ROOT_GUARD_ERROR: &str = "only root itself may change the user root";
 /// The jobs that [`guard_root`] guards, for `right_check`.
 const GUARDED_JOBS: [&str; 2] = ["user_modify", "user_passwd"];
 
 /// Only root changes root: else every member of exaadm could become root.
 pub(crate) fn guard_root(run: &Run, user: &str) -> Result<(), JobError> {
     if user == "root" && run.caller() != "root" {
-        return Err(JobError::Declined(GUARDED.to_owned()));
+        return Err(JobError::Declined(ROOT_GUARD_ERROR.to_owned()));
     }
     Ok(())
 }
 
 /// Predicts [`guard_root`]'s refusal of a job with these parameters.
-pub(crate) fn guards_root(
+pub(crate) fn root_guard_error(
     state: &State,
     caller: &str,
     job: &str,
@@ -153,7 +153,7 @@ pub(crate) fn guards_root(
     let by_id = params.get("userid").is_some_and(|id| Some(id) == root_id.as_ref());
     let by_name = params.get("username").is_some_and(|name| name == "root");
     let guarded = GUARDED_JOBS.contains(&job) && caller != "root" && (by_name || by_id);
-    guarded.then_some(GUARDED)
+    guarded.then_some(ROOT_GUARD_ERROR)
 }
 
 /// Refuses a password that is empty or too long.
@@ -168,11 +168,11 @@ pub(crate) fn check_password(params: &Params, name: &str) -> Result<(), RpcError
 
 /// Whether a text stands for a user who cannot log in by password: nothing, `*`, or a ready hash
 /// that is locked, as /etc/shadow has it.
-pub(crate) fn is_no_password(run: &Run, text: &str) -> bool {
-    matches!(text, "" | "*") || is_locked(text, run.flag("encode_passwd", true))
+pub(crate) fn disables_password(run: &Run, text: &str) -> bool {
+    matches!(text, "" | "*") || is_locked_hash(text, run.bool_param("encode_passwd", true))
 }
 
-fn is_locked(text: &str, encode: bool) -> bool {
+fn is_locked_hash(text: &str, encode: bool) -> bool {
     !encode && text.starts_with(['!', '*'])
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     check_password(params, "password")?;
     let encode = params.get("encode_passwd").and_then(Value::as_bool).unwrap_or(true);
     let password = params.get("password").and_then(Value::as_str);
-    if password.is_some_and(|text| text == "*" || is_locked(text, encode)) {
+    if password.is_some_and(|text| text == "*" || is_locked_hash(text, encode)) {
         let error = invalid("password", "`*`, or a hash that begins with `!`, is no password");
         return Err(error.hint("user_modify with login_enabled: false locks a user out"));
     }
@@ -193,8 +193,9 @@ pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
 const ADVISED_CHARS: u64 = 12;
 
 /// The hash of a new password that is long enough.
-async fn hash_new(run: &Run, password: String) -> Result<String, JobError> {
-    let least = tiebeam_core::settings::integer(&run.state().config, "login", "password_chars_min");
+async fn hash_new_password(run: &Run, password: String) -> Result<String, JobError> {
+    let least =
+        tiebeam_core::settings::integer_setting(&run.state().config, "login", "password_chars_min");
     match password.chars().count() as u64 {
         chars if chars < least => {
             return Err(JobError::Failed(format!(
@@ -211,9 +212,9 @@ async fn hash_new(run: &Run, password: String) -> Result<String, JobError> {
 
 /// The hash of the parameter `password`: made here, or with `encode_passwd: false` given.
 pub(crate) async fn password_hash(run: &Run) -> Result<String, JobError> {
-    let password = run.text("password").unwrap_or_default().to_owned();
-    if run.flag("encode_passwd", true) {
-        return hash_new(run, password).await;
+    let password = run.str_param("password").unwrap_or_default().to_owned();
+    if run.bool_param("encode_passwd", true) {
+        return hash_new_password(run, password).await;
     }
     run.secrets().check_ready_hash(&password)?;
     Ok(password)

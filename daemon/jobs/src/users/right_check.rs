@@ -3,8 +3,8 @@
 use crate::error::invalid;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
-use tiebeam_core::admit::check_params;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal, Secrecy};
+use tiebeam_core::validate_call::check_params;
 use tiebeam_proto::RpcError;
 
 pub(crate) static JOB: Job = Job {
@@ -40,7 +40,7 @@ pub(crate) static JOB: Job = Job {
 
 fn check(params: &Params) -> Result<(), RpcError> {
     let name = params.get("job").and_then(Value::as_str).unwrap_or_default();
-    if crate::find(name).is_none() {
+    if crate::find_job(name).is_none() {
         return Err(invalid("job", "there is no job of that name").hint("job_list lists them"));
     }
     Ok(())
@@ -49,22 +49,22 @@ fn check(params: &Params) -> Result<(), RpcError> {
 async fn right_check(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let caller = run.caller();
-    let user = run.text("username").unwrap_or(caller);
-    if user != caller && caller != "root" && !state.is_in_any(caller, &["root", "exaadm"]) {
+    let user = run.str_param("username").unwrap_or(caller);
+    if user != caller && caller != "root" && !state.is_in_any_group(caller, &["root", "exaadm"]) {
         let text = "about others only root and members of exaadm may ask";
         return Err(JobError::Declined(text.to_owned()));
     }
-    let name = run.text("job").unwrap_or_default();
-    let Some(job) = crate::find(name) else {
+    let name = run.str_param("job").unwrap_or_default();
+    let Some(job) = crate::find_job(name) else {
         return Err(JobError::Failed(format!("there is no job {name}")));
     };
     let none = Map::new();
     let params = run.param("params").and_then(Value::as_object).unwrap_or(&none);
-    let guarded = users::guards_root(&state, user, name, params);
+    let guarded = users::root_guard_error(&state, user, name, params);
     // Permits are compared with parameters in the form that admission gives them.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
-    let asked = Principal { user, ..run.principal() };
-    let needs = crate::needs_of(&state, asked, &job.declaration, &admitted);
+    let principal = Principal { user, ..run.principal() };
+    let needs = crate::scoped_rights(&state, principal, &job.declaration, &admitted);
     Ok(match (state.authorize(user, &needs), guarded) {
         (Ok(_), Some(why)) => json!({"allowed": false, "why": why}),
         (Ok(rule), None) => json!({"allowed": true, "rule": rule.to_string()}),

@@ -1,6 +1,6 @@
 //! `user_create`: creates a user.
 
-use crate::error::within;
+use crate::error::check_range;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -61,7 +61,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check(params: &Params) -> Result<(), RpcError> {
-    within(params, "userid", 0..=users::ID_MAX)?;
+    check_range(params, "userid", 0..=users::ID_MAX)?;
     if params.get("password").is_some_and(|password| password == "") {
         return Ok(());
     }
@@ -69,10 +69,10 @@ fn check(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn user_create(run: Run) -> Result<Value, JobError> {
-    let name = run.text("username").unwrap_or_default();
-    let id = run.int("userid").unwrap_or_default();
+    let name = run.str_param("username").unwrap_or_default();
+    let id = run.int_param("userid").unwrap_or_default();
     let at = users::user_path(name);
-    if run.has(&at) {
+    if run.has_path(&at) {
         let text = format!("the user {name} exists already; user_modify changes it");
         return Err(JobError::Failed(text));
     }
@@ -81,15 +81,15 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
     }
     let entry = json!({
         "id": id,
-        "group": users::group_name(&run, run.text("group").unwrap_or_default())?,
+        "group": users::group_name(&run, run.str_param("group").unwrap_or_default())?,
         "additional_groups": users::group_names(&run, "additional_groups")?,
-        "login_enabled": run.flag("login_enabled", true),
-        "authorized_keys": run.texts("authorized_keys"),
+        "login_enabled": run.bool_param("login_enabled", true),
+        "authorized_keys": run.list_param("authorized_keys"),
     });
     run.set(&at, entry)?;
-    match run.text("password") {
-        None => Ok(one_time(&run, name)),
-        Some(text) if users::is_no_password(&run, text) => Ok(Value::Null),
+    match run.str_param("password") {
+        None => Ok(issue_one_time_secret(&run, name)),
+        Some(text) if users::disables_password(&run, text) => Ok(Value::Null),
         Some(_) => {
             let hash = users::password_hash(&run).await?;
             users::set_password(&run, name, hash)?;
@@ -105,7 +105,7 @@ fn user_with_id(run: &Run, id: i64) -> Option<String> {
     users.find(|(_, user)| has_id(user)).map(|(name, _)| name.to_string())
 }
 
-fn one_time(run: &Run, name: &str) -> Value {
+fn issue_one_time_secret(run: &Run, name: &str) -> Value {
     let hash = run.derived_secret("one_time_secret", "user_init", name);
     let one_time = Some((hash, ONE_TIME_US));
     run.write(Write::Credential { user: name.to_owned(), hash: None, one_time });

@@ -14,7 +14,8 @@ pub(crate) static JOB: Job = Job {
                       authorized_keys, has_password}`. Every user may see themself, by \
                       `username`. Passwords are shown to nobody.",
         params: &[
-            Param::mandatory("username", ParamType::Name, "whom, by name").or(&["userid"]),
+            Param::mandatory("username", ParamType::Name, "whom, by name")
+                .with_substitutes(&["userid"]),
             Param::optional("userid", ParamType::Int, "whom, by numeric id"),
         ],
         self_param: Some("username"),
@@ -26,5 +27,5 @@ pub(crate) static JOB: Job = Job {
 
 async fn user_info(run: Run) -> Result<Value, JobError> {
     let (name, user) = users::find_user(&run)?;
-    Ok(users::shown(&run.state(), &name, user))
+    Ok(users::public_user_entry(&run.state(), &name, user))
 }

@@ -48,8 +48,8 @@ fn write_lock(_: &State, params: &Params) -> Vec<Lock> {
 }
 
 async fn user_init(run: Run) -> Result<Value, JobError> {
-    let name = run.text("name").unwrap_or_default();
-    let given = run.text("one_time_secret").unwrap_or_default();
+    let name = run.str_param("name").unwrap_or_default();
+    let given = run.str_param("one_time_secret").unwrap_or_default();
     let state = run.state();
     let credential = state.credentials.get(name);
     let hash = credential.and_then(|credential| credential.one_time_hash(run.principal().now));
@@ -60,8 +60,8 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
                 .to_owned(),
         ));
     }
-    let password = run.text("password").unwrap_or_default().to_owned();
-    let hash = super::hash_new(&run, password).await?;
+    let password = run.str_param("password").unwrap_or_default().to_owned();
+    let hash = super::hash_new_password(&run, password).await?;
     users::set_password(&run, name, hash)?;
     Ok(Value::Null)
 }

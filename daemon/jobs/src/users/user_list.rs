@@ -19,8 +19,9 @@ pub(crate) static JOB: Job = Job {
 
 async fn user_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let all = users::entries(&state, "users").into_iter();
+    let all = users::section_entries(&state, "users").into_iter();
     Ok(Value::Object(
-        all.map(|(name, user)| (name.clone(), users::shown(&state, &name, user))).collect(),
+        all.map(|(name, user)| (name.clone(), users::public_user_entry(&state, &name, user)))
+            .collect(),
     ))
 }

@@ -51,7 +51,7 @@ async fn user_modify(run: Run) -> Result<Value, JobError> {
     let (name, _) = users::find_user(&run)?;
     users::guard_root(&run, &name)?;
     let at = users::user_path(&name);
-    if let Some(group) = run.text("group") {
+    if let Some(group) = run.str_param("group") {
         run.set(&at.child("group"), json!(users::group_name(&run, group)?))?;
     }
     if let Some(enabled) = run.param("login_enabled") {
@@ -62,7 +62,7 @@ async fn user_modify(run: Run) -> Result<Value, JobError> {
         run.set(&at.child("additional_groups"), json!(groups))?;
     }
     if run.param("authorized_keys").is_some() {
-        run.set(&at.child("authorized_keys"), json!(run.texts("authorized_keys")))?;
+        run.set(&at.child("authorized_keys"), json!(run.list_param("authorized_keys")))?;
     }
     Ok(json!(run.changes()))
 }

@@ -1,7 +1,7 @@
 //! HTTP to one BMC: only to the trusted key, with bounded answers, and with a session if needed.
 
 use super::redfish::ROOT;
-use super::{BmcOperation, Conversation, tls};
+use super::{BmcContext, BmcOperation, tls};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -16,48 +16,48 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tiebeam_devices::cell::{self, CheckFailure, CheckFailureKind, text};
-use tiebeam_devices::entry::Bmc;
+use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind, sanitized_string};
+use tiebeam_devices::device_config::BmcConnection;
 
 /// The largest system of the recorded BMCs has a fiftieth of this.
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// BMCs redirect to add or drop a slash.
 const REDIRECTS_MAX: usize = 3;
 /// Real BMCs need this long for a power request.
-const ACTION: Duration = Duration::from_secs(30);
+const ACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The usual place of sessions, for a service root that names none.
 const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
 /// The header with a session's token.
-const TOKEN: &str = "x-auth-token";
+const TOKEN_HEADER: &str = "x-auth-token";
 
 type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// The body of a request. The default is none.
 #[derive(Default)]
-pub struct Payload {
+pub struct RequestPayload {
     /// The media type and the length. BMCs take no chunked bodies.
-    pub about: Option<(String, u64)>,
+    pub type_and_length: Option<(String, u64)>,
     /// The bytes.
     pub body: Body,
     /// The value of `If-Match`.
     pub if_match: Option<String>,
 }
 
-impl From<&Value> for Payload {
-    fn from(value: &Value) -> Payload {
+impl From<&Value> for RequestPayload {
+    fn from(value: &Value) -> RequestPayload {
         let text = Bytes::from(value.to_string());
-        let about = Some(("application/json".to_owned(), text.len() as u64));
+        let type_and_length = Some(("application/json".to_owned(), text.len() as u64));
         let body = Full::new(text).map_err(|never| match never {}).boxed_unsync();
-        Payload { about, body, if_match: None }
+        RequestPayload { type_and_length, body, if_match: None }
     }
 }
 
 /// Connections to one key.
-struct Link {
-    bmc: Bmc,
+struct PinnedConnection {
+    bmc: BmcConnection,
     address: SocketAddr,
     key: String,
-    limit: Duration,
+    timeout: Duration,
     open: Option<SendRequest<Body>>,
     /// The header that logs in.
     login: Option<(&'static str, String)>,
@@ -66,17 +66,17 @@ struct Link {
 }
 
 /// A client of a BMC that is trusted.
-pub struct Client<'a> {
-    pub conversation: Conversation<'a>,
-    link: Link,
+pub struct RedfishClient<'a> {
+    pub conversation: BmcContext<'a>,
+    link: PinnedConnection,
 }
 
-fn broken(error: impl std::fmt::Display) -> CheckFailure {
-    CheckFailureKind::Failed.because(format!("HTTP to the BMC failed: {error}"))
+fn http_failure(error: impl std::fmt::Display) -> CheckFailure {
+    CheckFailureKind::Failed.with_reason(format!("HTTP to the BMC failed: {error}"))
 }
 
-fn changed() -> CheckFailure {
-    CheckFailureKind::Changed.because("the BMC's certificate has changed; see device_trust")
+fn certificate_changed() -> CheckFailure {
+    CheckFailureKind::Changed.with_reason("the BMC's certificate has changed; see device_trust")
 }
 
 /// The path of a link. A host in the link is dropped: requests go to the trusted BMC or nowhere.
@@ -94,15 +94,15 @@ pub fn location(answer: &Response<Value>) -> Option<String> {
     path_of(header(answer, LOCATION.as_str())?)
 }
 
-impl Link {
-    async fn adopt(&mut self, peer: tls::Peer) -> Result<(), CheckFailure> {
+impl PinnedConnection {
+    async fn handshake(&mut self, peer: tls::UntrustedPeer) -> Result<(), CheckFailure> {
         if peer.key != self.key {
-            return Err(changed());
+            return Err(certificate_changed());
         }
         // Some firmware compares the names of headers letter by letter.
         let handshake =
             http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(peer.stream));
-        let (sender, connection) = handshake.await.map_err(broken)?;
+        let (sender, connection) = handshake.await.map_err(http_failure)?;
         tokio::spawn(connection);
         self.open = Some(sender);
         Ok(())
@@ -114,9 +114,9 @@ impl Link {
         {
             return Ok(sender);
         }
-        let peer = tls::connect(&self.bmc, self.address, self.limit).await?;
-        self.adopt(peer).await?;
-        self.open.take().ok_or_else(|| broken("no connection"))
+        let peer = tls::connect(&self.bmc, self.address, self.timeout).await?;
+        self.handshake(peer).await?;
+        self.open.take().ok_or_else(|| http_failure("no connection"))
     }
 
     /// Sends one request, once. A body that is no JSON comes back as null.
@@ -124,10 +124,11 @@ impl Link {
         &mut self,
         method: Method,
         link: &str,
-        Payload { about, body, if_match }: Payload,
+        RequestPayload { type_and_length: about, body, if_match }: RequestPayload,
     ) -> Result<Response<Value>, CheckFailure> {
-        let limit = if method == Method::POST { self.limit.max(ACTION) } else { self.limit };
-        let path = path_of(link).ok_or_else(|| broken("a link is no path"))?;
+        let limit =
+            if method == Method::POST { self.timeout.max(ACTION_TIMEOUT) } else { self.timeout };
+        let path = path_of(link).ok_or_else(|| http_failure("a link is no path"))?;
         let host = self.bmc.address.to_string();
         let mut request =
             Request::builder().method(method).uri(path).header(ACCEPT, "application/json");
@@ -141,17 +142,18 @@ impl Link {
         if let Some(tag) = if_match {
             request = request.header(IF_MATCH, tag);
         }
-        let (request, mut sender) = (request.body(body).map_err(broken)?, self.sender().await?);
+        let (request, mut sender) =
+            (request.body(body).map_err(http_failure)?, self.sender().await?);
         let exchange = async {
-            let (head, body) = sender.send_request(request).await.map_err(broken)?.into_parts();
+            let (head, body) =
+                sender.send_request(request).await.map_err(http_failure)?.into_parts();
             let bytes = match Limited::new(body, BODY_BYTES_MAX).collect().await {
                 Ok(body) => body.to_bytes(),
                 Err(error) if error.is::<LengthLimitError>() => {
-                    return Err(
-                        CheckFailureKind::Failed.because("the BMC's answer is larger than 1 MiB")
-                    );
+                    return Err(CheckFailureKind::Failed
+                        .with_reason("the BMC's answer is larger than 1 MiB"));
                 }
-                Err(error) => return Err(broken(error)),
+                Err(error) => return Err(http_failure(error)),
             };
             let mut body: Value =
                 serde_json::from_str(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
@@ -163,66 +165,74 @@ impl Link {
         };
         let silent = |_| {
             CheckFailureKind::Silent
-                .because(format!("the BMC did not answer within {limit:?}; see bmc.answer_s"))
+                .with_reason(format!("the BMC did not answer within {limit:?}; see bmc.answer_s"))
         };
         let answer = tokio::time::timeout(limit, exchange).await.map_err(silent)??;
         self.open = Some(sender);
         Ok(answer)
     }
 
-    async fn follow(&mut self, path: &str) -> Result<Response<Value>, CheckFailure> {
+    async fn get_with_redirects(&mut self, path: &str) -> Result<Response<Value>, CheckFailure> {
         let mut link = path.to_owned();
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.send(Method::GET, &link, Payload::default()).await?;
+            let answer = self.send(Method::GET, &link, RequestPayload::default()).await?;
             match header(&answer, LOCATION.as_str()).filter(|_| answer.status().is_redirection()) {
                 Some(next) => link = next.to_owned(),
                 None => return Ok(answer),
             }
         }
         Err(CheckFailureKind::Failed
-            .because(format!("the BMC redirects more than {REDIRECTS_MAX} times")))
+            .with_reason(format!("the BMC redirects more than {REDIRECTS_MAX} times")))
     }
 
     async fn log_out(&mut self) {
         if let Some(session) = self.session.take() {
             // The BMC ends the session by itself after a while.
-            let _ = self.send(Method::DELETE, &session, Payload::default()).await;
+            let _ = self.send(Method::DELETE, &session, RequestPayload::default()).await;
         }
     }
 }
 
-impl Drop for Client<'_> {
+impl Drop for RedfishClient<'_> {
     /// BMCs have few sessions, so one is deleted also when the survey has run out of time.
     fn drop(&mut self) {
         let link = &mut self.link;
         if link.session.is_some() {
             let (bmc, key) = (link.bmc.clone(), link.key.clone());
             let (login, session) = (link.login.take(), link.session.take());
-            let mut link = Link { bmc, key, login, session, open: None, ..*link };
+            let mut link = PinnedConnection { bmc, key, login, session, open: None, ..*link };
             tokio::spawn(async move { link.log_out().await });
         }
     }
 }
 
-impl<'a> Client<'a> {
+impl<'a> RedfishClient<'a> {
     /// Connects, if the BMC's key is one that may get a password.
-    pub async fn connect(conversation: Conversation<'a>) -> Result<Client<'a>, CheckFailure> {
-        let Conversation { bmc, address, target, purpose, .. } = conversation;
-        let limit = conversation.answer_time();
+    pub async fn connect(conversation: BmcContext<'a>) -> Result<RedfishClient<'a>, CheckFailure> {
+        let BmcContext { bmc, address, target, operation: purpose, .. } = conversation;
+        let limit = conversation.response_timeout();
         let peer = tls::connect(bmc, address, limit).await?;
         let key = match (&target.pins.bmc, purpose) {
-            _ if peer.is_vouched_for => peer.key.clone(),
+            _ if peer.is_ca_signed => peer.key.clone(),
             (Some(pin), _) => pin.clone(),
             (None, BmcOperation::Trust | BmcOperation::Discover) => peer.key.clone(),
             (None, _) => {
                 let why = "the BMC's certificate is not pinned; run device_trust";
-                return Err(CheckFailureKind::Refused.because(why));
+                return Err(CheckFailureKind::Refused.with_reason(why));
             }
         };
         let bmc = bmc.clone();
-        let mut link = Link { bmc, address, key, limit, open: None, login: None, session: None };
-        link.adopt(peer).await?;
-        Ok(Client { conversation, link })
+        let mut link = PinnedConnection {
+            bmc,
+            address,
+            key,
+            timeout: limit,
+            open: None,
+            login: None,
+            session: None,
+        };
+        link.handshake(peer).await?;
+        Ok(RedfishClient { conversation, link })
     }
 
     /// The pin of the BMC's key.
@@ -232,16 +242,23 @@ impl<'a> Client<'a> {
 
     /// Asks for a resource without logging in first.
     pub async fn get_public(&mut self, path: &str) -> Result<Response<Value>, CheckFailure> {
-        self.link.follow(path).await
+        self.link.get_with_redirects(path).await
     }
 
     /// The status of an answer, with the BMC's own message if it has one.
-    pub fn said(&self, answer: &Response<Value>) -> String {
+    pub fn describe_response(&self, answer: &Response<Value>) -> String {
         let error = answer.body().get("error").unwrap_or(answer.body());
         let detail = &error["@Message.ExtendedInfo"][0];
-        let message = text(&detail["Message"]).or(text(&error["message"])).unwrap_or_default();
-        let id = text(&detail["MessageId"]).map(|id| format!("({id})")).unwrap_or_default();
-        cell::line(&format!("{} {} {id}", answer.status(), self.conversation.login.mask(&message)))
+        let message = sanitized_string(&detail["Message"])
+            .or(sanitized_string(&error["message"]))
+            .unwrap_or_default();
+        let id =
+            sanitized_string(&detail["MessageId"]).map(|id| format!("({id})")).unwrap_or_default();
+        check_result::sanitize_line(&format!(
+            "{} {} {id}",
+            answer.status(),
+            self.conversation.login.mask_secret(&message)
+        ))
     }
 
     /// Reads a resource; null if there is none.
@@ -249,40 +266,46 @@ impl<'a> Client<'a> {
         if self.link.login.is_none() {
             self.log_in().await?;
         }
-        let mut answer = self.link.follow(path).await?;
+        let mut answer = self.link.get_with_redirects(path).await?;
         let challenges = answer.headers().get_all(WWW_AUTHENTICATE);
         let offers_basic = challenges
             .iter()
             .filter_map(|value| value.to_str().ok())
             .any(|text| text.to_ascii_lowercase().contains("basic"));
-        let may_need_session = !offers_basic && !self.conversation.memory.needs_session;
+        let may_need_session = !offers_basic && !self.conversation.state.needs_session;
         if answer.status() == StatusCode::UNAUTHORIZED && may_need_session {
             self.open_session().await?;
-            answer = self.link.follow(path).await?;
+            answer = self.link.get_with_redirects(path).await?;
         }
         match answer.status() {
-            StatusCode::UNAUTHORIZED => Err(self.deny("")),
+            StatusCode::UNAUTHORIZED => Err(self.record_denial("")),
             StatusCode::FORBIDDEN => {
-                let why = format!("the BMC's user may not read {path}: {}", self.said(&answer));
-                Err(CheckFailureKind::Refused.because(why))
+                let why = format!(
+                    "the BMC's user may not read {path}: {}",
+                    self.describe_response(&answer)
+                );
+                Err(CheckFailureKind::Refused.with_reason(why))
             }
             StatusCode::NOT_FOUND => Ok(Value::Null),
             StatusCode::OK | StatusCode::ACCEPTED if answer.body().is_object() => {
                 // The root needs no login, so reading it proves none.
                 if path != ROOT {
-                    let Conversation { memory, login, .. } = &mut self.conversation;
-                    memory.logins.note_accepted(login, &self.link.key);
+                    let BmcContext { state: memory, login, .. } = &mut self.conversation;
+                    memory.logins.record_accepted(login, &self.link.key);
                 }
                 Ok(answer.into_body())
             }
             _ => {
-                let why = format!("the BMC answers {}, no resource, at {path}", self.said(&answer));
-                Err(CheckFailureKind::Failed.because(why))
+                let why = format!(
+                    "the BMC answers {}, no resource, at {path}",
+                    self.describe_response(&answer)
+                );
+                Err(CheckFailureKind::Failed.with_reason(why))
             }
         }
     }
 
-    /// Sends an action, after a [`Client::get`] has logged in. It is sent again only where the
+    /// Sends an action, after a [`RedfishClient::get`] has logged in. It is sent again only where the
     /// answer says that it was not carried out, and how to repeat it. `etag` is its resource's.
     pub async fn post(
         &mut self,
@@ -294,7 +317,7 @@ impl<'a> Client<'a> {
         let mut if_match = None;
         let mut repeats = 0;
         loop {
-            let payload = Payload { if_match: if_match.clone(), ..body.into() };
+            let payload = RequestPayload { if_match: if_match.clone(), ..body.into() };
             let answer = self.link.send(Method::POST, &path, payload).await?;
             match (answer.status().as_u16(), location(&answer)) {
                 _ if repeats > REDIRECTS_MAX => return Ok(answer),
@@ -311,8 +334,8 @@ impl<'a> Client<'a> {
     }
 
     /// Gives each later request at least this time for its answer.
-    pub fn allow(&mut self, limit: Duration) {
-        self.link.limit = self.link.limit.max(limit);
+    pub fn extend_timeout(&mut self, limit: Duration) {
+        self.link.timeout = self.link.timeout.max(limit);
     }
 
     /// Connects again if the BMC has hung up, so that this failure is known to have sent nothing.
@@ -326,19 +349,19 @@ impl<'a> Client<'a> {
         &mut self,
         method: Method,
         path: &str,
-        body: Payload,
+        body: RequestPayload,
     ) -> Result<Response<Value>, CheckFailure> {
         self.link.send(method, path, body).await
     }
 
-    /// Reads a task, after a [`Client::get`] has logged in. A task's monitor may tell by its status
+    /// Reads a task, after a [`RedfishClient::get`] has logged in. A task's monitor may tell by its status
     /// alone that the task runs, and a forgotten task gets all kinds of errors.
     pub async fn get_task(&mut self, path: &str) -> Result<Value, CheckFailure> {
-        let answer = self.link.follow(path).await?;
+        let answer = self.link.get_with_redirects(path).await?;
         match answer.status() {
-            StatusCode::UNAUTHORIZED => Err(self.deny("")),
+            StatusCode::UNAUTHORIZED => Err(self.record_denial("")),
             StatusCode::SERVICE_UNAVAILABLE => {
-                Err(CheckFailureKind::Failed.because("the BMC is busy"))
+                Err(CheckFailureKind::Failed.with_reason("the BMC is busy"))
             }
             StatusCode::ACCEPTED if answer.body()["TaskState"].is_null() => {
                 Ok(json!({"TaskState": "Running"}))
@@ -353,15 +376,19 @@ impl<'a> Client<'a> {
     }
 
     /// Notes that the BMC has denied the login.
-    pub fn deny(&mut self, detail: &str) -> CheckFailure {
-        self.conversation.memory.logins.note_denied(self.conversation.login, &self.link.key, detail)
+    pub fn record_denial(&mut self, detail: &str) -> CheckFailure {
+        self.conversation.state.logins.record_denied(
+            self.conversation.login,
+            &self.link.key,
+            detail,
+        )
     }
 
     /// HTTP Basic leaves nothing behind on the BMC, so it is the first choice.
     async fn log_in(&mut self) -> Result<(), CheckFailure> {
         let login = self.conversation.login;
-        self.conversation.may_log_in(&self.link.key)?;
-        if self.conversation.memory.needs_session {
+        self.conversation.check_login_allowed(&self.link.key)?;
+        if self.conversation.state.needs_session {
             return self.open_session().await;
         }
         let pair = STANDARD.encode(format!("{}:{}", login.user, login.secret));
@@ -377,21 +404,26 @@ impl<'a> Client<'a> {
         let body = json!({"UserName": login.user, "Password": login.secret});
         let answer = self.post(sessions, &body, None).await?;
         let is_full = answer.body().to_string().contains("LimitExceeded");
-        let Some(token) = header(&answer, TOKEN) else {
+        let Some(token) = header(&answer, TOKEN_HEADER) else {
             if is_full || matches!(answer.status().as_u16(), 429 | 500..) {
-                let why = format!("the BMC has no session free: {}", self.said(&answer));
-                return Err(CheckFailureKind::Failed.because(why));
+                let why =
+                    format!("the BMC has no session free: {}", self.describe_response(&answer));
+                return Err(CheckFailureKind::Failed.with_reason(why));
             }
             // HTTP Basic was denied before, so the password may be wrong whatever this status is.
             return Err(match answer.status() {
-                StatusCode::UNAUTHORIZED => self.deny(""),
-                _ => self.deny(&format!("{sessions} answers {}", self.said(&answer))),
+                StatusCode::UNAUTHORIZED => self.record_denial(""),
+                _ => self.record_denial(&format!(
+                    "{sessions} answers {}",
+                    self.describe_response(&answer)
+                )),
             });
         };
-        let place = header(&answer, LOCATION.as_str()).or(answer.body()["@odata.id"].as_str());
-        self.link.session = place.map(str::to_owned);
-        self.link.login = Some((TOKEN, token.to_owned()));
-        self.conversation.memory.needs_session = true;
+        let session_url =
+            header(&answer, LOCATION.as_str()).or(answer.body()["@odata.id"].as_str());
+        self.link.session = session_url.map(str::to_owned);
+        self.link.login = Some((TOKEN_HEADER, token.to_owned()));
+        self.conversation.state.needs_session = true;
         Ok(())
     }
 }

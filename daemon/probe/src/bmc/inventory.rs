@@ -1,70 +1,77 @@
 //! Reads a BMC's firmware inventory, its update tasks, and the conditions that block an update.
 
-use super::https::Client;
-use super::redfish::{allowed, entries, linked, members};
-use super::service::UpdateService;
+use super::https::RedfishClient;
+use super::redfish::{allowed_values, get_linked, member_paths, read_collection};
+use super::update_service::UpdateService;
 use super::{tasks, upload};
 use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tiebeam_devices::cell::{CheckFailure, text};
-use tiebeam_devices::firmware::inventory::{Depth, Inventory, Item, id_of};
-use tiebeam_devices::firmware::update_task::Phase;
-use tiebeam_devices::probe_protocol::System;
-use tiebeam_devices::select::texts;
+use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
+use tiebeam_devices::firmware::inventory::{FirmwareItem, Inventory, PollDepth, resource_id};
+use tiebeam_devices::firmware::update_task::TaskPhase;
+use tiebeam_devices::probe_protocol::BmcSystem;
+use tiebeam_devices::select::string_items;
 use tiebeam_proto::time::Time;
 
 /// One look at the system at `path`. The maker's profile adds to `described`.
-pub async fn read(
-    client: &mut Client<'_>,
+pub async fn read_inventory(
+    client: &mut RedfishClient<'_>,
     (path, system): (&str, &Value),
-    described: &mut System,
-    depth: &Depth,
+    described: &mut BmcSystem,
+    depth: &PollDepth,
 ) -> Result<Inventory, CheckFailure> {
     let mut found = Inventory::default();
     let mut bmc = UpdateService::read(client, system).await?;
-    if let Depth::Watch(Some(own)) = depth {
-        found.tasks.extend(tasks::one(client, &bmc, own).await?);
+    if let PollDepth::Watch(Some(own)) = depth {
+        found.tasks.extend(tasks::read_task(client, &bmc, own).await?);
     }
-    if found.tasks.iter().all(|own| own.phase != Phase::Running) {
+    if found.tasks.iter().all(|own| own.phase != TaskPhase::Running) {
         bmc.read_manager(client).await?;
-        if *depth == Depth::Full {
+        if *depth == PollDepth::Full {
             read_conditions(client, &mut bmc, &mut found).await?;
             bmc.profile().describe_system(bmc.resources(), described);
         }
         let profile = bmc.profile();
-        found.tasks.extend(tasks::updates(client, &bmc).await?.into_iter().map(|(task, _)| task));
+        found.tasks.extend(
+            tasks::list_update_tasks(client, &bmc).await?.into_iter().map(|(task, _)| task),
+        );
         found.tasks.extend(profile.service_task(&bmc.service));
-        let systems = members(client, &bmc.root["Systems"]).await?;
-        let mut resources = installed(client, &bmc).await?;
-        let spare = profile.spare_items(&bmc.manager, &resources);
+        let systems = member_paths(client, &bmc.root["Systems"]).await?;
+        let mut resources = read_installed(client, &bmc).await?;
+        let spare = profile.inactive_items(&bmc.manager, &resources);
         resources.retain(|(path, _)| !spare.contains(path));
-        found.items = Item::all(profile, &resources, path, &systems);
+        found.items = FirmwareItem::from_resources(profile, &resources, path, &systems);
     }
-    found.tasks.iter_mut().for_each(|task| task.said = client.conversation.login.mask(&task.said));
+    found
+        .tasks
+        .iter_mut()
+        .for_each(|task| task.said = client.conversation.login.mask_secret(&task.said));
     Ok(found)
 }
 
 /// Reads everything that decides whether and how the BMC gets an image.
 async fn read_conditions(
-    client: &mut Client<'_>,
+    client: &mut RedfishClient<'_>,
     bmc: &mut UpdateService<'_>,
     found: &mut Inventory,
 ) -> Result<(), CheckFailure> {
     let all_chassis = bmc.read_enclosure(client).await?;
     let profile = bmc.profile();
-    let protocols = allowed(client, bmc.simple_update(), "TransferProtocol").await?;
-    found.obstacle = obstacle(bmc, &protocols);
-    if bmc.service["ServiceEnabled"] != false && upload::is_offered(&bmc.service) {
+    let protocols = allowed_values(client, bmc.simple_update(), "TransferProtocol").await?;
+    found.obstacle = download_blocker(bmc, &protocols);
+    if bmc.service["ServiceEnabled"] != false && upload::supports_upload(&bmc.service) {
         found.needs_upload = found.obstacle.take().is_some();
     }
-    found.obstacle = profile.obstacle(&protocols).map(str::to_owned).or(found.obstacle.take());
+    found.obstacle =
+        profile.update_obstacle(&protocols).map(str::to_owned).or(found.obstacle.take());
     let times = &bmc.simple_update()["@Redfish.OperationApplyTimeSupport"]["SupportedValues"];
-    let can_apply_at_once = found.needs_upload || texts(times).any(|time| time == "Immediate");
+    let can_apply_at_once =
+        found.needs_upload || string_items(times).any(|time| time == "Immediate");
     found.restarts_host_itself = profile.restarts_host_itself() && can_apply_at_once;
-    found.schedules = profile.schedules().to_vec();
-    found.can_clear_queue = profile.clear_queue(bmc.resources(), false).is_some();
+    found.schedules = profile.staged_components().to_vec();
+    found.can_clear_queue = profile.clear_queue_request(bmc.resources(), false).is_some();
     found.clock_ahead_s = clock_ahead_s(&bmc.manager).unwrap_or(0);
-    let own_chassis = text(&bmc.system["Links"]["Chassis"][0]["@odata.id"]);
+    let own_chassis = sanitized_string(&bmc.system["Links"]["Chassis"][0]["@odata.id"]);
     match failed_power_supply(client, own_chassis.as_ref().or(all_chassis.first())).await {
         Ok(failed) => found.defect = failed,
         Err(failure) => {
@@ -78,8 +85,8 @@ async fn read_conditions(
 }
 
 /// The items with their paths. A BMC needs about a second for each request, so one is tried first.
-async fn installed(
-    client: &mut Client<'_>,
+async fn read_installed(
+    client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,
 ) -> Result<Vec<(String, Value)>, CheckFailure> {
     let list = bmc.service.get("FirmwareInventory").unwrap_or(&bmc.service["SoftwareInventory"]);
@@ -88,22 +95,23 @@ async fn installed(
         && bmc.root["ProtocolFeaturesSupported"]["ExpandQuery"]["NoLinks"] == true
     {
         let expanded = json!({"@odata.id": format!("{path}?$expand=.")});
-        match entries(client, &expanded).await {
+        match read_collection(client, &expanded).await {
             Err(failure) if failure.is_denial() => return Err(failure),
             // The plain list below tells whether the BMC works at all.
             entries => listed = entries.unwrap_or_default(),
         }
     }
     if listed.is_empty() {
-        let paths = members(client, list).await?;
+        let paths = member_paths(client, list).await?;
         listed = paths.into_iter().map(|path| json!({"@odata.id": path})).collect();
     }
-    let paths =
-        Vec::from_iter(listed.iter().map(|one| text(&one["@odata.id"]).unwrap_or_default()));
-    let ids = Vec::from_iter(paths.iter().map(|path| id_of(path)));
+    let paths = Vec::from_iter(
+        listed.iter().map(|one| sanitized_string(&one["@odata.id"]).unwrap_or_default()),
+    );
+    let ids = Vec::from_iter(paths.iter().map(|path| resource_id(path)));
     let mut resources = Vec::new();
     for (path, mut resource) in paths.iter().zip(listed) {
-        if path.is_empty() || !bmc.profile().is_worth_reading(id_of(path), &ids) {
+        if path.is_empty() || !bmc.profile().should_read_item(resource_id(path), &ids) {
             continue;
         }
         if resource.get("Version").is_none() {
@@ -115,7 +123,7 @@ async fn installed(
 }
 
 /// The reason for which the BMC does not fetch from a member.
-fn obstacle(bmc: &UpdateService<'_>, protocols: &[String]) -> Option<String> {
+fn download_blocker(bmc: &UpdateService<'_>, protocols: &[String]) -> Option<String> {
     if bmc.service["ServiceEnabled"] == false {
         Some("its update service is switched off".to_owned())
     } else if bmc.simple_update_path().is_none() {
@@ -134,12 +142,12 @@ fn is_critical(part: &Value) -> bool {
 }
 
 async fn failed_power_supply(
-    client: &mut Client<'_>,
+    client: &mut RedfishClient<'_>,
     chassis: Option<&String>,
 ) -> Result<Option<String>, CheckFailure> {
     let Some(path) = chassis else { return Ok(None) };
     let chassis = client.get(path).await?;
-    let power = linked(client, &chassis["Power"]).await?;
+    let power = get_linked(client, &chassis["Power"]).await?;
     let failed = power["PowerSupplies"].as_array().into_iter().flatten().position(is_critical);
     Ok(failed.map(|at| format!("power supply {} has failed", at + 1)))
 }

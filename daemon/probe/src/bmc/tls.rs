@@ -15,8 +15,8 @@ use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::entry::Bmc;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::BmcConnection;
 use tiebeam_proto::canonical::hex;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -25,20 +25,20 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 /// A connection to somebody who is not trusted yet.
-pub struct Peer {
+pub struct UntrustedPeer {
     /// The connection.
     pub stream: TlsStream<TcpStream>,
     /// The pin of the peer's public key.
     pub key: String,
     /// Whether `bmc.authority` signed the certificate for this address.
-    pub is_vouched_for: bool,
+    pub is_ca_signed: bool,
 }
 
 /// Takes any certificate, and checks the signatures of the handshake.
 #[derive(Debug)]
-struct ProofOfKey;
+struct KeyProofVerifier;
 
-impl ServerCertVerifier for ProofOfKey {
+impl ServerCertVerifier for KeyProofVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -99,7 +99,7 @@ fn verify_by_key(
 }
 
 /// The SHA-256 of a certificate's SubjectPublicKeyInfo.
-fn pin(leaf: &CertificateDer<'_>) -> Result<String, Error> {
+fn public_key_pin(leaf: &CertificateDer<'_>) -> Result<String, Error> {
     let digest = match ParsedCertificate::try_from(leaf) {
         Ok(parsed) => Sha256::digest(parsed.subject_public_key_info()),
         Err(error) => {
@@ -112,49 +112,50 @@ fn pin(leaf: &CertificateDer<'_>) -> Result<String, Error> {
 
 /// Connects; the handshake may take `limit`.
 pub async fn connect(
-    bmc: &Bmc,
+    bmc: &BmcConnection,
     address: SocketAddr,
     limit: Duration,
-) -> Result<Peer, CheckFailure> {
+) -> Result<UntrustedPeer, CheckFailure> {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| failure(&error))?;
-    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(ProofOfKey));
+    let builder =
+        builder.with_safe_default_protocol_versions().map_err(|error| tls_failure(&error))?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(KeyProofVerifier));
     let mut config = builder.with_no_client_auth();
     config.resumption = Resumption::disabled();
     let name = ServerName::try_from(bmc.address.host.clone()).unwrap_or(address.ip().into());
     let tcp = net::connect(address).await?;
     let handshake = TlsConnector::from(Arc::new(config)).connect(name.clone(), tcp);
     let silent =
-        |_| CheckFailureKind::Silent.because("the BMC accepts connections and says nothing");
+        |_| CheckFailureKind::Silent.with_reason("the BMC accepts connections and says nothing");
     let stream =
         tokio::time::timeout(limit, handshake).await.map_err(silent)?.map_err(|error| {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
             inner.map_or_else(
-                || CheckFailureKind::Failed.because(format!("no TLS: {error}")),
-                failure,
+                || CheckFailureKind::Failed.with_reason(format!("no TLS: {error}")),
+                tls_failure,
             )
         })?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let (leaf, links) =
-        chain.split_first().ok_or_else(|| failure(&Error::NoCertificatesPresented))?;
-    let key = pin(leaf).map_err(|error| failure(&error))?;
-    let is_vouched_for = bmc.authority.as_deref().and_then(verifier).is_some_and(|verifier| {
+        chain.split_first().ok_or_else(|| tls_failure(&Error::NoCertificatesPresented))?;
+    let key = public_key_pin(leaf).map_err(|error| tls_failure(&error))?;
+    let is_vouched_for = bmc.authority.as_deref().and_then(ca_verifier).is_some_and(|verifier| {
         verifier.verify_server_cert(leaf, links, &name, &[], UnixTime::now()).is_ok()
     });
-    Ok(Peer { stream, key, is_vouched_for })
+    Ok(UntrustedPeer { stream, key, is_ca_signed: is_vouched_for })
 }
 
-fn verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
+fn ca_verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
     let pem = tiebeam_proto::pem::text(authority.as_bytes());
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), PROVIDER.clone()).build().ok()
 }
 
-fn failure(error: &Error) -> CheckFailure {
+fn tls_failure(error: &Error) -> CheckFailure {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     const KEYS: &str = "an RSA key of 2,048 bits or more, P-256 or P-384, but not P-521";
-    CheckFailureKind::Failed.because(match error {
+    CheckFailureKind::Failed.with_reason(match error {
         Error::PeerIncompatible(_) | Error::AlertReceived(ProtocolVersion) => {
             format!("its TLS is too old; use kind: ipmi ({error})")
         }

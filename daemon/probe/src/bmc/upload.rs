@@ -1,50 +1,52 @@
 //! An image as the body of a request, for BMCs that do not fetch. The file is never in memory.
 
-use super::https::{Client, Payload};
-use super::service::UpdateService;
-use super::update::{Request, not_offered, target_parameters};
+use super::https::{RedfishClient, RequestPayload};
+use super::update::{PreparedRequest, not_offered, target_parameters};
+use super::update_service::UpdateService;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
-use tiebeam_devices::act::Upload;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind, text};
-use tiebeam_devices::select::texts;
+use tiebeam_devices::act::ImageUpload;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, sanitized_string};
+use tiebeam_devices::select::string_items;
 use tokio::io::AsyncReadExt;
 
 const MULTIPART: &str = "MultipartHttpPushUri";
 /// The older way: the file alone, and the BMC finds the target in it.
 const PLAIN: &str = "HttpPushUri";
-const PIECE_BYTES: usize = 1 << 16;
+const CHUNK_BYTES: usize = 1 << 16;
 
 /// Whether an update service takes uploads.
-pub fn is_offered(service: &Value) -> bool {
+pub fn supports_upload(service: &Value) -> bool {
     service[MULTIPART].is_string() || service[PLAIN].is_string()
 }
 
 /// The address and the body of an upload.
-pub async fn prepare(
-    client: &mut Client<'_>,
+pub async fn upload_request(
+    client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,
-    upload: &Upload,
-) -> Result<Request, CheckFailure> {
+    upload: &ImageUpload,
+) -> Result<PreparedRequest, CheckFailure> {
     let service = &bmc.service;
-    let most = service["MaxImageSizeBytes"].as_u64();
-    if let Some(most) = most.filter(|most| upload.file.bytes > *most) {
-        return Err(
-            CheckFailureKind::Refused.because(format!("the BMC takes {most} bytes at most"))
-        );
+    let max_bytes = service["MaxImageSizeBytes"].as_u64();
+    if let Some(max_bytes) = max_bytes.filter(|max_bytes| upload.file.bytes > *max_bytes) {
+        return Err(CheckFailureKind::Refused
+            .with_reason(format!("the BMC takes {max_bytes} bytes at most")));
     }
-    let Some(path) = text(&service[MULTIPART]) else {
-        let path = text(&service[PLAIN]).ok_or_else(not_offered)?;
+    let Some(path) = sanitized_string(&service[MULTIPART]) else {
+        let path = sanitized_string(&service[PLAIN]).ok_or_else(not_offered)?;
         let kind = "application/octet-stream".to_owned();
-        return Ok(Request::Upload(path, payload(upload, kind, Default::default()).await?));
+        return Ok(PreparedRequest::Upload(
+            path,
+            file_payload(upload, kind, Default::default()).await?,
+        ));
     };
     let mut parameters = target_parameters(client, bmc, &upload.item, true).await?;
     let offered = &service[format!("{MULTIPART}@Redfish.OperationApplyTimeSupport")];
     let time = if upload.at_once { "Immediate" } else { "OnReset" };
-    if upload.at_once || texts(&offered["SupportedValues"]).any(|one| one == time) {
+    if upload.at_once || string_items(&offered["SupportedValues"]).any(|one| one == time) {
         parameters["@Redfish.OperationApplyTime"] = json!(time);
     }
     // The file cannot hold a boundary that is made of the file's own hash.
@@ -55,33 +57,34 @@ pub async fn prepare(
              Content-Type: {kind}\r\n\r\n"
         )
     };
-    let file = format!("\"UpdateFile\"; filename=\"{}\"", upload.file.plain_name());
+    let file = format!("\"UpdateFile\"; filename=\"{}\"", upload.file.url_safe_name());
     let before = start("\"UpdateParameters\"", "application/json")
         + &format!("{parameters}\r\n")
         + &start(&file, "application/octet-stream");
     let around = (before, format!("\r\n--{boundary}--\r\n"));
     let kind = format!("multipart/form-data; boundary={boundary}");
-    Ok(Request::Upload(path, payload(upload, kind, around).await?))
+    Ok(PreparedRequest::Upload(path, file_payload(upload, kind, around).await?))
 }
 
 /// The member's copy of the file between two texts.
-async fn payload(
-    upload: &Upload,
+async fn file_payload(
+    upload: &ImageUpload,
     kind: String,
     (before, after): (String, String),
-) -> Result<Payload, CheckFailure> {
-    let lacking = || CheckFailureKind::Failed.because("the member has no whole copy of the file");
+) -> Result<RequestPayload, CheckFailure> {
+    let lacking =
+        || CheckFailureKind::Failed.with_reason("the member has no whole copy of the file");
     let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;
     let pieces = stream::try_unfold(file.map_err(|_| lacking())?, |mut file| async {
-        let mut piece = Vec::with_capacity(PIECE_BYTES);
+        let mut piece = Vec::with_capacity(CHUNK_BYTES);
         let is_more = file.read_buf(&mut piece).await? > 0;
         Ok(is_more.then(|| (Bytes::from(piece), file)))
     });
     let bytes = upload.file.bytes + (before.len() + after.len()) as u64;
-    let whole = |text: String| stream::iter((!text.is_empty()).then(|| Ok(Bytes::from(text))));
-    let frames = whole(before).chain(pieces).chain(whole(after)).map_ok(Frame::data);
-    Ok(Payload {
-        about: Some((kind, bytes)),
+    let as_stream = |text: String| stream::iter((!text.is_empty()).then(|| Ok(Bytes::from(text))));
+    let frames = as_stream(before).chain(pieces).chain(as_stream(after)).map_ok(Frame::data);
+    Ok(RequestPayload {
+        type_and_length: Some((kind, bytes)),
         body: StreamBody::new(frames).boxed_unsync(),
         if_match: None,
     })

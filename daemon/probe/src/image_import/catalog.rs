@@ -1,24 +1,24 @@
 //! Loads the packages that Dell's catalog names. Each file is checked against the catalog, and one
 //! that fails is refused alone.
 
-use super::source::Source;
-use super::{add, package, split, xml};
+use super::source::ImageSource;
+use super::{add_image, package, split_path, xml};
 use md5::{Digest, Md5};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
-use tiebeam_devices::firmware::dell_catalog::{self, Checksum, Package};
+use tiebeam_devices::firmware::dell_catalog::{self, Checksum, DellPackage};
 use tiebeam_devices::firmware::image::{Image, ImageFile};
-use tiebeam_devices::firmware::image_requests::{ImportResult, Listed, Selection};
+use tiebeam_devices::firmware::image_requests::{CatalogSelection, ImportResult, ListedPackage};
 use tiebeam_proto::canonical::hex;
 
 /// Images of one load. Their fields pass through the log, and must fit into the configuration.
 const PACKAGES_MAX: usize = 500;
 
 /// Whether a file in a folder or a zip is a catalog, by its name.
-pub fn has_usual_name(name: &str) -> bool {
-    let name = split(name).1.to_lowercase();
+pub fn is_catalog_name(name: &str) -> bool {
+    let name = split_path(name).1.to_lowercase();
     !name.starts_with('.') && name.trim_end_matches(".gz").ends_with("catalog.xml")
 }
 
@@ -28,9 +28,9 @@ pub fn is_xml(name: &str) -> bool {
 }
 
 /// A catalog that is at hand.
-pub struct Catalog<'a> {
+pub struct DellCatalog<'a> {
     /// The source of the catalog and of its packages.
-    pub source: &'a Source,
+    pub source: &'a ImageSource,
     /// The catalog's name in that source.
     pub name: &'a str,
     /// The catalog's file on this machine.
@@ -39,9 +39,9 @@ pub struct Catalog<'a> {
     pub origin: &'a str,
 }
 
-fn is_selected(package: &Package, selection: &Selection) -> bool {
-    let Ok(Image { fits, .. }) = Image::read(&package.fields) else { return false };
-    let mut machines = selection.machines.iter().filter(|(system, _)| fits.has_model_of(system));
+fn is_selected(package: &DellPackage, selection: &CatalogSelection) -> bool {
+    let Ok(Image { fits, .. }) = Image::parse(&package.fields) else { return false };
+    let mut machines = selection.machines.iter().filter(|(system, _)| fits.matches_model(system));
     (selection.tools || !package.is_tool)
         && (selection.all
             || fits.has_model_like(&selection.models)
@@ -50,8 +50,9 @@ fn is_selected(package: &Package, selection: &Selection) -> bool {
 }
 
 /// Drops the packages for 32 bits whose release has one for 64 bits, and repeated entries.
-fn prefer_64_bits(packages: &mut Vec<Package>) {
-    let release = |one: &Package| json!([one.fields["version"], one.fields["fits"]]).to_string();
+fn prefer_64_bits(packages: &mut Vec<DellPackage>) {
+    let release =
+        |one: &DellPackage| json!([one.fields["version"], one.fields["fits"]]).to_string();
     let wide: BTreeSet<String> =
         packages.iter().filter(|one| !one.is_32_bit).map(release).collect();
     let mut names = BTreeSet::new();
@@ -60,12 +61,15 @@ fn prefer_64_bits(packages: &mut Vec<Package>) {
     });
 }
 
-impl Catalog<'_> {
+impl DellCatalog<'_> {
     /// Calls `each` for every software component, and returns the catalog's `baseLocation`.
-    fn components(&self, mut each: impl FnMut(Option<Package>)) -> Result<String, String> {
-        let root = xml::read(self.path, "Manifest", |element| {
+    fn for_each_component(
+        &self,
+        mut each: impl FnMut(Option<DellPackage>),
+    ) -> Result<String, String> {
+        let root = xml::for_each_child(self.path, "Manifest", |element| {
             if element.name == "SoftwareComponent" {
-                each(dell_catalog::package(&element));
+                each(dell_catalog::parse_package(&element));
             }
         })?;
         Ok(root.attribute("baseLocation").to_owned())
@@ -73,12 +77,12 @@ impl Catalog<'_> {
 
     pub async fn load(
         &self,
-        selection: &Selection,
+        selection: &CatalogSelection,
         loaded: &mut ImportResult,
     ) -> Result<(), String> {
         let mut count = 0;
         let mut packages = Vec::new();
-        let base = self.components(|package| {
+        let base = self.for_each_component(|package| {
             count += 1;
             // Twice the limit leaves room for the packages for 32 bits.
             if packages.len() <= 2 * PACKAGES_MAX {
@@ -93,50 +97,60 @@ impl Catalog<'_> {
         }
         *loaded.skipped.get_or_insert(0) += count - packages.len() as u64;
         for package in packages {
-            let file = split(&package.path).1.to_owned();
+            let file = split_path(&package.path).1.to_owned();
             if selection.is_dry_run {
                 let bytes = package.bytes.unwrap_or(0);
-                loaded.listed.push(Listed { image: package.name, file, bytes });
+                loaded.listed.push(ListedPackage { image: package.name, file, bytes });
                 continue;
             }
             let fetched = self.fetch(&package, selection.download.then_some(&base)).await;
-            let added = fetched.and_then(|fetched| self.add(package, &fetched, loaded));
+            let added = fetched.and_then(|fetched| self.verify_and_add(package, &fetched, loaded));
             loaded.refused.extend(added.err().map(|why| (file, why)));
         }
         Ok(())
     }
 
     /// Adds a bare file, if the catalog has its checksum or its name.
-    pub fn describe(&self, file: &ImageFile, loaded: &mut ImportResult) -> Result<bool, String> {
+    pub fn add_if_listed(
+        &self,
+        file: &ImageFile,
+        loaded: &mut ImportResult,
+    ) -> Result<bool, String> {
         let checksums = [Checksum::Sha256(file.sha256.clone()), md5_of(file)?];
         let mut by_checksum = None;
         let mut by_name = None;
-        self.components(|package| match package {
+        self.for_each_component(|package| match package {
             Some(package) if package.checksums.iter().any(|sum| checksums.contains(sum)) => {
                 by_checksum = Some(package);
             }
-            Some(package) if split(&package.path).1.eq_ignore_ascii_case(&file.name) => {
+            Some(package) if split_path(&package.path).1.eq_ignore_ascii_case(&file.name) => {
                 by_name = Some(package);
             }
             _ => {}
         })?;
         let Some(package) = by_checksum.or(by_name) else { return Ok(false) };
-        Image::read(&package.fields).map_err(|error| error.message)?;
-        self.add(package, file, loaded).map(|()| true)
+        Image::parse(&package.fields).map_err(|error| error.message)?;
+        self.verify_and_add(package, file, loaded).map(|()| true)
     }
 
     /// The file lies at its path beside the catalog. Some exports have no folders.
-    async fn fetch(&self, package: &Package, base: Option<&String>) -> Result<ImageFile, String> {
-        package::check_name(&package.path)?;
+    async fn fetch(
+        &self,
+        package: &DellPackage,
+        base: Option<&String>,
+    ) -> Result<ImageFile, String> {
+        package::check_relative_path(&package.path)?;
         if package.checksums.is_empty() && self.origin.starts_with("http://") {
             return Err("the catalog has no checksum for it, which http:// needs".to_owned());
         }
-        let folder = split(self.name).0;
+        let folder = split_path(self.name).0;
         let why = match self.source.fetch(&format!("{folder}{}", package.path)).await {
             Ok(file) => return Ok(file),
             Err(why) => why,
         };
-        if let Ok(file) = self.source.fetch(&format!("{folder}{}", split(&package.path).1)).await {
+        if let Ok(file) =
+            self.source.fetch(&format!("{folder}{}", split_path(&package.path).1)).await
+        {
             return Ok(file);
         }
         match base.map(|base| base.trim_end_matches('/')) {
@@ -145,14 +159,14 @@ impl Catalog<'_> {
             Some(base) => {
                 let url =
                     format!("https://{}/{}", base.trim_start_matches("https://"), package.path);
-                Source::web(&url)?.fetch(&url).await
+                ImageSource::web(&url)?.fetch(&url).await
             }
         }
     }
 
-    fn add(
+    fn verify_and_add(
         &self,
-        mut package: Package,
+        mut package: DellPackage,
         file: &ImageFile,
         loaded: &mut ImportResult,
     ) -> Result<(), String> {
@@ -170,7 +184,7 @@ impl Catalog<'_> {
             );
         }
         package.fields["catalog"] = json!(self.origin);
-        add(loaded, package.name, package.fields, file)
+        add_image(loaded, package.name, package.fields, file)
     }
 }
 

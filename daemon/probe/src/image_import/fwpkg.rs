@@ -1,7 +1,7 @@
 //! Loads one of HPE's `.fwpkg` packages.
 
-use super::source::Source;
-use super::{add, image_name, package, read_beside, read_description};
+use super::source::ImageSource;
+use super::{add_image, image_name, import_described_files, package, read_description};
 use serde_json::Value;
 use std::path::Path;
 use tiebeam_devices::firmware::fwpkg;
@@ -11,46 +11,49 @@ use tiebeam_devices::firmware::image_requests::ImportResult;
 const INNER_DESCRIPTION: &str = "payload.json";
 
 /// The name of the description that may lie beside a package.
-pub fn sidecar_of(name: &str) -> String {
+pub fn sidecar_name(name: &str) -> String {
     format!("{}.json", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
 
-fn json_of(file: &ImageFile) -> Result<Value, String> {
+fn read_json(file: &ImageFile) -> Result<Value, String> {
     let text = tiebeam_proto::pem::text(&read_description(file)?);
     serde_json::from_str(&text).map_err(|why| format!("{} is no JSON: {why}", file.name))
 }
 
 /// Newer packages are no zip, and have their description beside them. That one wins.
-pub async fn load(
-    source: &Source,
+pub async fn import_fwpkg(
+    source: &ImageSource,
     name: &str,
     file: &ImageFile,
     loaded: &mut ImportResult,
 ) -> Result<(), String> {
-    let zip = Source::zip(Path::new(&file.sha256));
-    let description = match (source.fetch(&sidecar_of(name)).await, &zip) {
-        (Ok(sidecar), _) if fwpkg::is_description(&json_of(&sidecar)?) => sidecar,
+    let zip = ImageSource::zip(Path::new(&file.sha256));
+    let description = match (source.fetch(&sidecar_name(name)).await, &zip) {
+        (Ok(sidecar), _) if fwpkg::is_description(&read_json(&sidecar)?) => sidecar,
         // The site has described the package itself.
-        (Ok(sidecar), _) => return read_beside(source, name, &sidecar, loaded).await,
+        (Ok(sidecar), _) => return import_described_files(source, name, &sidecar, loaded).await,
         (Err(_), Some((zip, names))) => {
             let inner = names.iter().find(|name| name.eq_ignore_ascii_case(INNER_DESCRIPTION));
             zip.fetch(inner.ok_or("the package lacks payload.json")?).await?
         }
         (Err(_), None) => {
-            return Err(format!("it is no zip, so {} must lie beside it", sidecar_of(&file.name)));
+            return Err(format!(
+                "it is no zip, so {} must lie beside it",
+                sidecar_name(&file.name)
+            ));
         }
     };
-    let payloads = fwpkg::read(&json_of(&description)?)?;
+    let payloads = fwpkg::parse_description(&read_json(&description)?)?;
     let count = payloads.len();
     for (nth, payload) in (1..).zip(payloads) {
         let image = match (&payload.member, &zip) {
             (Some(member), Some((zip, _))) => {
-                package::check_name(member)?;
+                package::check_relative_path(member)?;
                 zip.fetch(member).await?
             }
             _ => file.clone(),
         };
-        add(loaded, image_name(file, nth, count), payload.fields, &image)?;
+        add_image(loaded, image_name(file, nth, count), payload.fields, &image)?;
     }
     Ok(())
 }

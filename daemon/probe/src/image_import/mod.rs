@@ -10,15 +10,15 @@ mod source;
 mod spool;
 mod xml;
 
-use catalog::Catalog;
+use catalog::DellCatalog;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::json;
-use source::Source;
+use source::ImageSource;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::{ImportRequest, ImportResult};
-use tiebeam_devices::firmware::metadata::{self, Description};
+use tiebeam_devices::firmware::metadata::{self, ImageDescription};
 
 /// Memory for this process: an archive chooses the size of its own dictionary.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
@@ -27,12 +27,12 @@ const DESCRIPTION_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads a [`ImportRequest`], and prints a `Result<Loaded, String>`.
 pub async fn main() -> ExitCode {
-    let most = Some(MEMORY_BYTES_MAX);
+    let limit = Some(MEMORY_BYTES_MAX);
     // Only a lower limit that is in force already makes this fail.
-    let _ = setrlimit(Resource::Data, Rlimit { current: most, maximum: most });
-    let order = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
-    let loaded = match serde_json::from_str(&order) {
-        Ok(order) => load(&order).await,
+    let _ = setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit });
+    let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
+    let loaded = match serde_json::from_str(&input) {
+        Ok(request) => import(&request).await,
         Err(_) => Err("this version cannot read the order".to_owned()),
     };
     crate::report::print_line(json!(loaded));
@@ -40,31 +40,36 @@ pub async fn main() -> ExitCode {
 }
 
 /// The folder of a name, with its slash, and the rest.
-fn split(name: &str) -> (&str, &str) {
+fn split_path(name: &str) -> (&str, &str) {
     name.split_at(name.rfind('/').map_or(0, |slash| slash + 1))
 }
 
-fn ending(name: &str) -> String {
+fn extension(name: &str) -> String {
     name.rsplit_once('.').map(|(_, ending)| ending.to_lowercase()).unwrap_or_default()
 }
 
-async fn load(order: &ImportRequest) -> Result<ImportResult, String> {
-    let source = Source::of(order)?;
+async fn import(request: &ImportRequest) -> Result<ImportResult, String> {
+    let source = ImageSource::from_request(request)?;
     let mut loaded = ImportResult::default();
-    let is_folder = split(&order.from).1.is_empty();
-    let names =
-        if is_folder { packages_in(&source, &order.from).await? } else { vec![order.from.clone()] };
-    if order.bare.is_none() && order.selection.is_none() && names.iter().any(|n| catalog::is_xml(n))
+    let is_folder = split_path(&request.from).1.is_empty();
+    let names = if is_folder {
+        packages_in(&source, &request.from).await?
+    } else {
+        vec![request.from.clone()]
+    };
+    if request.bare.is_none()
+        && request.selection.is_none()
+        && names.iter().any(|n| catalog::is_xml(n))
     {
         return Ok(ImportResult { needs_selection: true, ..loaded });
     }
     for name in &names {
-        let read = match open(order, &source, name).await {
+        let read = match open_file(request, &source, name).await {
             Err(why) if !is_folder => return Err(why),
             Err(why) => Err(why),
-            Ok(opened) => read(order, &source, name, opened, &mut loaded).await,
+            Ok(opened) => import_file(request, &source, name, opened, &mut loaded).await,
         };
-        loaded.refused.extend(read.err().map(|why| (split(name).1.to_owned(), why)));
+        loaded.refused.extend(read.err().map(|why| (split_path(name).1.to_owned(), why)));
         if loaded.needs_selection {
             return Ok(ImportResult { needs_selection: true, ..ImportResult::default() });
         }
@@ -73,13 +78,13 @@ async fn load(order: &ImportRequest) -> Result<ImportResult, String> {
 }
 
 /// The files of a folder that describe images. A package's own description is not one of them.
-async fn packages_in(source: &Source, folder: &str) -> Result<Vec<String>, String> {
+async fn packages_in(source: &ImageSource, folder: &str) -> Result<Vec<String>, String> {
     let mut names = source.list(folder).await?;
-    let packages = names.iter().filter(|name| ending(name) == "fwpkg");
-    let sidecars = Vec::from_iter(packages.map(|name| fwpkg::sidecar_of(name)));
+    let packages = names.iter().filter(|name| extension(name) == "fwpkg");
+    let sidecars = Vec::from_iter(packages.map(|name| fwpkg::sidecar_name(name)));
     names.retain(|name| {
-        let is_package = ["fwpkg", "json", "rpm", "zip"].contains(&ending(name).as_str());
-        catalog::has_usual_name(name) || is_package && !sidecars.contains(name)
+        let is_package = ["fwpkg", "json", "rpm", "zip"].contains(&extension(name).as_str());
+        catalog::is_catalog_name(name) || is_package && !sidecars.contains(name)
     });
     names.sort();
     // A folder often has one catalog twice, plain and compressed.
@@ -87,74 +92,82 @@ async fn packages_in(source: &Source, folder: &str) -> Result<Vec<String>, Strin
     Ok(names)
 }
 
-enum Opened {
+enum OpenedFile {
     File(ImageFile),
     /// A zip, with the name of the catalog in it.
-    Repository(Source, String),
+    Repository(ImageSource, String),
 }
 
-async fn open(order: &ImportRequest, source: &Source, name: &str) -> Result<Opened, String> {
+async fn open_file(
+    request: &ImportRequest,
+    source: &ImageSource,
+    name: &str,
+) -> Result<OpenedFile, String> {
     let repository = |path: PathBuf| {
-        let (zip, names) =
-            Source::zip(&path).filter(|_| order.bare.is_none() && ending(name) == "zip")?;
-        let catalog = names.into_iter().filter(|name| catalog::has_usual_name(name)).min()?;
-        Some(Opened::Repository(zip, catalog))
+        let (zip, names) = ImageSource::zip(&path)
+            .filter(|_| request.bare.is_none() && extension(name) == "zip")?;
+        let catalog = names.into_iter().filter(|name| catalog::is_catalog_name(name)).min()?;
+        Some(OpenedFile::Repository(zip, catalog))
     };
     // An export of a repository is larger than a spool may be.
     if let Some(opened) =
-        source.local_path(name).filter(|_| order.sha256.is_none()).and_then(repository)
+        source.local_path(name).filter(|_| request.sha256.is_none()).and_then(repository)
     {
         return Ok(opened);
     }
     let file = source.fetch(name).await?;
-    if order.sha256.as_ref().is_some_and(|wanted| !wanted.eq_ignore_ascii_case(&file.sha256)) {
+    if request.sha256.as_ref().is_some_and(|wanted| !wanted.eq_ignore_ascii_case(&file.sha256)) {
         return Err(format!(
             "{} has the checksum {}, not that of `sha256`",
             file.name, file.sha256
         ));
     }
-    Ok(repository(PathBuf::from(&file.sha256)).unwrap_or(Opened::File(file)))
+    Ok(repository(PathBuf::from(&file.sha256)).unwrap_or(OpenedFile::File(file)))
 }
 
-async fn read(
-    order: &ImportRequest,
-    source: &Source,
+async fn import_file(
+    request: &ImportRequest,
+    source: &ImageSource,
     name: &str,
-    opened: Opened,
+    opened: OpenedFile,
     loaded: &mut ImportResult,
 ) -> Result<(), String> {
     let file = match opened {
-        Opened::File(file) => file,
-        Opened::Repository(zip, inner) => {
+        OpenedFile::File(file) => file,
+        OpenedFile::Repository(zip, inner) => {
             let file = zip.fetch(&inner).await?;
-            let catalog =
-                Catalog { source: &zip, name: &inner, path: Path::new(&file.sha256), origin: name };
-            return read_catalog(order, &catalog, loaded).await;
+            let catalog = DellCatalog {
+                source: &zip,
+                name: &inner,
+                path: Path::new(&file.sha256),
+                origin: name,
+            };
+            return read_catalog(request, &catalog, loaded).await;
         }
     };
-    if let Some((image, fields)) = order.bare.clone() {
-        return add(loaded, image, fields, &file);
+    if let Some((image, fields)) = request.bare.clone() {
+        return add_image(loaded, image, fields, &file);
     }
     if catalog::is_xml(name) {
-        let catalog = Catalog { source, name, path: Path::new(&file.sha256), origin: name };
-        return read_catalog(order, &catalog, loaded).await;
+        let catalog = DellCatalog { source, name, path: Path::new(&file.sha256), origin: name };
+        return read_catalog(request, &catalog, loaded).await;
     }
     // Over plain HTTP only the file with the known checksum can be trusted.
-    let nearby = if name.starts_with("http://") { &Source::Nowhere } else { source };
-    match ending(name).as_str() {
-        "json" => read_beside(nearby, name, &file, loaded).await,
-        "fwpkg" => fwpkg::load(nearby, name, &file, loaded).await,
-        "exe" => look_up(order, source, name, &file, loaded).await,
+    let nearby = if name.starts_with("http://") { &ImageSource::Empty } else { source };
+    match extension(name).as_str() {
+        "json" => import_described_files(nearby, name, &file, loaded).await,
+        "fwpkg" => fwpkg::import_fwpkg(nearby, name, &file, loaded).await,
+        "exe" => import_dell_package(request, source, name, &file, loaded).await,
         _ => read_package(&file, loaded),
     }
 }
 
 async fn read_catalog(
-    order: &ImportRequest,
-    catalog: &Catalog<'_>,
+    request: &ImportRequest,
+    catalog: &DellCatalog<'_>,
     loaded: &mut ImportResult,
 ) -> Result<(), String> {
-    match &order.selection {
+    match &request.selection {
         Some(selection) => catalog.load(selection, loaded).await,
         None => {
             loaded.needs_selection = true;
@@ -165,37 +178,37 @@ async fn read_catalog(
 
 /// Describes one of Dell's packages by a catalog: one that was loaded before, or one in a folder
 /// above the file.
-async fn look_up(
-    order: &ImportRequest,
-    source: &Source,
+async fn import_dell_package(
+    request: &ImportRequest,
+    source: &ImageSource,
     name: &str,
     file: &ImageFile,
     loaded: &mut ImportResult,
 ) -> Result<(), String> {
-    let mut catalogs = order.known_catalogs.clone();
+    let mut catalogs = request.known_catalogs.clone();
     let folders = name.rmatch_indices('/').map(|(at, _)| &name[..=at]).chain([""]);
     for folder in folders {
         let names = source.list(folder).await.unwrap_or_default();
-        catalogs.extend(names.into_iter().filter(|name| catalog::has_usual_name(name)));
+        catalogs.extend(names.into_iter().filter(|name| catalog::is_catalog_name(name)));
     }
     for name in &catalogs {
-        let web = name.contains("://").then(|| Source::web(name).ok()).flatten();
+        let web = name.contains("://").then(|| ImageSource::web(name).ok()).flatten();
         let source = web.as_ref().unwrap_or(source);
         // A catalog may have been removed since its load.
-        let spooled = match open(&ImportRequest::default(), source, name).await {
-            Ok(Opened::File(spooled)) => spooled,
-            Ok(Opened::Repository(zip, inner)) => zip.fetch(&inner).await?,
+        let spooled = match open_file(&ImportRequest::default(), source, name).await {
+            Ok(OpenedFile::File(spooled)) => spooled,
+            Ok(OpenedFile::Repository(zip, inner)) => zip.fetch(&inner).await?,
             Err(_) => continue,
         };
-        let catalog = Catalog { source, name, path: Path::new(&spooled.sha256), origin: name };
-        if catalog.describe(file, loaded)? {
+        let catalog = DellCatalog { source, name, path: Path::new(&spooled.sha256), origin: name };
+        if catalog.add_if_listed(file, loaded)? {
             return Ok(());
         }
     }
     read_package(file, loaded)
 }
 
-fn add(
+fn add_image(
     loaded: &mut ImportResult,
     name: String,
     mut fields: serde_json::Value,
@@ -224,24 +237,29 @@ fn image_name(file: &ImageFile, nth: usize, count: usize) -> String {
 }
 
 /// The descriptions in a file, each with the name of its image.
-fn descriptions(file: &ImageFile) -> Result<Vec<(String, Description)>, String> {
-    let all = metadata::read(&read_description(file)?)?;
-    all.iter().try_for_each(|one| package::check_name(&one.file))?;
+fn descriptions(file: &ImageFile) -> Result<Vec<(String, ImageDescription)>, String> {
+    let all = metadata::parse_descriptions(&read_description(file)?)?;
+    all.iter().try_for_each(|one| package::check_relative_path(&one.file))?;
     let count = all.len();
-    let named = |(nth, one): (usize, Description)| {
+    let named = |(nth, one): (usize, ImageDescription)| {
         (one.name.clone().unwrap_or_else(|| image_name(file, nth, count)), one)
     };
     Ok((1..).zip(all).map(named).collect())
 }
 
-async fn read_beside(
-    source: &Source,
+async fn import_described_files(
+    source: &ImageSource,
     name: &str,
     file: &ImageFile,
     loaded: &mut ImportResult,
 ) -> Result<(), String> {
-    for (image, Description { file, fields, .. }) in descriptions(file)? {
-        add(loaded, image, fields, &source.fetch(&format!("{}{file}", split(name).0)).await?)?;
+    for (image, ImageDescription { file, fields, .. }) in descriptions(file)? {
+        add_image(
+            loaded,
+            image,
+            fields,
+            &source.fetch(&format!("{}{file}", split_path(name).0)).await?,
+        )?;
     }
     Ok(())
 }
@@ -249,16 +267,21 @@ async fn read_beside(
 fn read_package(file: &ImageFile, loaded: &mut ImportResult) -> Result<(), String> {
     let entries = package::unpack(file)?;
     // macOS packs a hidden twin of each file.
-    let describes = |name: &str| ending(name) == "json" && !split(name).1.starts_with('.');
+    let describes = |name: &str| extension(name) == "json" && !split_path(name).1.starts_with('.');
     for (name, entry) in entries.iter().filter(|(name, entry)| describes(name) || entry.is_err()) {
-        let add_one = |(image, Description { file, fields, .. })| {
-            let found = entries.get(&format!("{}{}", split(name).0, file.trim_start_matches("./")));
+        let add_one = |(image, ImageDescription { file, fields, .. })| {
+            let found =
+                entries.get(&format!("{}{}", split_path(name).0, file.trim_start_matches("./")));
             let found = found.ok_or_else(|| format!("the package lacks {file}"))?;
-            add(loaded, image, fields, found.as_ref()?)
+            add_image(loaded, image, fields, found.as_ref()?)
         };
         let read =
             entry.clone().and_then(|file| descriptions(&file)?.into_iter().try_for_each(add_one));
         loaded.refused.extend(read.err().map(|why| (name.clone(), why)));
     }
-    entries.keys().any(|name| describes(name)).then_some(()).ok_or_else(|| package::BARE.to_owned())
+    entries
+        .keys()
+        .any(|name| describes(name))
+        .then_some(())
+        .ok_or_else(|| package::NO_DESCRIPTION.to_owned())
 }

@@ -1,6 +1,6 @@
 //! The files in a zip or an rpm.
 
-use super::spool::Spool;
+use super::spool::SpoolWriter;
 use rustix::fs::FileType;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read};
@@ -8,7 +8,7 @@ use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::FILE_BYTES_MAX;
 
 /// The refusal of a file that does not describe itself.
-pub const BARE: &str = "it is no package with a description; give `image` and `fields`";
+pub const NO_DESCRIPTION: &str = "it is no package with a description; give `image` and `fields`";
 /// Makers pack one to three images.
 const ENTRIES_MAX: usize = 1000;
 /// A small archive can unpack to any size.
@@ -17,10 +17,10 @@ const UNPACKED_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX;
 const LEAD_BYTES: i64 = 96;
 
 /// Each file by its name in the package, or why that file is refused.
-pub type Entries = BTreeMap<String, Result<ImageFile, String>>;
+pub type PackageEntries = BTreeMap<String, Result<ImageFile, String>>;
 
 /// Refuses a name that leads out of its folder.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub fn check_relative_path(name: &str) -> Result<(), String> {
     match name.starts_with('/') || name.split('/').any(|part| part == "..") {
         true => Err(format!("{name:.200} leads out of its folder")),
         false => Ok(()),
@@ -28,18 +28,20 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// Spools every file of a package.
-pub fn unpack(package: &ImageFile) -> Result<Entries, String> {
+pub fn unpack(package: &ImageFile) -> Result<PackageEntries, String> {
     let unreadable = |error: io::Error| format!("it cannot be unpacked: {error}");
     let mut reader = BufReader::new(std::fs::File::open(&package.sha256).map_err(unreadable)?);
     match reader.fill_buf().map_err(unreadable)? {
-        [b'P', b'K', ..] => zip(reader).map_err(unreadable),
-        [0xed, 0xab, 0xee, 0xdb, ..] => payload(reader).and_then(cpio).map_err(unreadable),
-        _ => Err(BARE.to_owned()),
+        [b'P', b'K', ..] => unpack_zip(reader).map_err(unreadable),
+        [0xed, 0xab, 0xee, 0xdb, ..] => {
+            rpm_payload(reader).and_then(unpack_cpio).map_err(unreadable)
+        }
+        _ => Err(NO_DESCRIPTION.to_owned()),
     }
 }
 
-fn take(
-    entries: &mut Entries,
+fn spool_entry(
+    entries: &mut PackageEntries,
     name: &str,
     is_plain: bool,
     stated_bytes: u64,
@@ -52,29 +54,31 @@ fn take(
     if entries.len() >= ENTRIES_MAX || bytes + stated_bytes > UNPACKED_BYTES_MAX {
         return Err(io::Error::other("a package has at most 1,000 files and 4 GiB"));
     }
-    let name = tiebeam_devices::cell::line(name.replace('\\', "/").trim_start_matches("./"));
-    let entry = match check_name(&name) {
-        Ok(()) if is_plain => Ok(Spool::copy(&name, reader)?),
+    let name = tiebeam_devices::check_result::sanitize_line(
+        name.replace('\\', "/").trim_start_matches("./"),
+    );
+    let entry = match check_relative_path(&name) {
+        Ok(()) if is_plain => Ok(SpoolWriter::copy(&name, reader)?),
         checked => checked.and(Err(format!("{name} is a link, or no plain file"))),
     };
-    let twin = entries.insert(name, entry);
-    twin.map_or(Ok(()), |_| Err(io::Error::other("two files have one name")))
+    let duplicate = entries.insert(name, entry);
+    duplicate.map_or(Ok(()), |_| Err(io::Error::other("two files have one name")))
 }
 
-fn zip(reader: BufReader<std::fs::File>) -> io::Result<Entries> {
-    let (mut archive, mut entries) = (zip::ZipArchive::new(reader)?, Entries::new());
+fn unpack_zip(reader: BufReader<std::fs::File>) -> io::Result<PackageEntries> {
+    let (mut archive, mut entries) = (zip::ZipArchive::new(reader)?, PackageEntries::new());
     for at in 0..archive.len() {
         let mut entry = archive.by_index(at)?;
         let name = String::from_utf8_lossy(entry.name_raw()).into_owned();
         if !entry.is_dir() {
-            take(&mut entries, &name, !entry.is_symlink(), entry.size(), &mut entry)?;
+            spool_entry(&mut entries, &name, !entry.is_symlink(), entry.size(), &mut entry)?;
         }
     }
     Ok(entries)
 }
 
 /// The archive behind an rpm's lead, signature and header. Nothing in those three is needed.
-fn payload(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn Read>> {
+fn rpm_payload(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn Read>> {
     reader.seek_relative(LEAD_BYTES)?;
     for alignment in [8, 1] {
         let mut head = [[0; 4]; 4];
@@ -91,8 +95,8 @@ fn payload(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn Read>> {
     })
 }
 
-fn cpio(mut archive: Box<dyn Read>) -> io::Result<Entries> {
-    let mut entries = Entries::new();
+fn unpack_cpio(mut archive: Box<dyn Read>) -> io::Result<PackageEntries> {
+    let mut entries = PackageEntries::new();
     loop {
         let mut reader = cpio::NewcReader::new(archive)?;
         let (name, kind) =
@@ -103,7 +107,7 @@ fn cpio(mut archive: Box<dyn Read>) -> io::Result<Entries> {
         }
         if kind != FileType::Directory {
             let bytes = reader.entry().file_size().into();
-            take(&mut entries, &name, kind == FileType::RegularFile, bytes, &mut reader)?;
+            spool_entry(&mut entries, &name, kind == FileType::RegularFile, bytes, &mut reader)?;
         }
         archive = reader.finish()?;
     }

@@ -1,6 +1,6 @@
 //! The sources of image files: a local directory, a web server or an S3 bucket.
 
-use super::spool::Spool;
+use super::spool::SpoolWriter;
 use crate::{credential, http_client};
 use reqwest::{Client, Response, Url};
 use rusty_s3::actions::ListObjectsV2;
@@ -14,17 +14,17 @@ use tiebeam_devices::firmware::image_requests::{ImportRequest, RemoteVolume};
 use zip::ZipArchive;
 
 /// The lifetime of a signature. S3 allows clocks to differ by as much.
-const SIGNED: Duration = Duration::from_secs(900);
+const SIGNATURE_TTL: Duration = Duration::from_secs(900);
 /// Keys of one folder in a bucket.
 const KEYS_MAX: usize = 100_000;
 const PAGES_MAX: usize = 1000;
 
 /// A place with files.
-pub enum Source {
+pub enum ImageSource {
     /// `images.folder`, without links.
     Folder(PathBuf),
     /// Has no file: stands in for a web server that is not trusted.
-    Nowhere,
+    Empty,
     /// Names are URLs.
     Web(Client),
     /// Names are keys.
@@ -33,76 +33,90 @@ pub enum Source {
     Zip(RefCell<ZipArchive<BufReader<std::fs::File>>>),
 }
 
-impl Source {
+impl ImageSource {
     /// The source that an import request names.
-    pub fn of(order: &ImportRequest) -> Result<Source, String> {
+    pub fn from_request(request: &ImportRequest) -> Result<ImageSource, String> {
         let client = |url, authority| {
-            http_client::client(url, authority)?.build().map_err(http_client::failure)
+            http_client::client_builder(url, authority)?.build().map_err(http_client::error_message)
         };
-        if let Some(volume) = &order.bucket {
-            let login =
-                volume.credential.as_ref().map(|name| credential::login(&order.logins, Some(name)));
+        if let Some(volume) = &request.bucket {
+            let login = volume
+                .credential
+                .as_ref()
+                .map(|name| credential::find_credential(&request.logins, Some(name)));
             let login = login.transpose().map_err(|failure| failure.why)?;
             let keys = login.map(|login| Credentials::new(&login.user, &login.secret));
-            let bucket = bucket(volume).ok_or("the volume's `url` names no bucket")?;
-            return Ok(Source::Bucket(
+            let bucket = s3_bucket(volume).ok_or("the volume's `url` names no bucket")?;
+            return Ok(ImageSource::Bucket(
                 client(&volume.url, volume.authority.as_deref())?,
                 Box::new((bucket, keys)),
             ));
         }
-        if order.from.contains("://") {
-            return Source::web(&order.from);
+        if request.from.contains("://") {
+            return ImageSource::web(&request.from);
         }
-        let folder = order.folder.as_ref().ok_or("the setting images.folder is not set")?;
-        folder.canonicalize().map(Source::Folder).map_err(|error| format!("images.folder: {error}"))
+        let folder = request.folder.as_ref().ok_or("the setting images.folder is not set")?;
+        folder
+            .canonicalize()
+            .map(ImageSource::Folder)
+            .map_err(|error| format!("images.folder: {error}"))
     }
 
     /// The source for URLs of this one's scheme.
-    pub fn web(url: &str) -> Result<Source, String> {
-        http_client::client(url, None)?.build().map(Source::Web).map_err(http_client::failure)
+    pub fn web(url: &str) -> Result<ImageSource, String> {
+        http_client::client_builder(url, None)?
+            .build()
+            .map(ImageSource::Web)
+            .map_err(http_client::error_message)
     }
 
     /// The path of a file on this machine, at which it can be read without a copy.
     pub fn local_path(&self, name: &str) -> Option<PathBuf> {
-        let Source::Folder(folder) = self else { return None };
-        below(folder, name).ok().filter(|path| path.is_file())
+        let ImageSource::Folder(folder) = self else { return None };
+        resolve_within(folder, name).ok().filter(|path| path.is_file())
     }
 
     /// A zip as a source, with the names of its members; `None` if the file is no zip.
-    pub fn zip(path: &Path) -> Option<(Source, Vec<String>)> {
+    pub fn zip(path: &Path) -> Option<(ImageSource, Vec<String>)> {
         let archive = ZipArchive::new(BufReader::new(std::fs::File::open(path).ok()?)).ok()?;
         let names = archive.file_names().flatten().map(String::from).collect();
-        Some((Source::Zip(RefCell::new(archive)), names))
+        Some((ImageSource::Zip(RefCell::new(archive)), names))
     }
 
     /// Spools one file.
     pub async fn fetch(&self, name: &str) -> Result<ImageFile, String> {
         let failed = |error: std::io::Error| format!("{name}: {error}");
         let mut answer = match self {
-            Source::Folder(folder) => {
-                let path = Some(below(folder, name)?).filter(|path| path.is_file());
+            ImageSource::Folder(folder) => {
+                let path = Some(resolve_within(folder, name)?).filter(|path| path.is_file());
                 let path =
                     path.ok_or_else(|| format!("{name} is no file; end a folder with `/`"))?;
-                return Spool::copy(name, &mut std::fs::File::open(path).map_err(failed)?)
+                return SpoolWriter::copy(name, &mut std::fs::File::open(path).map_err(failed)?)
                     .map_err(failed);
             }
-            Source::Nowhere => return Err(format!("{name} has no known checksum; use https://")),
-            Source::Zip(archive) => {
+            ImageSource::Empty => {
+                return Err(format!("{name} has no known checksum; use https://"));
+            }
+            ImageSource::Zip(archive) => {
                 let mut archive = archive.borrow_mut();
                 let at = archive.index_for_name(name);
                 let at = at.or_else(|| archive.index_for_name(&name.replace('/', "\\")));
                 let at = at.ok_or_else(|| format!("the zip lacks {name}"))?;
                 let mut member = archive.by_index(at).map_err(|error| failed(error.into()))?;
-                return Spool::copy(name, &mut member).map_err(failed);
+                return SpoolWriter::copy(name, &mut member).map_err(failed);
             }
-            Source::Web(client) => get(client, name, name).await?,
-            Source::Bucket(client, at) => {
-                get(client, name, at.0.get_object(at.1.as_ref(), name).sign(SIGNED).as_str())
-                    .await?
+            ImageSource::Web(client) => http_get(client, name, name).await?,
+            ImageSource::Bucket(client, at) => {
+                http_get(
+                    client,
+                    name,
+                    at.0.get_object(at.1.as_ref(), name).sign(SIGNATURE_TTL).as_str(),
+                )
+                .await?
             }
         };
-        let mut spool = Spool::new().map_err(failed)?;
-        while let Some(piece) = answer.chunk().await.map_err(http_client::failure)? {
+        let mut spool = SpoolWriter::new().map_err(failed)?;
+        while let Some(piece) = answer.chunk().await.map_err(http_client::error_message)? {
             spool.write_all(&piece).map_err(failed)?;
         }
         spool.finish(name).map_err(failed)
@@ -111,11 +125,11 @@ impl Source {
     /// The names of the files directly in a folder.
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, String> {
         match self {
-            Source::Nowhere | Source::Web(_) | Source::Zip(_) => {
+            ImageSource::Empty | ImageSource::Web(_) | ImageSource::Zip(_) => {
                 Err("a web server lists no folder; name a file".to_owned())
             }
-            Source::Folder(folder) => {
-                let entries = below(folder, prefix)?
+            ImageSource::Folder(folder) => {
+                let entries = resolve_within(folder, prefix)?
                     .read_dir()
                     .map_err(|error| format!("{prefix}: {error}"))?;
                 Ok(entries
@@ -123,7 +137,9 @@ impl Source {
                     .map(|one| format!("{prefix}{}", one.file_name().display()))
                     .collect())
             }
-            Source::Bucket(client, at) => list_keys(client, &at.0, at.1.as_ref(), prefix).await,
+            ImageSource::Bucket(client, at) => {
+                list_keys(client, &at.0, at.1.as_ref(), prefix).await
+            }
         }
     }
 }
@@ -145,9 +161,10 @@ async fn list_keys(
         }
         // Servers differ in whether they encode keys that they are asked to encode.
         action.query_mut().remove("encoding-type");
-        let answer = get(client, prefix, action.sign(SIGNED).as_str()).await?;
-        let page =
-            ListObjectsV2::parse_response(&answer.text().await.map_err(http_client::failure)?);
+        let answer = http_get(client, prefix, action.sign(SIGNATURE_TTL).as_str()).await?;
+        let page = ListObjectsV2::parse_response(
+            &answer.text().await.map_err(http_client::error_message)?,
+        );
         let page = page.map_err(|error| format!("the bucket's list cannot be read: {error}"))?;
         keys.extend(page.contents.into_iter().map(|object| object.key));
         token = page.next_continuation_token;
@@ -162,14 +179,14 @@ async fn list_keys(
 }
 
 /// One answer for a missing file and a file elsewhere, so that callers learn nothing of the latter.
-fn below(folder: &Path, name: &str) -> Result<PathBuf, String> {
+fn resolve_within(folder: &Path, name: &str) -> Result<PathBuf, String> {
     let climbs = Path::new(name).components().any(|part| part == Component::ParentDir);
     let path =
         folder.join(name).canonicalize().ok().filter(|path| !climbs && path.starts_with(folder));
     path.ok_or_else(|| format!("there is no {name} below images.folder ({})", folder.display()))
 }
 
-fn bucket(volume: &RemoteVolume) -> Option<Bucket> {
+fn s3_bucket(volume: &RemoteVolume) -> Option<Bucket> {
     let url = Url::parse(&volume.url).ok()?;
     let mut endpoint = url.join("/").ok()?;
     let (style, name) = match url.path().trim_matches('/') {
@@ -184,8 +201,8 @@ fn bucket(volume: &RemoteVolume) -> Option<Bucket> {
     Bucket::new(endpoint, style, name.to_owned(), region).ok()
 }
 
-async fn get(client: &Client, name: &str, url: &str) -> Result<Response, String> {
-    let answer = client.get(url).send().await.map_err(http_client::failure)?;
+async fn http_get(client: &Client, name: &str, url: &str) -> Result<Response, String> {
+    let answer = client.get(url).send().await.map_err(http_client::error_message)?;
     match answer.status() {
         reqwest::StatusCode::OK => Ok(answer),
         status => {

@@ -12,24 +12,29 @@ const UNFINISHED: &str = "spool";
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// Counts and hashes what is written.
-pub struct Spool {
+pub struct SpoolWriter {
     file: std::fs::File,
     hash: Sha256,
     bytes: u64,
-    room: u64,
+    bytes_max: u64,
 }
 
-impl Spool {
+impl SpoolWriter {
     /// An empty file.
-    pub fn new() -> io::Result<Spool> {
+    pub fn new() -> io::Result<SpoolWriter> {
         let disk = rustix::fs::statvfs(".")?;
-        let room = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(FREE_BYTES_MIN);
-        Ok(Spool { file: std::fs::File::create(UNFINISHED)?, hash: Sha256::new(), bytes: 0, room })
+        let bytes_max = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(FREE_BYTES_MIN);
+        Ok(SpoolWriter {
+            file: std::fs::File::create(UNFINISHED)?,
+            hash: Sha256::new(),
+            bytes: 0,
+            bytes_max,
+        })
     }
 
     /// Spools all that a reader has.
     pub fn copy(name: &str, reader: &mut impl Read) -> io::Result<ImageFile> {
-        let mut spool = Spool::new()?;
+        let mut spool = SpoolWriter::new()?;
         io::copy(reader, &mut spool)?;
         spool.finish(name)
     }
@@ -38,18 +43,19 @@ impl Spool {
     pub fn finish(self, name: &str) -> io::Result<ImageFile> {
         let sha256 = hex(&self.hash.finalize());
         std::fs::rename(UNFINISHED, &sha256)?;
-        let name = tiebeam_devices::cell::line(name.rsplit('/').next().unwrap_or(name));
+        let name =
+            tiebeam_devices::check_result::sanitize_line(name.rsplit('/').next().unwrap_or(name));
         Ok(ImageFile { name, bytes: self.bytes, sha256 })
     }
 }
 
-impl Write for Spool {
+impl Write for SpoolWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
         if self.bytes > FILE_BYTES_MAX {
             return Err(io::Error::other("a file has at most 1 GiB"));
         }
-        if self.bytes > self.room {
+        if self.bytes > self.bytes_max {
             return Err(io::Error::other("less than 1 GiB would be left on the member's disk"));
         }
         self.hash.update(bytes);

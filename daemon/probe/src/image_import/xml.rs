@@ -5,7 +5,7 @@ use quick_xml::events::{BytesStart, Event};
 use quick_xml::{Reader, XmlVersion};
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use tiebeam_devices::firmware::dell_catalog::Element;
+use tiebeam_devices::firmware::dell_catalog::XmlElement;
 use tiebeam_devices::firmware::image_requests::FILE_BYTES_MAX;
 
 /// Dell's components are nested six deep.
@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 32;
 const CHILD_BYTES_MAX: u64 = 8 << 20;
 
 /// The text of a file that may be compressed by gzip, and may be UTF-16 with a byte order mark.
-fn open(path: &Path) -> std::io::Result<impl BufRead> {
+fn open_as_text(path: &Path) -> std::io::Result<impl BufRead> {
     let mut file = BufReader::new(std::fs::File::open(path)?);
     let bytes: Box<dyn Read> = match file.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(file)),
@@ -23,28 +23,28 @@ fn open(path: &Path) -> std::io::Result<impl BufRead> {
     Ok(BufReader::new(DecodeReaderBytes::new(bytes.take(FILE_BYTES_MAX))))
 }
 
-fn element(start: &BytesStart<'_>) -> Element {
+fn element(start: &BytesStart<'_>) -> XmlElement {
     let attributes = start.attributes().flatten().filter_map(|attribute| {
         let value = attribute.normalized_value(XmlVersion::Implicit1_0).ok()?;
         Some((attribute.key.local_name().as_ref().to_owned(), value.into_owned()))
     });
     let name = start.local_name().as_ref().to_owned();
-    Element { name, attributes: attributes.collect(), ..Element::default() }
+    XmlElement { name, attributes: attributes.collect(), ..XmlElement::default() }
 }
 
 /// Calls `each` with every child of the root, and returns the root without its children.
 ///
 /// # Errors
 /// The file is no whole XML document, or its root is not called `root_name`.
-pub fn read(
+pub fn for_each_child(
     path: &Path,
     root_name: &str,
-    mut each: impl FnMut(Element),
-) -> Result<Element, String> {
-    let file = open(path).map_err(|error| error.to_string())?;
+    mut each: impl FnMut(XmlElement),
+) -> Result<XmlElement, String> {
+    let file = open_as_text(path).map_err(|error| error.to_string())?;
     let mut reader = Reader::from_reader(file.take(CHILD_BYTES_MAX));
     reader.config_mut().expand_empty_elements = true;
-    let mut open_elements: Vec<Element> = Vec::new();
+    let mut open_elements: Vec<XmlElement> = Vec::new();
     let mut buffer = Vec::new();
     loop {
         buffer.clear();

@@ -1,13 +1,13 @@
 //! Collects a device's facts in one ssh login: the script, and the parser of its output.
 
-use super::{LIMIT, quoted};
+use super::{LOGIN_TIMEOUT, shell_quote};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_devices::cell::{self, Cell, CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::ProbeTarget;
+use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
-use tiebeam_devices::program::number;
+use tiebeam_devices::program::parse_number;
 
 const PRELUDE: &str = "set -f; export LC_ALL=C;";
 /// Sets `$t`, which ends a look at a dead file server, so such looks do not pile up on the device.
@@ -23,14 +23,14 @@ const IS_MOUNTED: &str = concat!(
 const KILLED: &str = "137";
 
 /// The cells of the login, or why there was no login.
-pub type Facts = Result<BTreeMap<Check, Cell>, CheckFailure>;
+pub type SshFacts = Result<BTreeMap<Check, Cell>, CheckFailure>;
 
 /// The commands whose output is a fact.
-fn source(target: &ProbeTarget, check: &Check) -> Option<String> {
-    let boot_id = target.ssh.as_ref().map_or(&[][..], |way| &way.boot_id);
+fn fact_command(target: &ProbeTarget, check: &Check) -> Option<String> {
+    let boot_id = target.ssh.as_ref().map_or(&[][..], |config| &config.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
     Some(match check {
-        Check::Boot if !boot_id.is_empty() => super::line(boot_id),
+        Check::Boot if !boot_id.is_empty() => super::command_line(boot_id),
         Check::Boot => first_word("sys/kernel/random/boot_id"),
         Check::Uptime => first_word("uptime"),
         Check::Load => first_word("loadavg"),
@@ -40,12 +40,12 @@ fn source(target: &ProbeTarget, check: &Check) -> Option<String> {
             r"sed -n 's/^slurmstepd: \[\([0-9]*\)\..*/\1/p' | sort -u | wc -l"
         )
         .to_owned(),
-        Check::Df(path) => format!("$t df -Pk {}", quoted(path)),
+        Check::Df(path) => format!("$t df -Pk {}", shell_quote(path)),
         Check::Mount(path) => format!(
             "if command -v mountpoint >/dev/null; then $t mountpoint {path}; \
              else $t sh -c {} sh {path}; fi",
-            quoted(IS_MOUNTED),
-            path = quoted(path)
+            shell_quote(IS_MOUNTED),
+            path = shell_quote(path)
         ),
         _ => return None,
     })
@@ -53,40 +53,46 @@ fn source(target: &ProbeTarget, check: &Check) -> Option<String> {
 
 /// Logs in once for all of these checks. The facts are read side by side, so a mount that hangs
 /// costs only its own cell.
-pub async fn collect(target: &ProbeTarget, logins: &DeviceCredentials, checks: &[&Check]) -> Facts {
+pub async fn collect_facts(
+    target: &ProbeTarget,
+    logins: &DeviceCredentials,
+    checks: &[&Check],
+) -> SshFacts {
     let facts = checks.iter().enumerate().filter_map(|(at, check)| {
-        Some(format!(" (o=$(exec 2>&1; {}); echo fact {at} $? $o) &", source(target, check)?))
+        Some(format!(" (o=$(exec 2>&1; {}); echo fact {at} $? $o) &", fact_command(target, check)?))
     });
     let facts: String = facts.collect();
     let find_timeout = if facts.contains("$t ") { FIND_TIMEOUT } else { "" };
     let script = format!("{PRELUDE}{find_timeout}{facts} wait");
-    let ended = super::run(target, logins, &script, LIMIT).await?;
+    let ended = super::run_script(target, logins, &script, LOGIN_TIMEOUT).await?;
     let cells = checks.iter().enumerate().map(|(at, check)| {
-        let mark = format!("fact {at} ");
-        let line = ended.output.lines().find_map(|line| line.strip_prefix(&mark));
-        ((*check).clone(), read(check, line.unwrap_or(KILLED)))
+        let prefix = format!("fact {at} ");
+        let line = ended.output.lines().find_map(|line| line.strip_prefix(&prefix));
+        ((*check).clone(), parse_fact(check, line.unwrap_or(KILLED)))
     });
     Ok(cells.collect())
 }
 
 /// Reads an exit status and the output behind it.
-fn read(check: &Check, line: &str) -> Cell {
+fn parse_fact(check: &Check, line: &str) -> Cell {
     let (status, text) = line.split_once(' ').unwrap_or((line, ""));
     let value = match (check, status) {
-        (Check::Ssh, _) | (Check::Mount(_), "0") => return cell::ok(),
+        (Check::Ssh, _) | (Check::Mount(_), "0") => return check_result::ok(),
         (_, KILLED) => {
-            return Err(CheckFailureKind::Silent.because(format!("the device hangs at {check}")));
+            return Err(
+                CheckFailureKind::Silent.with_reason(format!("the device hangs at {check}"))
+            );
         }
         (Check::Df(_) | Check::Mount(_), "1" | "32") => {
-            return Err(CheckFailureKind::Bad.because(text));
+            return Err(CheckFailureKind::Bad.with_reason(text));
         }
-        (Check::Boot, "0") => Some(json!(cell::line(text))),
-        (Check::Uptime, "0") => text.split('.').next().and_then(number),
+        (Check::Boot, "0") => Some(json!(check_result::sanitize_line(text))),
+        (Check::Uptime, "0") => text.split('.').next().and_then(parse_number),
         (Check::Df(_), "0") => free_gib(text).map(|free| json!(free)),
-        (_, "0") => number(text),
+        (_, "0") => parse_number(text),
         _ => None,
     };
-    value.ok_or_else(|| CheckFailureKind::Failed.because(format!("the device says: {text}")))
+    value.ok_or_else(|| CheckFailureKind::Failed.with_reason(format!("the device says: {text}")))
 }
 
 /// The column before the percentage: names of file systems and mount points may hold blanks.
@@ -103,16 +109,16 @@ mod tests {
 
     #[test]
     fn df_gives_the_free_space_and_not_the_size() {
-        let df = Check::named("df:/my disk");
+        let df = Check::from_name("df:/my disk");
         let line = "0 Filesystem 1024-blocks Used Available Capacity Mounted on \
                     //nas/a b 9437184 7864320 1572864 84% /my disk";
-        assert_eq!(read(&df, line), Ok(json!(1.5)));
+        assert_eq!(parse_fact(&df, line), Ok(json!(1.5)));
         for (line, fault) in [
             ("137", CheckFailureKind::Silent),
             ("1 no", CheckFailureKind::Bad),
             ("0 ?", CheckFailureKind::Failed),
         ] {
-            assert_eq!(read(&df, line).unwrap_err().fault, fault);
+            assert_eq!(parse_fact(&df, line).unwrap_err().fault, fault);
         }
     }
 }

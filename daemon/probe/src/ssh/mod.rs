@@ -3,16 +3,16 @@
 pub mod facts;
 
 use crate::cache::{Freshness, ResultCache};
-use crate::subprocess::{self, Ended, OUTPUT_BYTES_MAX};
+use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use std::io::{Seek, SeekFrom};
 use std::time::Duration;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::entry::ProbeTarget;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tokio::process::Command;
 
 /// Time for a login.
-pub const LIMIT: Duration = Duration::from_secs(8);
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The exit status of ssh for a failure of its own.
 const SSH_FAILED: i32 = 255;
 /// The first line of every script: it proves the login whatever the script does afterwards.
@@ -23,7 +23,7 @@ const ALIAS: &str = "device";
 /// This key exchange costs the client a sixth of the processor time of OpenSSH's default.
 const CHEAP_EXCHANGE: &str = "curve25519-sha256";
 /// The site's ssh configuration of a host is cached for this long.
-const CONFIGURED_FOR: Duration = Duration::from_secs(600);
+const CONFIG_CACHE_TTL: Duration = Duration::from_secs(600);
 
 static EXCHANGES: ResultCache<Option<String>> = ResultCache::new();
 
@@ -71,15 +71,15 @@ const MESSAGES: [(&str, CheckFailureKind, &str); 12] = [
 ];
 
 /// A temporary file in the probe's directory, deleted on drop. It never holds a secret.
-struct Scratch(String);
+struct ScratchFile(String);
 
-impl Scratch {
-    fn new(content: &str) -> Result<Scratch, CheckFailure> {
-        let file = Scratch(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
+impl ScratchFile {
+    fn new(content: &str) -> Result<ScratchFile, CheckFailure> {
+        let file = ScratchFile(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
         match std::fs::write(&file.0, content) {
             Ok(()) => Ok(file),
             Err(error) => {
-                Err(CheckFailureKind::Failed.because(format!("cannot write for ssh: {error}")))
+                Err(CheckFailureKind::Failed.with_reason(format!("cannot write for ssh: {error}")))
             }
         }
     }
@@ -97,7 +97,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.0);
     }
@@ -105,35 +105,35 @@ impl Drop for Scratch {
 
 /// One word for the device's shell, whatever characters the word has. Inside quotes fish still
 /// reads backslashes and csh still reads `!`, so both stand outside.
-pub fn quoted(word: &str) -> String {
+pub fn shell_quote(word: &str) -> String {
     let escape = |c: char| if "'\\!".contains(c) { format!("'\\{c}'") } else { c.to_string() };
     format!("'{}'", word.chars().map(escape).collect::<String>())
 }
 
 /// A command for the device's shell.
-pub fn line(argv: &[String]) -> String {
-    Vec::from_iter(argv.iter().map(|word| quoted(word))).join(" ")
+pub fn command_line(argv: &[String]) -> String {
+    Vec::from_iter(argv.iter().map(|word| shell_quote(word))).join(" ")
 }
 
 /// The option that puts the cheap key exchange first among those that the site allows for a host.
-async fn key_exchanges(host: &str) -> Option<String> {
+async fn kex_option(host: &str) -> Option<String> {
     let mut ssh = subprocess::command("ssh");
     ssh.args(["-G", "--", host]);
-    let options = subprocess::run(ssh, LIMIT, OUTPUT_BYTES_MAX).await.ok()?.output;
+    let options = subprocess::run(ssh, LOGIN_TIMEOUT, OUTPUT_BYTES_MAX).await.ok()?.output;
     let allowed = options.lines().find_map(|line| line.strip_prefix("kexalgorithms "))?;
     let mut allowed: Vec<&str> = allowed.split(',').collect();
     allowed.sort_by_key(|name| *name != CHEAP_EXCHANGE);
     Some(format!("-oKexAlgorithms={}", allowed.join(",")))
 }
 
-async fn call(
+async fn invoke_ssh(
     mut ssh: Command,
     target: &ProbeTarget,
     line: &str,
     limit: Duration,
-) -> Result<Ended, CheckFailure> {
-    let fresh = Freshness { began: tokio::time::Instant::now(), max_age: CONFIGURED_FOR };
-    ssh.args(EXCHANGES.get(&target.address.host, fresh, key_exchanges(&target.address.host)).await);
+) -> Result<SubprocessOutput, CheckFailure> {
+    let fresh = Freshness { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
+    ssh.args(EXCHANGES.get(&target.address.host, fresh, kex_option(&target.address.host)).await);
     ssh.args(["-n", "-T"]).args(OPTIONS.map(|option| format!("-o{option}")));
     ssh.args(target.address.port.map(|port| format!("-p{port}")));
     ssh.args(["--", &target.address.host, line]);
@@ -142,38 +142,38 @@ async fn call(
 
 /// Explains a failed login. The server's banner is among ssh's messages and may hold any words,
 /// so the messages count only if ssh itself has failed.
-fn why_not(ended: &Ended) -> CheckFailure {
+fn login_failure(ended: &SubprocessOutput) -> CheckFailure {
     let printed = ended.output.trim();
     if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
-        let said = if printed.is_empty() { ended.complaint() } else { printed };
-        return CheckFailureKind::Refused.because(format!("the login runs no `sh`: {said}"));
+        let message = if printed.is_empty() { ended.last_error_line() } else { printed };
+        return CheckFailureKind::Refused.with_reason(format!("the login runs no `sh`: {message}"));
     }
     match MESSAGES.iter().find(|(message, ..)| ended.errors.contains(message)) {
-        Some((_, fault, why)) => fault.because(why),
-        None if ended.is_late => CheckFailureKind::Silent.because("no answer to ssh"),
-        None => CheckFailureKind::Failed.because(ended.complaint()),
+        Some((_, fault, why)) => fault.with_reason(why),
+        None if ended.timed_out => CheckFailureKind::Silent.with_reason("no answer to ssh"),
+        None => CheckFailureKind::Failed.with_reason(ended.last_error_line()),
     }
 }
 
 /// Runs a script of `sh` on the device. An error means that there was no login.
-pub async fn run(
+pub async fn run_script(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     script: &str,
     limit: Duration,
-) -> Result<Ended, CheckFailure> {
-    let way = target
+) -> Result<SubprocessOutput, CheckFailure> {
+    let config = target
         .ssh
         .as_ref()
-        .ok_or_else(|| CheckFailureKind::Skipped.because("the device has no ssh"))?;
+        .ok_or_else(|| CheckFailureKind::Skipped.with_reason("the device has no ssh"))?;
     let mut ssh = subprocess::command("ssh");
     ssh.arg("-oStrictHostKeyChecking=yes");
-    let pin = target.pins.ssh.as_ref().map(|key| Scratch::new(&format!("{ALIAS} {key}\n")));
+    let pin = target.pins.ssh.as_ref().map(|key| ScratchFile::new(&format!("{ALIAS} {key}\n")));
     let pin = pin.transpose()?;
     pin.iter().for_each(|file| file.as_known_hosts(&mut ssh));
-    let mut user = way.user.as_ref();
-    if way.credential.is_some() {
-        let login = crate::credential::login(logins, way.credential.as_ref())?;
+    let mut user = config.user.as_ref();
+    if config.credential.is_some() {
+        let login = crate::credential::find_credential(logins, config.credential.as_ref())?;
         user = user.or(Some(&login.user));
         // ssh closes every other inherited file. It opens this one anew, and so reads from the
         // start; as input for the device the file is at its end.
@@ -184,24 +184,25 @@ pub async fn run(
     }
     ssh.args(user.map(|user| format!("-l{user}")));
     // The login shell may be csh or fish.
-    let line = format!("exec sh -c {}", quoted(&format!("echo {}; {script}", GREETING.trim())));
-    let ended = call(ssh, target, &line, limit).await?;
+    let line =
+        format!("exec sh -c {}", shell_quote(&format!("echo {}; {script}", GREETING.trim())));
+    let ended = invoke_ssh(ssh, target, &line, limit).await?;
     match ended.output.split_once(GREETING) {
-        Some((_, output)) => Ok(Ended { output: output.to_owned(), ..ended.clone() }),
-        None => Err(why_not(&ended)),
+        Some((_, output)) => Ok(SubprocessOutput { output: output.to_owned(), ..ended.clone() }),
+        None => Err(login_failure(&ended)),
     }
 }
 
 /// The host key, without a login. A key that differs from the pin is an error.
 pub async fn host_key(target: &ProbeTarget) -> Result<String, CheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
-    let known = Scratch::new(&pinned.unwrap_or_default())?;
+    let known = ScratchFile::new(&pinned.unwrap_or_default())?;
     let mut ssh = subprocess::command("ssh");
     ssh.args(["-oStrictHostKeyChecking=accept-new", "-oPreferredAuthentications=none"]);
     known.as_known_hosts(&mut ssh);
-    let ended = call(ssh, target, "true", LIMIT).await?;
+    let ended = invoke_ssh(ssh, target, "true", LOGIN_TIMEOUT).await?;
     let has_passed = ended.status == Some(0) || ended.errors.contains("Permission denied (");
     let keys = std::fs::read_to_string(&known.0).unwrap_or_default();
     let key = keys.lines().find_map(|line| line.strip_prefix(ALIAS)).filter(|_| has_passed);
-    key.map(|key| key.trim().to_owned()).ok_or_else(|| why_not(&ended))
+    key.map(|key| key.trim().to_owned()).ok_or_else(|| login_failure(&ended))
 }

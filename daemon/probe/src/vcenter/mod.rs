@@ -3,27 +3,27 @@
 mod soap;
 
 use crate::deadline;
-use crate::report::{Done, print_line};
-use soap::{Session, Xml, reference};
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
-use tiebeam_devices::entry::{MachineIdentity, Pins, ProbeTarget};
+use crate::report::{ActCompletion, print_line};
+use soap::{VcenterSession, Xml, reference};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::{MachineIdentity, Pins, ProbeTarget};
 use tiebeam_devices::probe_protocol::{DeviceCredentials, DeviceReport};
-use tiebeam_devices::vcenter::Host;
+use tiebeam_devices::vcenter::VcenterHost;
 
 const HOST: &str = "HostSystem";
-const FACTS: [&str; 4] =
+const HOST_PROPERTIES: [&str; 4] =
     ["name", "hardware.systemInfo", "runtime.connectionState", "runtime.inMaintenanceMode"];
 
 /// One host in full, or all hosts in short.
-pub async fn query(
+pub async fn query_hosts(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     name: Option<&str>,
 ) -> Result<DeviceReport, CheckFailure> {
-    let mut session = Session::open(target, logins, name.is_none()).await?;
+    let mut session = VcenterSession::open(target, logins, name.is_none()).await?;
     let hosts = match name {
-        Some(name) => one_host(&mut session, name).await.map(|one| vec![one]),
-        None => all_hosts(&mut session).await,
+        Some(name) => host_details(&mut session, name).await.map(|one| vec![one]),
+        None => list_hosts(&mut session).await,
     };
     let pins = Pins { bmc: Some(session.key.clone()), ..Pins::default() };
     session.close().await;
@@ -35,15 +35,15 @@ pub async fn query(
 }
 
 /// Sends a host into maintenance mode or out of it, unless the host is there already.
-pub async fn change(
+pub async fn set_maintenance_mode(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
     name: &str,
     enters: bool,
-) -> Done {
-    let mut session = Session::open(target, logins, false).await?;
+) -> ActCompletion {
+    let mut session = VcenterSession::open(target, logins, false).await?;
     let done = async {
-        let (id, host) = one_host(&mut session, name).await?;
+        let (id, host) = host_details(&mut session, name).await?;
         let unlimited = "<timeout>0</timeout>";
         let (method, object, arguments) = match (enters, host.is_in_maintenance, &host.entering) {
             (true, false, None) => ("EnterMaintenanceMode_Task", (HOST, &*id), unlimited),
@@ -51,7 +51,7 @@ pub async fn change(
             (false, false, Some(task)) => ("CancelTask", ("Task", task.as_str()), ""),
             _ => return Ok(true),
         };
-        deadline::check(soap::ANSWER.as_secs())?;
+        deadline::ensure_time_left(soap::RESPONSE_TIMEOUT.as_secs())?;
         let answer = session.call(method, object, arguments).await;
         print_line(
             answer
@@ -66,8 +66,8 @@ pub async fn change(
 }
 
 /// Properties of the objects of a kind that `start` lists in its property `list`.
-async fn retrieve(
-    session: &mut Session,
+async fn retrieve_properties(
+    session: &mut VcenterSession,
     (start, list): ((&str, &str), &str),
     kind: &str,
     properties: &[&str],
@@ -81,64 +81,77 @@ async fn retrieve(
         reference("obj", start),
         start.0,
     );
-    let collector = session.named("propertyCollector");
+    let collector = session.service_object_id("propertyCollector");
     session.call("RetrieveProperties", ("PropertyCollector", &collector), &wanted).await
 }
 
 /// The hosts with their ids. The view ends with the session.
-async fn all_hosts(session: &mut Session) -> Result<Vec<(String, Host)>, CheckFailure> {
-    let root = reference("container", ("Folder", &session.named("rootFolder")));
+async fn list_hosts(
+    session: &mut VcenterSession,
+) -> Result<Vec<(String, VcenterHost)>, CheckFailure> {
+    let root = reference("container", ("Folder", &session.service_object_id("rootFolder")));
     let (manager, wanted) = (
-        session.named("viewManager"),
+        session.service_object_id("viewManager"),
         format!("{root}<type>{HOST}</type><recursive>true</recursive>"),
     );
     let view = session.call("CreateContainerView", ("ViewManager", &manager), &wanted).await?;
     let view = Xml(&view).first("returnval").text();
-    let answer = retrieve(session, (("ContainerView", &view), "view"), HOST, &FACTS).await?;
-    Ok(Xml(&answer).all("returnval").into_iter().map(describe).collect())
+    let answer =
+        retrieve_properties(session, (("ContainerView", &view), "view"), HOST, &HOST_PROPERTIES)
+            .await?;
+    Ok(Xml(&answer).find_all("returnval").into_iter().map(parse_host).collect())
 }
 
-fn describe(object: Xml<'_>) -> (String, Host) {
-    let [name, system, connection, maintenance] = FACTS.map(|fact| object.property(fact));
-    let filled = |part: Xml<'_>| Some(part.text()).filter(|text| !text.is_empty());
-    let tags = system.all("otherIdentifyingInfo");
+fn parse_host(object: Xml<'_>) -> (String, VcenterHost) {
+    let [name, system, connection, maintenance] = HOST_PROPERTIES.map(|fact| object.property(fact));
+    let non_empty = |part: Xml<'_>| Some(part.text()).filter(|text| !text.is_empty());
+    let tags = system.find_all("otherIdentifyingInfo");
     let tag = |key: &str| {
-        filled(tags.iter().find(|tag| tag.first("key").0 == key)?.first("identifierValue"))
+        non_empty(tags.iter().find(|tag| tag.first("key").0 == key)?.first("identifierValue"))
     };
     let serial =
-        filled(system.first("serialNumber")).or(tag("SerialNumberTag")).or(tag("ServiceTag"));
-    let host = Host {
+        non_empty(system.first("serialNumber")).or(tag("SerialNumberTag")).or(tag("ServiceTag"));
+    let host = VcenterHost {
         name: name.text(),
         is: MachineIdentity {
-            uuid: filled(system.first("uuid")),
+            uuid: non_empty(system.first("uuid")),
             serial,
             ..MachineIdentity::default()
         },
         is_connected: connection.0 == "connected",
         is_in_maintenance: maintenance.0 == "true",
-        ..Host::default()
+        ..VcenterHost::default()
     };
     (object.first("obj").text(), host)
 }
 
-async fn one_host(session: &mut Session, name: &str) -> Result<(String, Host), CheckFailure> {
-    let found = all_hosts(session).await?.into_iter().find(|(_, host)| host.name == name);
-    let (id, mut host) = found
-        .ok_or_else(|| CheckFailureKind::Refused.because(format!("vCenter has no host {name}")))?;
+async fn host_details(
+    session: &mut VcenterSession,
+    name: &str,
+) -> Result<(String, VcenterHost), CheckFailure> {
+    let found = list_hosts(session).await?.into_iter().find(|(_, host)| host.name == name);
+    let (id, mut host) = found.ok_or_else(|| {
+        CheckFailureKind::Refused.with_reason(format!("vCenter has no host {name}"))
+    })?;
     let facts = ["name", "runtime.powerState"];
-    let guests = retrieve(session, ((HOST, &id), "vm"), "VirtualMachine", &facts).await?;
+    let guests =
+        retrieve_properties(session, ((HOST, &id), "vm"), "VirtualMachine", &facts).await?;
     let running = Xml(&guests)
-        .all("returnval")
+        .find_all("returnval")
         .into_iter()
         .filter(|vm| vm.property(facts[1]).0 == "poweredOn");
     host.guests = running.map(|vm| vm.property("name").text()).collect();
-    let tasks = retrieve(session, ((HOST, &id), "recentTask"), "Task", &["info"]).await?;
-    let is =
+    let tasks =
+        retrieve_properties(session, ((HOST, &id), "recentTask"), "Task", &["info"]).await?;
+    let is_kind =
         |task: &Xml<'_>, word: &str| task.first("descriptionId").0.to_lowercase().contains(word);
-    let tasks = Xml(&tasks).all("returnval").into_iter().filter(|task| is(task, "maintenancemode"));
+    let tasks = Xml(&tasks)
+        .find_all("returnval")
+        .into_iter()
+        .filter(|task| is_kind(task, "maintenancemode"));
     let newest = tasks.max_by_key(|task| task.first("queueTime").0).unwrap_or_default();
     match newest.first("state").0 {
-        "queued" | "running" if is(&newest, "entermaintenancemode") => {
+        "queued" | "running" if is_kind(&newest, "entermaintenancemode") => {
             host.entering = Some(newest.first("obj").text());
             host.progress = newest.first("progress").0.parse().ok();
         }

@@ -61,7 +61,7 @@ pub enum CrashMode {
 
 /// Calls that reached the disk, to prove costs ("one write, one sync per group").
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Calls {
+pub struct DiskCallCounts {
     /// Calls of `write_at`.
     pub writes: u64,
     /// Calls of `sync`.
@@ -75,7 +75,7 @@ struct MemFile {
     bytes: Vec<u8>,
     synced_len: usize,
     /// All bytes before this one are what they were at the last [`MemDisk::find_new`].
-    seen_len: usize,
+    searched_len: usize,
     /// Durable content of every sector that was written since it was last synced.
     undo: BTreeMap<usize, [u8; SECTOR_BYTES]>,
     /// Sectors whose write-back failed: no later sync brings them back, only a new write does.
@@ -83,8 +83,8 @@ struct MemFile {
 }
 
 impl MemFile {
-    fn remember(&mut self, from: usize, to: usize) {
-        self.seen_len = self.seen_len.min(from);
+    fn save_undo(&mut self, from: usize, to: usize) {
+        self.searched_len = self.searched_len.min(from);
         for sector in from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES) {
             self.lost.remove(&sector);
             if self.undo.contains_key(&sector) {
@@ -100,7 +100,7 @@ impl MemFile {
 
     fn write(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
-        self.remember(offset, end);
+        self.save_undo(offset, end);
         if self.bytes.len() < end {
             self.bytes.resize(end, 0);
         }
@@ -109,47 +109,48 @@ impl MemFile {
 
     fn set_len(&mut self, len: usize) {
         if len < self.bytes.len() {
-            self.remember(len, self.bytes.len());
+            self.save_undo(len, self.bytes.len());
         }
         self.bytes.resize(len, 0);
     }
 
     /// The bytes that no search has covered yet, with `overlap` bytes before them.
-    fn unseen(&self, overlap: usize) -> &[u8] {
-        let from = if self.seen_len < self.bytes.len() { self.seen_len } else { return &[] };
+    fn unsearched(&self, overlap: usize) -> &[u8] {
+        let from =
+            if self.searched_len < self.bytes.len() { self.searched_len } else { return &[] };
         &self.bytes[from.saturating_sub(overlap)..]
     }
 
-    fn synced(&mut self) {
+    fn mark_synced(&mut self) {
         let lost = &self.lost;
         self.undo.retain(|sector, _| lost.contains(sector));
         self.synced_len = self.bytes.len();
     }
 
-    fn cut(&mut self, mut keeps: impl FnMut() -> bool) {
-        let kept_len = if self.bytes.len() != self.synced_len && !keeps() {
+    fn lose_power(&mut self, mut survives: impl FnMut() -> bool) {
+        let surviving_len = if self.bytes.len() != self.synced_len && !survives() {
             self.synced_len
         } else {
             self.bytes.len()
         };
         for (sector, old) in std::mem::take(&mut self.undo) {
-            if self.lost.contains(&sector) || !keeps() {
+            if self.lost.contains(&sector) || !survives() {
                 let start = sector * SECTOR_BYTES;
-                let needed = (start + SECTOR_BYTES).min(kept_len);
+                let needed = (start + SECTOR_BYTES).min(surviving_len);
                 if self.bytes.len() < needed {
                     self.bytes.resize(needed, 0);
                 }
                 let end = (start + SECTOR_BYTES).min(self.bytes.len());
                 if start < end {
                     self.bytes[start..end].copy_from_slice(&old[..end - start]);
-                    self.seen_len = self.seen_len.min(start);
+                    self.searched_len = self.searched_len.min(start);
                 }
             }
         }
         self.lost.clear();
-        self.bytes.resize(kept_len, 0);
-        self.seen_len = self.seen_len.min(kept_len);
-        self.synced_len = kept_len;
+        self.bytes.resize(surviving_len, 0);
+        self.searched_len = self.searched_len.min(surviving_len);
+        self.synced_len = surviving_len;
     }
 }
 
@@ -168,7 +169,7 @@ impl NameChange {
         folder_of(path)
     }
 
-    fn carry_out(&self, names: &mut BTreeMap<String, u64>) {
+    fn apply_to(&self, names: &mut BTreeMap<String, u64>) {
         match self {
             NameChange::Set { path, inode } => {
                 names.insert(path.clone(), *inode);
@@ -189,26 +190,26 @@ fn folder_of(path: &str) -> &str {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Machine {
+struct MemDiskState {
     files: BTreeMap<u64, MemFile>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
     unsynced_names: Vec<NameChange>,
     handles: BTreeMap<u64, (u64, String)>,
     next_number: u64,
-    calls: Calls,
-    armed: Option<(String, u64)>,
+    calls: DiskCallCounts,
+    armed_crash: Option<(String, u64)>,
     calls_left: Option<u64>,
-    sync_failures: Option<u64>,
+    syncs_until_failure: Option<u64>,
     bytes_max: Option<u64>,
-    lies: bool,
+    ignores_syncs: bool,
     crashed: Option<String>,
 }
 
 /// A disk in memory. Clones share the disk; [`MemDisk::image`] copies it.
 #[derive(Debug, Clone, Default)]
 pub struct MemDisk {
-    machine: Arc<Mutex<Machine>>,
+    state: Arc<Mutex<MemDiskState>>,
 }
 
 impl MemDisk {
@@ -217,55 +218,55 @@ impl MemDisk {
         Self::default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Machine> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, MemDiskState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A copy of the disk as it is now, unsynced writes included, that shares nothing with it.
     pub fn image(&self) -> MemDisk {
         let machine = self.lock().clone();
-        MemDisk { machine: Arc::new(Mutex::new(machine)) }
+        MemDisk { state: Arc::new(Mutex::new(machine)) }
     }
 
     /// Stops the node and starts it again: handles are gone, faults are disarmed, and unsynced
     /// writes are treated as `stop` says.
-    pub fn restart(&self, stop: CrashMode) {
+    pub fn restart(&self, mode: CrashMode) {
         let mut machine = self.lock();
         machine.handles.clear();
-        machine.armed = None;
+        machine.armed_crash = None;
         machine.calls_left = None;
-        machine.sync_failures = None;
+        machine.syncs_until_failure = None;
         machine.bytes_max = None;
         machine.crashed = None;
-        let mut random = SeededRng::new(match stop {
+        let mut random = SeededRng::new(match mode {
             CrashMode::Random(seed) => seed,
             _ => 0,
         });
-        let mut keeps = move || match stop {
+        let mut survives = move || match mode {
             CrashMode::LoseAll => false,
             CrashMode::KeepAll | CrashMode::Kill => true,
             CrashMode::Random(_) => random.one_in(2),
         };
-        if stop == CrashMode::Kill {
+        if mode == CrashMode::Kill {
             return;
         }
         for change in std::mem::take(&mut machine.unsynced_names) {
-            if !keeps() {
+            if !survives() {
                 break;
             }
-            change.carry_out(&mut machine.durable_names);
+            change.apply_to(&mut machine.durable_names);
         }
         machine.names = machine.durable_names.clone();
         let reachable: BTreeSet<u64> = machine.names.values().copied().collect();
         machine.files.retain(|inode, _| reachable.contains(inode));
         for file in machine.files.values_mut() {
-            file.cut(&mut keeps);
+            file.lose_power(&mut survives);
         }
     }
 
     /// Stops the node when `point` is reached for the `nth` time (0: the next time).
-    pub fn arm(&self, point: &str, nth: u64) {
-        self.lock().armed = Some((point.to_owned(), nth));
+    pub fn crash_at(&self, point: &str, nth: u64) {
+        self.lock().armed_crash = Some((point.to_owned(), nth));
     }
 
     /// Stops the node after `calls` more calls that change the disk.
@@ -275,7 +276,7 @@ impl MemDisk {
 
     /// Lets the sync after `successes` more successful ones fail with an I/O error, and all later.
     pub fn fail_sync_after(&self, successes: u64) {
-        self.lock().sync_failures = Some(successes);
+        self.lock().syncs_until_failure = Some(successes);
     }
 
     /// Lets writes fail with [`DiskError::NoSpace`] that would make all files together longer.
@@ -291,7 +292,7 @@ impl MemDisk {
         let offset = offset as usize;
         let Some(byte) = file.bytes.get_mut(offset) else { return false };
         *byte ^= 1 << (bit % 8);
-        file.seen_len = file.seen_len.min(offset);
+        file.searched_len = file.searched_len.min(offset);
         if let Some(old) = file.undo.get_mut(&(offset / SECTOR_BYTES)) {
             old[offset % SECTOR_BYTES] ^= 1 << (bit % 8);
         }
@@ -301,11 +302,11 @@ impl MemDisk {
     /// Lets every sync succeed without doing anything: a disk that lies, to prove that a test
     /// would notice.
     pub fn lie_about_syncs(&self) {
-        self.lock().lies = true;
+        self.lock().ignores_syncs = true;
     }
 
     /// Calls so far.
-    pub fn calls(&self) -> Calls {
+    pub fn call_counts(&self) -> DiskCallCounts {
         self.lock().calls
     }
 
@@ -317,30 +318,31 @@ impl MemDisk {
     }
 
     /// The first file whose content, as a reader sees it now, is such. Copies nothing.
-    pub fn find(&self, is_such: impl Fn(&[u8]) -> bool) -> Option<String> {
+    pub fn find(&self, predicate: impl Fn(&[u8]) -> bool) -> Option<String> {
         let machine = self.lock();
-        let such = |inode: &u64| machine.files.get(inode).is_some_and(|file| is_such(&file.bytes));
-        machine.names.iter().find(|(_, inode)| such(inode)).map(|(path, _)| path.clone())
+        let is_match =
+            |inode: &u64| machine.files.get(inode).is_some_and(|file| predicate(&file.bytes));
+        machine.names.iter().find(|(_, inode)| is_match(inode)).map(|(path, _)| path.clone())
     }
 
     /// As [`MemDisk::find`], in what was written since the last look by this call alone: each file
     /// from `overlap` bytes before its first new byte.
-    pub fn find_new(&self, overlap: usize, is_such: impl Fn(&[u8]) -> bool) -> Option<String> {
+    pub fn find_new(&self, overlap: usize, predicate: impl Fn(&[u8]) -> bool) -> Option<String> {
         let mut machine = self.lock();
-        let Machine { names, files, .. } = &mut *machine;
+        let MemDiskState { names, files, .. } = &mut *machine;
         let mut found = None;
         for (path, inode) in names {
             let Some(file) = files.get_mut(inode) else { continue };
-            if found.is_none() && is_such(file.unseen(overlap)) {
+            if found.is_none() && predicate(file.unsearched(overlap)) {
                 found = Some(path.clone());
             }
-            file.seen_len = file.bytes.len();
+            file.searched_len = file.bytes.len();
         }
         found
     }
 
     /// Replaces the content of a file, or makes it, durably: what a test plants.
-    pub fn plant(&self, path: &str, bytes: &[u8]) {
+    pub fn put_file(&self, path: &str, bytes: &[u8]) {
         let mut machine = self.lock();
         let inode = match machine.names.get(path) {
             Some(&inode) => inode,
@@ -357,26 +359,26 @@ impl MemDisk {
     }
 
     /// The crash point at which the node was stopped, if it was.
-    pub fn crashed(&self) -> Option<String> {
+    pub fn crashed_at(&self) -> Option<String> {
         self.lock().crashed.clone()
     }
 }
 
-impl Machine {
-    fn number(&mut self) -> u64 {
+impl MemDiskState {
+    fn next_id(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
     }
 
     fn create(&mut self, path: &str) -> u64 {
-        let inode = self.number();
+        let inode = self.next_id();
         self.files.insert(inode, MemFile::default());
         self.names.insert(path.to_owned(), inode);
         self.unsynced_names.push(NameChange::Set { path: path.to_owned(), inode });
         inode
     }
 
-    fn alive(&self) -> Result<(), DiskError> {
+    fn check_alive(&self) -> Result<(), DiskError> {
         match &self.crashed {
             Some(point) => Err(DiskError::Crashed { point: point.clone() }),
             None => Ok(()),
@@ -384,12 +386,12 @@ impl Machine {
     }
 
     /// Counts a call that changes the disk, and dies when its number is up.
-    fn change(&mut self) -> Result<(), DiskError> {
-        self.alive()?;
+    fn count_mutation(&mut self) -> Result<(), DiskError> {
+        self.check_alive()?;
         if let Some(left) = &mut self.calls_left {
             if *left == 0 {
                 self.crashed = Some("disk call".to_owned());
-                return self.alive();
+                return self.check_alive();
             }
             *left -= 1;
         }
@@ -403,7 +405,7 @@ impl Machine {
         Ok((body, path))
     }
 
-    fn room_for(&mut self, file: FileId, end: u64) -> Result<(), DiskError> {
+    fn check_space(&mut self, file: FileId, end: u64) -> Result<(), DiskError> {
         let Some(bytes_max) = self.bytes_max else { return Ok(()) };
         // A file that was removed takes no room once nobody has it open.
         let open = self.handles.values().map(|(inode, _)| *inode);
@@ -422,30 +424,30 @@ impl Machine {
 impl Disk for MemDisk {
     fn list(&mut self, folder: &str) -> Result<Vec<String>, DiskError> {
         let machine = self.lock();
-        machine.alive()?;
+        machine.check_alive()?;
         let inside = |path: &&String| folder_of(path) == folder;
         let name = |path: &String| path.rsplit('/').next().unwrap_or(path).to_owned();
         Ok(machine.names.keys().filter(inside).map(name).collect())
     }
 
     fn create_folder(&mut self, _folder: &str) -> Result<(), DiskError> {
-        self.lock().change()
+        self.lock().count_mutation()
     }
 
     fn open(&mut self, path: &str, mode: OpenMode) -> Result<FileId, DiskError> {
         let mut machine = self.lock();
-        machine.alive()?;
+        machine.check_alive()?;
         let inode = match (machine.names.get(path).copied(), mode) {
             (Some(inode), OpenMode::Read | OpenMode::Write) => inode,
             (None, OpenMode::Read | OpenMode::Write) => {
                 return Err(DiskError::NotFound { path: path.to_owned() });
             }
             (_, OpenMode::Create) => {
-                machine.change()?;
+                machine.count_mutation()?;
                 machine.create(path)
             }
         };
-        let handle = machine.number();
+        let handle = machine.next_id();
         machine.handles.insert(handle, (inode, path.to_owned()));
         Ok(FileId(handle))
     }
@@ -456,7 +458,7 @@ impl Disk for MemDisk {
 
     fn file_len(&mut self, file: FileId) -> Result<u64, DiskError> {
         let mut machine = self.lock();
-        machine.alive()?;
+        machine.check_alive()?;
         Ok(machine.file(file)?.0.bytes.len() as u64)
     }
 
@@ -467,7 +469,7 @@ impl Disk for MemDisk {
         buffer: &mut [u8],
     ) -> Result<usize, DiskError> {
         let mut machine = self.lock();
-        machine.alive()?;
+        machine.check_alive()?;
         let bytes = &machine.file(file)?.0.bytes;
         let start = (offset as usize).min(bytes.len());
         let end = (start + buffer.len()).min(bytes.len());
@@ -477,8 +479,8 @@ impl Disk for MemDisk {
 
     fn write_at(&mut self, file: FileId, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.change()?;
-        machine.room_for(file, offset + bytes.len() as u64)?;
+        machine.count_mutation()?;
+        machine.check_space(file, offset + bytes.len() as u64)?;
         machine.calls.writes += 1;
         machine.file(file)?.0.write(offset as usize, bytes);
         Ok(())
@@ -486,17 +488,17 @@ impl Disk for MemDisk {
 
     fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.change()?;
-        machine.room_for(file, len)?;
+        machine.count_mutation()?;
+        machine.check_space(file, len)?;
         machine.file(file)?.0.set_len(len as usize);
         Ok(())
     }
 
     fn sync(&mut self, file: FileId) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.change()?;
+        machine.count_mutation()?;
         machine.calls.syncs += 1;
-        let fails = match &mut machine.sync_failures {
+        let fails = match &mut machine.syncs_until_failure {
             Some(0) => true,
             Some(successes) => {
                 *successes -= 1;
@@ -504,7 +506,7 @@ impl Disk for MemDisk {
             }
             None => false,
         };
-        let lies = machine.lies;
+        let lies = machine.ignores_syncs;
         let (body, path) = machine.file(file)?;
         if lies {
             return Ok(());
@@ -514,13 +516,13 @@ impl Disk for MemDisk {
             let source = std::io::Error::other("simulated I/O error");
             return Err(DiskError::Io { operation: "sync", path: path.to_owned(), source });
         }
-        body.synced();
+        body.mark_synced();
         Ok(())
     }
 
     fn sync_folder(&mut self, folder: &str) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.change()?;
+        machine.count_mutation()?;
         machine.calls.folder_syncs += 1;
         let (durable, waiting) = std::mem::take(&mut machine.unsynced_names)
             .into_iter()
@@ -528,14 +530,14 @@ impl Disk for MemDisk {
         machine.unsynced_names = waiting;
         let durable: Vec<NameChange> = durable;
         for change in durable {
-            change.carry_out(&mut machine.durable_names);
+            change.apply_to(&mut machine.durable_names);
         }
         Ok(())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.change()?;
+        machine.count_mutation()?;
         let Some(inode) = machine.names.remove(from) else {
             return Err(DiskError::NotFound { path: from.to_owned() });
         };
@@ -547,7 +549,7 @@ impl Disk for MemDisk {
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.change()?;
+        machine.count_mutation()?;
         if machine.names.remove(path).is_none() {
             return Err(DiskError::NotFound { path: path.to_owned() });
         }
@@ -557,13 +559,13 @@ impl Disk for MemDisk {
 
     fn crash_point(&mut self, point: &'static str) -> Result<(), DiskError> {
         let mut machine = self.lock();
-        machine.alive()?;
-        if let Some((armed, left)) = &mut machine.armed
+        machine.check_alive()?;
+        if let Some((armed, left)) = &mut machine.armed_crash
             && armed == point
         {
             if *left == 0 {
                 machine.crashed = Some(point.to_owned());
-                return machine.alive();
+                return machine.check_alive();
             }
             *left -= 1;
         }
@@ -575,7 +577,7 @@ impl Disk for MemDisk {
 mod tests {
     use super::*;
 
-    fn written(disk: &mut MemDisk) -> FileId {
+    fn dirty_file(disk: &mut MemDisk) -> FileId {
         let file = disk.open("f/a", OpenMode::Create).unwrap();
         disk.write_at(file, 0, &[1; 1024]).unwrap();
         disk.sync(file).unwrap();
@@ -585,9 +587,9 @@ mod tests {
     }
 
     #[test]
-    fn a_look_at_what_is_new_misses_nothing_and_sees_nothing_twice() {
+    fn find_new_searches_each_change_exactly_once() {
         let mut disk = MemDisk::new();
-        let file = written(&mut disk);
+        let file = dirty_file(&mut disk);
         let has = |number: u8| move |bytes: &[u8]| bytes.contains(&number);
         assert_eq!(disk.find_new(0, has(2)).as_deref(), Some("f/a"));
         assert_eq!(disk.find_new(0, has(2)), None);
@@ -605,7 +607,7 @@ mod tests {
     #[test]
     fn a_power_cut_loses_what_was_not_synced_and_a_kill_does_not() {
         let mut disk = MemDisk::new();
-        written(&mut disk);
+        dirty_file(&mut disk);
         let cut = disk.image();
         cut.restart(CrashMode::LoseAll);
         assert_eq!(cut.content("f/a"), Some(vec![1; 1024]));
@@ -617,16 +619,19 @@ mod tests {
 
     #[test]
     fn a_torn_write_is_a_subset_of_sectors() {
-        let mut seen = BTreeSet::new();
+        let mut outcomes = BTreeSet::new();
         for seed in 0..64 {
             let mut disk = MemDisk::new();
-            written(&mut disk);
+            dirty_file(&mut disk);
             disk.restart(CrashMode::Random(seed));
             let content = disk.content("f/a").unwrap();
             assert!(content.chunks(SECTOR_BYTES).all(|s| s.iter().all(|b| *b == s[0])));
-            seen.insert((content.len(), content[0], content[512]));
+            outcomes.insert((content.len(), content[0], content[512]));
         }
-        assert!(seen.contains(&(1536, 1, 2)) && seen.contains(&(1536, 2, 1)), "{seen:?}");
+        assert!(
+            outcomes.contains(&(1536, 1, 2)) && outcomes.contains(&(1536, 2, 1)),
+            "{outcomes:?}"
+        );
     }
 
     #[test]
@@ -642,7 +647,7 @@ mod tests {
         disk.write_at(file, 0, b"y").unwrap();
         disk.fail_sync_after(0);
         assert!(disk.sync(file).is_err());
-        disk.lock().sync_failures = None;
+        disk.lock().syncs_until_failure = None;
         disk.sync(file).unwrap();
         disk.restart(CrashMode::KeepAll);
         assert_eq!(disk.content("f/b"), Some(b"x".to_vec()));

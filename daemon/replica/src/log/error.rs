@@ -70,7 +70,7 @@ pub struct Finding {
     /// Offset in the file.
     pub offset: u64,
     /// A sentence for the operator.
-    pub what: String,
+    pub description: String,
 }
 
 #[derive(Debug, thiserror::Error)]

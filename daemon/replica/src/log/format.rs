@@ -31,7 +31,7 @@ const MAGIC: &[u8; 8] = b"TBRAFTLG";
 
 /// The head of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct SegmentHead {
     /// Whether bytes behind the last record may be leftovers instead of zeros.
     pub recycled: bool,
     /// Random number of this use of the file.
@@ -44,7 +44,7 @@ pub(crate) struct Head {
     pub durable_to: u64,
 }
 
-impl Head {
+impl SegmentHead {
     pub(crate) fn encode(&self) -> [u8; HEAD_BYTES] {
         let mut out = [0; HEAD_BYTES];
         out[..8].copy_from_slice(MAGIC);
@@ -60,18 +60,18 @@ impl Head {
     }
 
     /// The format of the whole head in `sector`, or nothing if it is not one.
-    pub(crate) fn format_of(sector: &[u8; HEAD_BYTES]) -> Option<u32> {
+    pub(crate) fn format_version(sector: &[u8; HEAD_BYTES]) -> Option<u32> {
         let crc = crc32c::crc32c(&sector[..HEAD_BYTES - 4]);
-        let whole = read_u32(sector, HEAD_BYTES - 4) == crc && &sector[..8] == MAGIC;
-        whole.then(|| read_u32(sector, 8))
+        let is_intact = read_u32(sector, HEAD_BYTES - 4) == crc && &sector[..8] == MAGIC;
+        is_intact.then(|| read_u32(sector, 8))
     }
 
     /// The head in `sector`, or nothing if it is not one of this format.
-    pub(crate) fn decode(sector: &[u8; HEAD_BYTES]) -> Option<Head> {
-        if Head::format_of(sector)? != FORMAT {
+    pub(crate) fn decode(sector: &[u8; HEAD_BYTES]) -> Option<SegmentHead> {
+        if SegmentHead::format_version(sector)? != FORMAT {
             return None;
         }
-        Some(Head {
+        Some(SegmentHead {
             recycled: read_u32(sector, 12) != 0,
             generation: read_u64(sector, 16),
             sequence: read_u64(sector, 24),
@@ -149,7 +149,7 @@ impl RecordHeader {
     }
 
     /// The kind, if `record` (header and payload) is valid behind a record with checksum `chain`.
-    pub(crate) fn check(&self, generation: u64, chain: u32, record: &[u8]) -> Option<RecordKind> {
+    pub(crate) fn verify(&self, generation: u64, chain: u32, record: &[u8]) -> Option<RecordKind> {
         if checksum(generation, chain, &record[4..]) != self.crc {
             return None;
         }
@@ -165,14 +165,14 @@ fn checksum(generation: u64, chain: u32, rest: &[u8]) -> u32 {
 }
 
 /// Appends records to a buffer, keeping the chain.
-pub(crate) struct Encoder<'a> {
+pub(crate) struct RecordEncoder<'a> {
     pub buffer: &'a mut Vec<u8>,
     pub generation: u64,
     pub chain: u32,
 }
 
-impl Encoder<'_> {
-    pub(crate) fn record(&mut self, kind: RecordKind, index: u64, term: u64, payload: &[u8]) {
+impl RecordEncoder<'_> {
+    pub(crate) fn push_record(&mut self, kind: RecordKind, index: u64, term: u64, payload: &[u8]) {
         let start = self.buffer.len();
         let length = u32::try_from(payload.len()).expect("a payload is far below 4 GiB");
         self.buffer.extend_from_slice(&[0; 4]);
@@ -185,15 +185,15 @@ impl Encoder<'_> {
         self.buffer[start..start + 4].copy_from_slice(&self.chain.to_le_bytes());
     }
 
-    pub(crate) fn hard_state(&mut self, hard_state: &HardState) {
+    pub(crate) fn push_hard_state(&mut self, hard_state: &HardState) {
         let payload = encode_hard_state(hard_state);
-        self.record(RecordKind::HardState, hard_state.commit, hard_state.term, &payload);
+        self.push_record(RecordKind::HardState, hard_state.commit, hard_state.term, &payload);
     }
 }
 
-/// Payload of a [`RecordKind::Link`].
+/// Payload of a [`RecordKind::SegmentLink`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Link {
+pub(crate) struct SegmentLink {
     /// The end offset of the previous segment, and the checksum of its last record.
     pub previous_end: u64,
     pub previous_chain: u32,
@@ -209,7 +209,7 @@ pub(crate) const LINK_BYTES: usize = 44;
 /// Bytes of a hard state's payload.
 pub(crate) const HARD_STATE_BYTES: usize = 24;
 
-impl Link {
+impl SegmentLink {
     pub(crate) fn encode(&self) -> [u8; LINK_BYTES] {
         let mut out = [0; LINK_BYTES];
         out[..8].copy_from_slice(&self.previous_end.to_le_bytes());
@@ -219,11 +219,11 @@ impl Link {
         out
     }
 
-    pub(crate) fn decode(payload: &[u8]) -> Option<Link> {
+    pub(crate) fn decode(payload: &[u8]) -> Option<SegmentLink> {
         if payload.len() != LINK_BYTES {
             return None;
         }
-        Some(Link {
+        Some(SegmentLink {
             previous_end: read_u64(payload, 0),
             previous_chain: read_u32(payload, 8),
             nonce: read_u64(payload, 12),
@@ -267,42 +267,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_survives_its_encoding_and_no_flipped_bit_does() {
-        let head = Head { recycled: true, generation: 7, sequence: 3, stamp: 9, durable_to: 8192 };
+    fn a_head_round_trips_and_any_flipped_bit_invalidates_it() {
+        let head =
+            SegmentHead { recycled: true, generation: 7, sequence: 3, stamp: 9, durable_to: 8192 };
         let sector = head.encode();
-        assert_eq!(Head::decode(&sector), Some(head));
+        assert_eq!(SegmentHead::decode(&sector), Some(head));
         for bit in 0..HEAD_BYTES * 8 {
             let mut rotten = sector;
             rotten[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Head::decode(&rotten), None, "bit {bit}");
+            assert_eq!(SegmentHead::decode(&rotten), None, "bit {bit}");
         }
     }
 
     #[test]
     fn a_record_is_valid_only_in_its_generation_and_behind_its_predecessor() {
         let mut buffer = Vec::new();
-        let mut encoder = Encoder { buffer: &mut buffer, generation: 5, chain: 11 };
-        encoder.record(RecordKind::Entry(EntryKind::Normal), 3, 2, b"payload");
+        let mut encoder = RecordEncoder { buffer: &mut buffer, generation: 5, chain: 11 };
+        encoder.push_record(RecordKind::Entry(EntryKind::Normal), 3, 2, b"payload");
         assert_eq!(encoder.chain, read_u32(&buffer, 0));
         let header = RecordHeader::decode(&buffer);
         assert_eq!(header.record_bytes(), buffer.len() as u64);
         let entry = Some(RecordKind::Entry(EntryKind::Normal));
-        assert_eq!(header.check(5, 11, &buffer), entry);
-        assert_eq!(header.check(6, 11, &buffer), None);
-        assert_eq!(header.check(5, 12, &buffer), None);
+        assert_eq!(header.verify(5, 11, &buffer), entry);
+        assert_eq!(header.verify(6, 11, &buffer), None);
+        assert_eq!(header.verify(5, 12, &buffer), None);
         for bit in 0..buffer.len() * 8 {
             let mut rotten = buffer.clone();
             rotten[bit / 8] ^= 1 << (bit % 8);
             let header = RecordHeader::decode(&rotten);
-            assert_eq!(header.check(5, 11, &rotten), None, "bit {bit}");
+            assert_eq!(header.verify(5, 11, &rotten), None, "bit {bit}");
         }
     }
 
     #[test]
-    fn zeros_are_no_record() {
+    fn zeros_are_not_a_valid_record() {
         for generation in 0..100 {
             let header = RecordHeader::decode(&[0; RECORD_HEADER]);
-            assert_eq!(header.check(generation, 0, &[0; RECORD_HEADER]), None);
+            assert_eq!(header.verify(generation, 0, &[0; RECORD_HEADER]), None);
         }
     }
 }

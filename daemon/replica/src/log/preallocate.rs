@@ -4,7 +4,7 @@
 //! heads are durable; so a file named `seg-…` without a readable head is damage, never an accident.
 //! Only the log's writer calls this.
 
-use super::format::{HEAD_BYTES, HEAD_OFFSETS, Head, RECORDS_START};
+use super::format::{HEAD_BYTES, HEAD_OFFSETS, RECORDS_START, SegmentHead};
 use super::scan::segment_path;
 use crate::env::{Disk, DiskError, FileId, OpenMode, Rng};
 use std::collections::VecDeque;
@@ -21,17 +21,17 @@ const SPARES_MAX: usize = 2;
 
 /// A segment that has heads and no records.
 #[derive(Debug)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedSegment {
     pub file: FileId,
     pub path: String,
     pub sequence: u64,
     pub file_len: u64,
-    pub head: Head,
+    pub head: SegmentHead,
     pub head_slot: usize,
 }
 
 #[derive(Debug)]
-struct Filling {
+struct PartialSegment {
     file: FileId,
     path: String,
     filled: u64,
@@ -43,9 +43,9 @@ pub(crate) struct SegmentAllocator {
     folder: String,
     segment_bytes: u64,
     spares: Vec<String>,
-    filling: Option<Filling>,
+    filling: Option<PartialSegment>,
     /// In order. A start may find two: one prepared, and one before it whose link was torn.
-    ready: VecDeque<Prepared>,
+    ready: VecDeque<PreparedSegment>,
     next_sequence: u64,
 }
 
@@ -62,7 +62,7 @@ impl SegmentAllocator {
     }
 
     /// Takes over a segment that was ready before the node started.
-    pub(crate) fn adopt(&mut self, prepared: Prepared) {
+    pub(crate) fn adopt(&mut self, prepared: PreparedSegment) {
         self.ready.push_back(prepared);
     }
 
@@ -96,16 +96,16 @@ impl SegmentAllocator {
         }
         if let Some(path) = self.spares.pop() {
             let file = disk.open(&path, OpenMode::Write)?;
-            self.promote(disk, rng, file, &path, true)?;
+            self.promote_spare(disk, rng, file, &path, true)?;
             return Ok(false);
         }
         let mut filling = match self.filling.take() {
             Some(filling) => filling,
-            None => self.begin(disk)?,
+            None => self.create_spare(disk)?,
         };
         let left = self.segment_bytes - filling.filled;
-        let part = left.min(FILL_BYTES as u64);
-        let filled = write_zeros(disk, filling.file, filling.filled..filling.filled + part)
+        let chunk_len = left.min(FILL_BYTES as u64);
+        let filled = write_zeros(disk, filling.file, filling.filled..filling.filled + chunk_len)
             .and_then(|()| disk.sync(filling.file));
         if let Err(error) = filled {
             // The next step starts a new file, because the content is unknown after a failed sync.
@@ -114,31 +114,31 @@ impl SegmentAllocator {
             let _ = disk.remove(&filling.path);
             return Err(error);
         }
-        filling.filled += part;
+        filling.filled += chunk_len;
         if filling.filled < self.segment_bytes {
             self.filling = Some(filling);
             return Ok(true);
         }
-        self.promote(disk, rng, filling.file, &filling.path, false)?;
+        self.promote_spare(disk, rng, filling.file, &filling.path, false)?;
         Ok(false)
     }
 
     /// The next segment, made at once if none is ready: not filled then, and slower to write to.
-    pub(crate) fn take<D: Disk>(
+    pub(crate) fn take_next<D: Disk>(
         &mut self,
         disk: &mut D,
         rng: &mut dyn Rng,
-    ) -> Result<Prepared, DiskError> {
+    ) -> Result<PreparedSegment, DiskError> {
         if self.ready.is_empty() {
             if let Some(path) = self.spares.pop() {
                 let file = disk.open(&path, OpenMode::Write)?;
-                self.promote(disk, rng, file, &path, true)?;
+                self.promote_spare(disk, rng, file, &path, true)?;
             } else {
                 let filling = match self.filling.take() {
                     Some(filling) => filling,
-                    None => self.begin(disk)?,
+                    None => self.create_spare(disk)?,
                 };
-                self.promote(disk, rng, filling.file, &filling.path, false)?;
+                self.promote_spare(disk, rng, filling.file, &filling.path, false)?;
             }
         }
         let path = segment_path(&self.folder, self.next_sequence);
@@ -146,16 +146,16 @@ impl SegmentAllocator {
     }
 
     /// The first segment of a new log, filled at once.
-    pub(crate) fn first<D: Disk>(
+    pub(crate) fn create_first<D: Disk>(
         &mut self,
         disk: &mut D,
         rng: &mut dyn Rng,
         bytes: u64,
-    ) -> Result<Prepared, DiskError> {
-        let filling = self.begin(disk)?;
+    ) -> Result<PreparedSegment, DiskError> {
+        let filling = self.create_spare(disk)?;
         write_zeros(disk, filling.file, 0..bytes)?;
-        self.promote(disk, rng, filling.file, &filling.path, false)?;
-        self.take(disk, rng)
+        self.promote_spare(disk, rng, filling.file, &filling.path, false)?;
+        self.take_next(disk, rng)
     }
 
     /// Gives a segment back whose entries are no longer needed. One at a time and durably, oldest
@@ -170,8 +170,8 @@ impl SegmentAllocator {
     ) -> Result<(), DiskError> {
         let is_spare = file_len == self.segment_bytes && self.spares.len() < SPARES_MAX;
         let spare = format!("{}/spare-{sequence:020}", self.folder);
-        let gone = if is_spare { disk.rename(path, &spare) } else { disk.remove(path) };
-        let was_there = match gone {
+        let result = if is_spare { disk.rename(path, &spare) } else { disk.remove(path) };
+        let was_there = match result {
             Ok(()) => true,
             Err(DiskError::NotFound { .. }) => false,
             Err(other) => return Err(other),
@@ -183,13 +183,13 @@ impl SegmentAllocator {
         Ok(())
     }
 
-    fn begin<D: Disk>(&mut self, disk: &mut D) -> Result<Filling, DiskError> {
+    fn create_spare<D: Disk>(&mut self, disk: &mut D) -> Result<PartialSegment, DiskError> {
         let path = format!("{}/spare-filling", self.folder);
         let file = disk.open(&path, OpenMode::Create)?;
-        Ok(Filling { file, path, filled: 0 })
+        Ok(PartialSegment { file, path, filled: 0 })
     }
 
-    fn promote<D: Disk>(
+    fn promote_spare<D: Disk>(
         &mut self,
         disk: &mut D,
         rng: &mut dyn Rng,
@@ -198,7 +198,7 @@ impl SegmentAllocator {
         recycled: bool,
     ) -> Result<(), DiskError> {
         let sequence = self.next_sequence;
-        let head = Head {
+        let head = SegmentHead {
             recycled,
             generation: rng.next_u64(),
             sequence,
@@ -217,7 +217,14 @@ impl SegmentAllocator {
         disk.sync_folder(&self.folder)?;
         let file_len = disk.file_len(file)?;
         let path = segment;
-        self.ready.push_back(Prepared { file, path, sequence, file_len, head, head_slot: 0 });
+        self.ready.push_back(PreparedSegment {
+            file,
+            path,
+            sequence,
+            file_len,
+            head,
+            head_slot: 0,
+        });
         self.next_sequence += 1;
         Ok(())
     }

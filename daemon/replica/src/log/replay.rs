@@ -3,7 +3,7 @@
 //! Pure; `scan` feeds it. An entry inside the log replaces everything from its index on, as raft
 //! does when a new leader overrules an old one; nothing is ever erased on disk for that.
 
-use super::format::{Link, RecordKind, decode_hard_state};
+use super::format::{RecordKind, SegmentLink, decode_hard_state};
 use crate::entry::{Entry, HardState, LogPosition};
 use bytes::Bytes;
 
@@ -21,11 +21,16 @@ pub(crate) struct Replay {
 impl Replay {
     /// Position of the last entry.
     pub(crate) fn last(&self) -> LogPosition {
-        self.entries.last().map_or(self.floor, Entry::mark)
+        self.entries.last().map_or(self.floor, Entry::position)
     }
 
     /// Takes one valid record. False if it cannot follow what came before.
-    pub(crate) fn take(&mut self, kind: RecordKind, mark: LogPosition, payload: &[u8]) -> bool {
+    pub(crate) fn apply_record(
+        &mut self,
+        kind: RecordKind,
+        position: LogPosition,
+        payload: &[u8],
+    ) -> bool {
         match kind {
             RecordKind::Opened => true,
             RecordKind::HardState => match decode_hard_state(payload) {
@@ -35,46 +40,51 @@ impl Replay {
                 }
                 None => false,
             },
-            RecordKind::Link => match Link::decode(payload) {
+            RecordKind::Link => match SegmentLink::decode(payload) {
                 Some(link) => {
-                    self.link(&link, mark);
+                    self.apply_link(&link, position);
                     true
                 }
                 None => false,
             },
             RecordKind::Reset => {
-                self.floor = mark;
+                self.floor = position;
                 self.entries.clear();
                 true
             }
             RecordKind::Entry(kind) => {
                 let payload = Bytes::copy_from_slice(payload);
-                self.entry(Entry { index: mark.index, term: mark.term, kind, payload })
+                self.apply_entry(Entry {
+                    index: position.index,
+                    term: position.term,
+                    kind,
+                    payload,
+                })
             }
         }
     }
 
-    fn link(&mut self, link: &Link, mark: LogPosition) {
+    fn apply_link(&mut self, link: &SegmentLink, position: LogPosition) {
         self.hard_state = link.hard_state;
         if !self.started {
-            self.floor = mark;
+            self.floor = position;
             self.started = true;
         }
     }
 
-    fn entry(&mut self, entry: Entry) -> bool {
+    fn apply_entry(&mut self, entry: Entry) -> bool {
         if entry.index <= self.floor.index {
             // An override of entries whose segment is gone, so this one is covered by a snapshot
             // too: the log begins behind it.
-            self.floor = entry.mark();
+            self.floor = entry.position();
             self.entries.clear();
             return entry.index > 0;
         }
-        let kept = (entry.index - self.floor.index - 1) as usize;
-        if kept > self.entries.len() {
+        let prefix_len = (entry.index - self.floor.index - 1) as usize;
+        if prefix_len > self.entries.len() {
             return false;
         }
-        self.entries.truncate(kept);
+        self.entries.truncate(prefix_len);
         self.entries.push(entry);
         true
     }

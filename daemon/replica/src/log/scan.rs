@@ -6,8 +6,8 @@
 //! written, and that record (the link) pins the end and the last checksum.
 
 use super::format::{
-    FORMAT, HEAD_BYTES, HEAD_OFFSETS, Head, Link, RECORD_HEADER, RECORDS_START, RecordHeader,
-    RecordKind,
+    FORMAT, HEAD_BYTES, HEAD_OFFSETS, RECORD_HEADER, RECORDS_START, RecordHeader, RecordKind,
+    SegmentHead, SegmentLink,
 };
 use super::replay::Replay;
 use super::{Damage, DamageReason, Finding, FindingKind};
@@ -17,7 +17,7 @@ use crate::env::{Disk, DiskError, FileId, OpenMode};
 /// Bytes read at once.
 const WINDOW_BYTES: usize = 1 << 20;
 /// A tail counts as ended where this many zeros follow. Only the report of a cut depends on it.
-const QUIET_BYTES: usize = 64 << 10;
+const ZERO_RUN_BYTES: usize = 64 << 10;
 
 /// A segment that was read.
 #[derive(Debug, Clone)]
@@ -25,7 +25,7 @@ pub(crate) struct ScannedSegment {
     pub sequence: u64,
     pub path: String,
     pub file_len: u64,
-    pub head: Head,
+    pub head: SegmentHead,
     /// The head sector, of two, that holds `head`.
     pub head_slot: usize,
     /// Offset behind the last valid record, and its checksum.
@@ -38,7 +38,7 @@ pub(crate) struct ScannedSegment {
 
 /// All segments together.
 #[derive(Debug, Default)]
-pub(crate) struct Scan {
+pub(crate) struct LogScan {
     pub replay: Replay,
     pub segments: Vec<ScannedSegment>,
     pub spares: Vec<String>,
@@ -53,14 +53,14 @@ pub(crate) fn segment_path(folder: &str, sequence: u64) -> String {
 }
 
 /// Reads everything in `folder`.
-pub(crate) fn scan<D: Disk>(disk: &mut D, folder: &str) -> Result<Scan, DiskError> {
-    let mut scan = Scan::default();
+pub(crate) fn scan<D: Disk>(disk: &mut D, folder: &str) -> Result<LogScan, DiskError> {
+    let mut scan = LogScan::default();
     let mut sequences = Vec::new();
     for name in disk.list(folder)? {
         if let Some(digits) = name.strip_prefix("seg-") {
             match digits.parse::<u64>() {
                 Ok(sequence) => sequences.push(sequence),
-                Err(_) => scan.note(&format!("{folder}/{name}"), "a name that no segment has"),
+                Err(_) => scan.add_note(&format!("{folder}/{name}"), "a name that no segment has"),
             }
         } else if name.starts_with("spare-") {
             scan.spares.push(format!("{folder}/{name}"));
@@ -68,7 +68,7 @@ pub(crate) fn scan<D: Disk>(disk: &mut D, folder: &str) -> Result<Scan, DiskErro
     }
     sequences.sort_unstable();
     for sequence in sequences {
-        scan.segment(disk, folder, sequence)?;
+        scan.scan_segment(disk, folder, sequence)?;
         if scan.damage.is_some() {
             break;
         }
@@ -77,29 +77,29 @@ pub(crate) fn scan<D: Disk>(disk: &mut D, folder: &str) -> Result<Scan, DiskErro
     Ok(scan)
 }
 
-impl Scan {
-    fn note(&mut self, path: &str, what: &str) {
+impl LogScan {
+    fn add_note(&mut self, path: &str, description: &str) {
         self.findings.push(Finding {
             kind: FindingKind::Note,
             path: path.to_owned(),
             offset: 0,
-            what: what.to_owned(),
+            description: description.to_owned(),
         });
     }
 
-    fn damaged(&mut self, path: &str, offset: u64, reason: DamageReason) {
+    fn report_damage(&mut self, path: &str, offset: u64, reason: DamageReason) {
         let damage =
             Damage { path: path.to_owned(), offset, reason, intact_to: self.replay.last() };
         self.findings.push(Finding {
             kind: FindingKind::Damage,
             path: path.to_owned(),
             offset,
-            what: damage.to_string(),
+            description: damage.to_string(),
         });
         self.damage = Some(damage);
     }
 
-    fn segment<D: Disk>(
+    fn scan_segment<D: Disk>(
         &mut self,
         disk: &mut D,
         folder: &str,
@@ -109,17 +109,17 @@ impl Scan {
             && before.sequence + 1 != sequence
         {
             let missing = segment_path(folder, before.sequence + 1);
-            self.damaged(&missing, 0, DamageReason::SegmentMissing);
+            self.report_damage(&missing, 0, DamageReason::SegmentMissing);
             return Ok(());
         }
         let path = segment_path(folder, sequence);
         let file = disk.open(&path, OpenMode::Read)?;
-        let outcome = self.opened_segment(disk, file, &path, sequence);
+        let outcome = self.scan_open_segment(disk, file, &path, sequence);
         disk.close(file);
         outcome
     }
 
-    fn opened_segment<D: Disk>(
+    fn scan_open_segment<D: Disk>(
         &mut self,
         disk: &mut D,
         file: FileId,
@@ -133,7 +133,7 @@ impl Scan {
                 true => DamageReason::Format,
                 false => DamageReason::HeadsUnreadable,
             };
-            self.damaged(path, 0, reason);
+            self.report_damage(path, 0, reason);
             return Ok(());
         };
         for (slot, head) in heads.iter().enumerate() {
@@ -142,7 +142,8 @@ impl Scan {
                     kind: FindingKind::HeadUnreadable,
                     path: path.to_owned(),
                     offset: HEAD_OFFSETS[slot],
-                    what: "one of two head sectors is unreadable; the other one serves".to_owned(),
+                    description: "one of two head sectors is unreadable; the other one serves"
+                        .to_owned(),
                 });
             }
         }
@@ -158,13 +159,15 @@ impl Scan {
             max_index: 0,
             linked: false,
         };
-        let sound = self.records(disk, file, &mut found)?;
-        let promised = found.head.durable_to > found.end;
+        let replayed = self.replay_records(disk, file, &mut found)?;
+        let lost_durable_data = found.head.durable_to > found.end;
         let end = found.end;
         self.segments.push(found);
-        match sound {
-            Err((path, offset, reason)) => self.damaged(&path, offset, reason),
-            Ok(()) if promised => self.damaged(path, end, DamageReason::RecordInvalid),
+        match replayed {
+            Err((path, offset, reason)) => self.report_damage(&path, offset, reason),
+            Ok(()) if lost_durable_data => {
+                self.report_damage(path, end, DamageReason::RecordInvalid)
+            }
             Ok(()) => {}
         }
         Ok(())
@@ -173,20 +176,20 @@ impl Scan {
     /// Replays the segment's records up to the first invalid one. The inner error is damage that
     /// the records themselves show.
     #[allow(clippy::type_complexity)]
-    fn records<D: Disk>(
+    fn replay_records<D: Disk>(
         &mut self,
         disk: &mut D,
         file: FileId,
         found: &mut ScannedSegment,
     ) -> Result<Result<(), (String, u64, DamageReason)>, DiskError> {
-        let mut window = Window::new(file, found.file_len);
+        let mut window = ReadWindow::new(file, found.file_len);
         while let Some(header) = window.fetch(disk, found.end, RECORD_HEADER)? {
             let header = RecordHeader::decode(header);
             let record_bytes = header.record_bytes();
             let Some(record) = window.fetch(disk, found.end, record_bytes as usize)? else {
                 break;
             };
-            let Some(kind) = header.check(found.head.generation, found.chain, record) else {
+            let Some(kind) = header.verify(found.head.generation, found.chain, record) else {
                 break;
             };
             let payload = &record[RECORD_HEADER..];
@@ -195,12 +198,12 @@ impl Scan {
                 return Ok(Err((found.path.clone(), found.end, reason)));
             }
             if kind == RecordKind::Link
-                && let Err(damage) = self.follows(Link::decode(payload))
+                && let Err(damage) = self.check_link(SegmentLink::decode(payload))
             {
                 return Ok(Err(damage));
             }
-            let mark = LogPosition { index: header.index, term: header.term };
-            if !self.replay.take(kind, mark, payload) {
+            let position = LogPosition { index: header.index, term: header.term };
+            if !self.replay.apply_record(kind, position, payload) {
                 let reason = DamageReason::OutOfOrder;
                 return Ok(Err((found.path.clone(), found.end, reason)));
             }
@@ -215,7 +218,7 @@ impl Scan {
     }
 
     /// Whether a segment with this link may follow the one read before.
-    fn follows(&self, link: Option<Link>) -> Result<(), (String, u64, DamageReason)> {
+    fn check_link(&self, link: Option<SegmentLink>) -> Result<(), (String, u64, DamageReason)> {
         let Some(before) = self.segments.last() else { return Ok(()) };
         let fits = link.is_some_and(|link| {
             before.linked && link.previous_end == before.end && link.previous_chain == before.chain
@@ -238,8 +241,8 @@ impl Scan {
                 continue;
             }
             let file = disk.open(&found.path, OpenMode::Read)?;
-            let mut window = Window::new(file, found.file_len);
-            let torn = window.until_quiet(disk, found.end);
+            let mut window = ReadWindow::new(file, found.file_len);
+            let torn = window.torn_tail_len(disk, found.end);
             disk.close(file);
             let torn = torn?;
             if torn > 0 {
@@ -248,7 +251,7 @@ impl Scan {
                     kind: FindingKind::TornTail,
                     path: found.path.clone(),
                     offset: found.end,
-                    what: format!("{torn} bytes of a write that was never acknowledged"),
+                    description: format!("{torn} bytes of a write that was never acknowledged"),
                 });
             }
         }
@@ -260,12 +263,12 @@ fn read_heads<D: Disk>(
     disk: &mut D,
     file: FileId,
     sequence: u64,
-) -> Result<[Option<Head>; 2], DiskError> {
+) -> Result<[Option<SegmentHead>; 2], DiskError> {
     let mut heads = [None, None];
     for (offset, head) in HEAD_OFFSETS.iter().zip(&mut heads) {
         let mut sector = [0; HEAD_BYTES];
         if disk.read_at(file, *offset, &mut sector)? == HEAD_BYTES {
-            *head = Head::decode(&sector).filter(|head| head.sequence == sequence);
+            *head = SegmentHead::decode(&sector).filter(|head| head.sequence == sequence);
         }
     }
     Ok(heads)
@@ -276,7 +279,7 @@ fn has_other_format<D: Disk>(disk: &mut D, file: FileId) -> Result<bool, DiskErr
     for offset in HEAD_OFFSETS {
         let mut sector = [0; HEAD_BYTES];
         if disk.read_at(file, offset, &mut sector)? == HEAD_BYTES
-            && Head::format_of(&sector).is_some_and(|format| format != FORMAT)
+            && SegmentHead::format_version(&sector).is_some_and(|format| format != FORMAT)
         {
             return Ok(true);
         }
@@ -285,16 +288,16 @@ fn has_other_format<D: Disk>(disk: &mut D, file: FileId) -> Result<bool, DiskErr
 }
 
 /// A part of a file in memory.
-struct Window {
+struct ReadWindow {
     file: FileId,
     file_len: u64,
     start: u64,
     buffer: Vec<u8>,
 }
 
-impl Window {
-    fn new(file: FileId, file_len: u64) -> Window {
-        Window { file, file_len, start: 0, buffer: Vec::new() }
+impl ReadWindow {
+    fn new(file: FileId, file_len: u64) -> ReadWindow {
+        ReadWindow { file, file_len, start: 0, buffer: Vec::new() }
     }
 
     /// `length` bytes from `offset`, or nothing if the file is shorter.
@@ -323,11 +326,11 @@ impl Window {
     }
 
     /// Bytes from `offset` to the last byte that is not zero before a long run of zeros.
-    fn until_quiet<D: Disk>(&mut self, disk: &mut D, offset: u64) -> Result<u64, DiskError> {
+    fn torn_tail_len<D: Disk>(&mut self, disk: &mut D, offset: u64) -> Result<u64, DiskError> {
         let mut torn = 0;
         let mut at = offset;
         while at < self.file_len {
-            let length = (self.file_len - at).min(QUIET_BYTES as u64) as usize;
+            let length = (self.file_len - at).min(ZERO_RUN_BYTES as u64) as usize;
             let Some(part) = self.fetch(disk, at, length)? else { break };
             let Some(last) = part.iter().rposition(|byte| *byte != 0) else { break };
             torn = at + last as u64 + 1 - offset;

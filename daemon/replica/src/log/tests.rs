@@ -8,7 +8,7 @@ use bytes::Bytes;
 const SEGMENT: &str = "log/seg-00000000000000000001";
 
 fn settings() -> LogSettings {
-    LogSettings { segment_bytes: 16 << 10, first_segment_bytes: 16 << 10, mark_every: 1 }
+    LogSettings { segment_bytes: 16 << 10, first_segment_bytes: 16 << 10, syncs_per_watermark: 1 }
 }
 
 fn entry(index: u64, term: u64, payload: &[u8]) -> Entry {
@@ -16,14 +16,14 @@ fn entry(index: u64, term: u64, payload: &[u8]) -> Entry {
     Entry { index, term, kind: EntryKind::Normal, payload }
 }
 
-fn group(entries: Vec<Entry>) -> WriteBatch {
+fn synced_batch(entries: Vec<Entry>) -> WriteBatch {
     WriteBatch { entries, must_sync: true, ..WriteBatch::default() }
 }
 
 fn open_seeded<D: Disk>(disk: D, seed: u64) -> (Log<D>, Recovered) {
     match Log::open(disk, "log", settings(), Box::new(SeededRng::new(seed))).unwrap() {
-        Opened::Sound(log, recovered) => (log, recovered),
-        Opened::Damaged(damage, _) => panic!("unexpected damage: {damage}"),
+        LogOpenResult::Intact(log, recovered) => (log, recovered),
+        LogOpenResult::Damaged(damage, _) => panic!("unexpected damage: {damage}"),
     }
 }
 
@@ -31,33 +31,35 @@ fn open(disk: &MemDisk) -> (Log<MemDisk>, Recovered) {
     open_seeded(disk.clone(), 1)
 }
 
-fn damage(disk: &MemDisk) -> Damage {
+fn expect_damage(disk: &MemDisk) -> Damage {
     let rng = Box::new(SeededRng::new(1));
     match Log::open(disk.clone(), "log", settings(), rng).unwrap() {
-        Opened::Sound(_, recovered) => panic!("no damage seen, last {:?}", recovered.last()),
-        Opened::Damaged(damage, _) => damage,
+        LogOpenResult::Intact(_, recovered) => {
+            panic!("no damage seen, last {:?}", recovered.last())
+        }
+        LogOpenResult::Damaged(damage, _) => damage,
     }
 }
 
 /// Three synced groups of one entry each; returns the offset behind every record.
-fn three_entries(disk: &MemDisk) -> Vec<u64> {
+fn append_three_entries(disk: &MemDisk) -> Vec<u64> {
     let (mut log, _) = open(disk);
     (1..=3)
         .map(|index| {
-            log.append(&group(vec![entry(index, 1, &[index as u8; 100])])).unwrap();
+            log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 100])])).unwrap();
             log.current.offset
         })
         .collect()
 }
 
 #[test]
-fn a_group_costs_one_write_one_sync_and_a_mark() {
+fn a_batch_costs_one_write_one_sync_and_a_header_update() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
-    log.append(&group(vec![entry(1, 1, b"first")])).unwrap();
-    let before = disk.calls();
-    log.append(&group((2..=33).map(|index| entry(index, 1, &[7; 64])).collect())).unwrap();
-    let after = disk.calls();
+    log.append(&synced_batch(vec![entry(1, 1, b"first")])).unwrap();
+    let before = disk.call_counts();
+    log.append(&synced_batch((2..=33).map(|index| entry(index, 1, &[7; 64])).collect())).unwrap();
+    let after = disk.call_counts();
     assert_eq!(after.syncs - before.syncs, 1);
     assert_eq!(after.writes - before.writes, 2, "the group and the head's mark");
     let unsynced = WriteBatch {
@@ -65,11 +67,11 @@ fn a_group_costs_one_write_one_sync_and_a_mark() {
         ..WriteBatch::default()
     };
     log.append(&unsynced).unwrap();
-    assert_eq!(disk.calls().syncs, after.syncs, "a commit index alone is not synced");
+    assert_eq!(disk.call_counts().syncs, after.syncs, "a commit index alone is not synced");
 }
 
 #[test]
-fn everything_synced_comes_back() {
+fn all_synced_data_is_recovered() {
     let disk = MemDisk::new();
     let (mut log, empty) = open(&disk);
     assert_eq!((empty.last(), empty.entries.len()), (LogPosition::default(), 0));
@@ -90,30 +92,30 @@ fn everything_synced_comes_back() {
 
 /// A disk with this segment, of which nothing arrived from `cut` on, nor the mark of what was
 /// written last: both heads say that it is durable up to `durable_to`.
-fn torn(whole: &[u8], cut: u64, durable_to: u64) -> MemDisk {
-    let mut content = whole.to_vec();
+fn torn_disk(segment: &[u8], cut: u64, durable_to: u64) -> MemDisk {
+    let mut content = segment.to_vec();
     content[cut as usize..].fill(0);
-    let head = Head::decode(content[..512].try_into().unwrap()).unwrap();
-    let older = Head { durable_to, ..head };
+    let head = SegmentHead::decode(content[..512].try_into().unwrap()).unwrap();
+    let older = SegmentHead { durable_to, ..head };
     content[..512].copy_from_slice(&older.encode());
     content[4096..4608].copy_from_slice(&older.encode());
     let disk = MemDisk::new();
-    disk.plant(SEGMENT, &content);
+    disk.put_file(SEGMENT, &content);
     disk
 }
 
 #[test]
-fn a_tail_torn_at_any_byte_is_cut_and_writing_goes_on() {
+fn a_tail_torn_at_any_byte_is_truncated_and_appends_continue() {
     let disk = MemDisk::new();
-    let ends = three_entries(&disk);
-    let whole = disk.content(SEGMENT).unwrap();
+    let ends = append_three_entries(&disk);
+    let segment = disk.content(SEGMENT).unwrap();
     for cut in ends[1]..ends[2] {
-        let torn = torn(&whole, cut, ends[1]);
+        let torn = torn_disk(&segment, cut, ends[1]);
         let (mut log, recovered) = open(&torn);
         assert_eq!(recovered.last().index, 2, "cut at {cut}");
         // The bytes of an index below 256 end in zeros, so a cut may hide behind them.
         assert!(recovered.torn_bytes <= cut - ends[1]);
-        log.append(&group(vec![entry(3, 2, b"other")])).unwrap();
+        log.append(&synced_batch(vec![entry(3, 2, b"other")])).unwrap();
         torn.restart(CrashMode::LoseAll);
         let (_, recovered) = open(&torn);
         assert_eq!(recovered.entries[2], entry(3, 2, b"other"));
@@ -124,17 +126,17 @@ fn a_tail_torn_at_any_byte_is_cut_and_writing_goes_on() {
 /// A new leader's entries take the place of a tail, and their group says that they are committed:
 /// torn anywhere, it must not say so of the tail.
 #[test]
-fn a_torn_group_commits_nothing_of_the_tail_that_it_replaces() {
+fn a_torn_batch_does_not_commit_the_suffix_that_it_replaces() {
     let disk = MemDisk::new();
-    let ends = three_entries(&disk);
+    let ends = append_three_entries(&disk);
     let (mut log, _) = open(&disk);
     let entries = vec![entry(2, 2, b"new"), entry(3, 2, b"new")];
     let hard_state = Some(HardState { term: 2, vote: 1, commit: 3 });
-    log.append(&WriteBatch { hard_state, ..group(entries) }).unwrap();
+    log.append(&WriteBatch { hard_state, ..synced_batch(entries) }).unwrap();
     let end = log.current.offset;
-    let whole = disk.content(SEGMENT).unwrap();
+    let segment = disk.content(SEGMENT).unwrap();
     for cut in ends[2]..=end {
-        let torn = torn(&whole, cut, ends[2]);
+        let torn = torn_disk(&segment, cut, ends[2]);
         let (_, recovered) = open(&torn);
         let committed = recovered.hard_state.commit as usize;
         let old = recovered.entries[1..].iter().position(|entry| entry.term == 1);
@@ -144,9 +146,9 @@ fn a_torn_group_commits_nothing_of_the_tail_that_it_replaces() {
 }
 
 #[test]
-fn a_flipped_bit_below_the_mark_is_damage_and_names_the_place() {
+fn a_bit_flip_in_durable_data_is_reported_with_its_offset() {
     let disk = MemDisk::new();
-    let ends = three_entries(&disk);
+    let ends = append_three_entries(&disk);
     for (offset, intact_to, at) in [
         (ends[0] + 40, 1, ends[0]),
         (ends[0] + 4, 1, ends[0]),
@@ -156,7 +158,7 @@ fn a_flipped_bit_below_the_mark_is_damage_and_names_the_place() {
     ] {
         let rotten = disk.image();
         assert!(rotten.flip_bit(SEGMENT, offset, 3));
-        let damage = damage(&rotten);
+        let damage = expect_damage(&rotten);
         assert_eq!((damage.offset, damage.intact_to.index), (at, intact_to));
         assert_eq!(damage.reason, DamageReason::RecordInvalid);
         let findings = verify(&mut rotten.clone(), "log").unwrap();
@@ -167,9 +169,9 @@ fn a_flipped_bit_below_the_mark_is_damage_and_names_the_place() {
 }
 
 #[test]
-fn one_rotten_head_is_borne_and_two_are_damage() {
+fn one_corrupt_header_copy_is_tolerated_and_two_are_damage() {
     let disk = MemDisk::new();
-    three_entries(&disk);
+    append_three_entries(&disk);
     for slot in HEAD_OFFSETS {
         let rotten = disk.image();
         rotten.flip_bit(SEGMENT, slot + 40, 0);
@@ -177,23 +179,23 @@ fn one_rotten_head_is_borne_and_two_are_damage() {
         assert_eq!(findings[0].kind, FindingKind::HeadUnreadable);
         let (mut log, recovered) = open(&rotten);
         assert_eq!(recovered.last().index, 3);
-        log.append(&group(vec![entry(4, 1, b"heals")])).unwrap();
-        log.append(&group(vec![entry(5, 1, b"both")])).unwrap();
+        log.append(&synced_batch(vec![entry(4, 1, b"heals")])).unwrap();
+        log.append(&synced_batch(vec![entry(5, 1, b"both")])).unwrap();
         assert!(verify(&mut rotten.clone(), "log").unwrap().is_empty(), "written anew");
     }
     disk.flip_bit(SEGMENT, 0, 0);
     disk.flip_bit(SEGMENT, 4096, 0);
-    assert_eq!(damage(&disk).reason, DamageReason::HeadsUnreadable);
+    assert_eq!(expect_damage(&disk).reason, DamageReason::HeadsUnreadable);
 }
 
 /// A log over many small segments, compacted so that segments were recycled.
-fn recycled(disk: &MemDisk) -> Log<MemDisk> {
+fn recycled_log(disk: &MemDisk) -> Log<MemDisk> {
     let (mut log, _) = open(disk);
     for index in 1..=400 {
-        log.append(&group(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
+        log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
         if index % 40 == 0 {
             log.compact_to(index - 30).unwrap();
-            while log.prepare().unwrap() {}
+            while log.preallocate_step().unwrap() {}
         }
     }
     log
@@ -202,7 +204,7 @@ fn recycled(disk: &MemDisk) -> Log<MemDisk> {
 #[test]
 fn segments_are_recycled_and_their_old_records_never_come_back() {
     let disk = MemDisk::new();
-    let log = recycled(&disk);
+    let log = recycled_log(&disk);
     assert!(log.counters().rolls > 8);
     assert!(log.current.head.recycled, "the last segment was used before");
     assert!(disk.paths().len() <= 7, "{:?}", disk.paths());
@@ -219,36 +221,36 @@ fn segments_are_recycled_and_their_old_records_never_come_back() {
 }
 
 #[test]
-fn a_lost_or_rotten_segment_in_the_middle_is_damage() {
+fn a_missing_or_corrupt_middle_segment_is_damage() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
     for index in 1..=150 {
-        log.append(&group(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
+        log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
     }
     assert!(log.sealed.len() > 2);
     let middle = log.sealed[1].path.clone();
     let mut missing = disk.image();
     missing.remove(&middle).unwrap();
-    assert_eq!(damage(&missing).reason, DamageReason::SegmentMissing);
+    assert_eq!(expect_damage(&missing).reason, DamageReason::SegmentMissing);
     // The mark in a sealed segment may be old; the next segment's link pins its end.
     let mut content = disk.content(&middle).unwrap();
     for slot in HEAD_OFFSETS {
         let slot = slot as usize;
-        let head = Head::decode(content[slot..slot + 512].try_into().unwrap()).unwrap();
-        let head = Head { durable_to: RECORDS_START, ..head };
+        let head = SegmentHead::decode(content[slot..slot + 512].try_into().unwrap()).unwrap();
+        let head = SegmentHead { durable_to: RECORDS_START, ..head };
         content[slot..slot + 512].copy_from_slice(&head.encode());
     }
     content[12 << 10] ^= 1;
-    disk.plant(&middle, &content);
-    assert_eq!(damage(&disk).path, middle);
+    disk.put_file(&middle, &content);
+    assert_eq!(expect_damage(&disk).path, middle);
 }
 
 #[test]
 fn a_new_leader_replaces_a_suffix_also_after_a_crash() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
-    log.append(&group((1..=5).map(|index| entry(index, 1, b"old")).collect())).unwrap();
-    log.append(&group(vec![entry(3, 2, b"new"), entry(4, 2, b"new")])).unwrap();
+    log.append(&synced_batch((1..=5).map(|index| entry(index, 1, b"old")).collect())).unwrap();
+    log.append(&synced_batch(vec![entry(3, 2, b"new"), entry(4, 2, b"new")])).unwrap();
     disk.restart(CrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     let marks: Vec<_> = recovered.entries.iter().map(|one| (one.index, one.term)).collect();
@@ -259,49 +261,49 @@ fn a_new_leader_replaces_a_suffix_also_after_a_crash() {
 #[should_panic(expected = "entry 7 cannot follow index 5")]
 fn a_gap_is_never_written() {
     let (mut log, _) = open(&MemDisk::new());
-    log.append(&group((1..=5).map(|index| entry(index, 1, b"x")).collect())).unwrap();
-    let _ = log.append(&group(vec![entry(7, 1, b"x")]));
+    log.append(&synced_batch((1..=5).map(|index| entry(index, 1, b"x")).collect())).unwrap();
+    let _ = log.append(&synced_batch(vec![entry(7, 1, b"x")]));
 }
 
 #[test]
-fn what_a_failed_sync_left_in_the_cache_is_written_again_before_it_is_believed() {
+fn recovery_rewrites_data_that_a_failed_sync_left_in_the_cache() {
     let disk = MemDisk::new();
-    three_entries(&disk);
+    append_three_entries(&disk);
     let (mut log, _) = open(&disk);
     disk.fail_sync_after(0);
-    assert!(log.append(&group(vec![entry(4, 1, &[4; 1500])])).is_err());
+    assert!(log.append(&synced_batch(vec![entry(4, 1, &[4; 1500])])).is_err());
     disk.restart(CrashMode::Kill);
     let (mut log, recovered) = open(&disk);
     assert_eq!(recovered.last().index, 4, "the cache still shows it");
-    log.append(&group(vec![entry(5, 1, b"acknowledged")])).unwrap();
+    log.append(&synced_batch(vec![entry(5, 1, b"acknowledged")])).unwrap();
     disk.restart(CrashMode::LoseAll);
     assert_eq!(open(&disk).1.last().index, 5);
 }
 
 #[test]
-fn a_failed_sync_poisons_the_log_for_ever_and_a_full_disk_too() {
+fn a_failed_sync_or_a_full_disk_poisons_the_log() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
-    log.append(&group(vec![entry(1, 1, b"kept")])).unwrap();
+    log.append(&synced_batch(vec![entry(1, 1, b"kept")])).unwrap();
     disk.fail_sync_after(0);
-    let failed = log.append(&group(vec![entry(2, 1, b"doubtful")]));
+    let failed = log.append(&synced_batch(vec![entry(2, 1, b"doubtful")]));
     assert!(matches!(failed, Err(LogError::Persist { .. })), "{failed:?}");
     disk.restart(CrashMode::Kill);
-    assert!(matches!(log.append(&group(vec![entry(3, 1, b"x")])), Err(LogError::Poisoned)));
-    assert!(matches!(log.prepare(), Err(LogError::Poisoned)));
+    assert!(matches!(log.append(&synced_batch(vec![entry(3, 1, b"x")])), Err(LogError::Poisoned)));
+    assert!(matches!(log.preallocate_step(), Err(LogError::Poisoned)));
     disk.restart(CrashMode::KeepAll);
     assert_eq!(open(&disk).1.last().index, 1);
 
     let full = MemDisk::new();
     let (mut log, _) = open(&full);
     full.limit_bytes(Some(16 << 10));
-    let failed = log.append(&group(vec![entry(1, 1, &vec![1; 20 << 10])]));
+    let failed = log.append(&synced_batch(vec![entry(1, 1, &vec![1; 20 << 10])]));
     assert!(matches!(failed, Err(LogError::Append { .. })), "{failed:?}");
     assert!(log.is_poisoned());
 }
 
 #[test]
-fn what_a_start_returned_is_durable_although_it_was_only_written() {
+fn recovery_makes_unsynced_entries_durable() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
     let lazy = WriteBatch { entries: vec![entry(1, 1, b"written")], ..WriteBatch::default() };
@@ -313,12 +315,12 @@ fn what_a_start_returned_is_durable_although_it_was_only_written() {
 }
 
 #[test]
-fn a_group_larger_than_a_segment_is_written_whole() {
+fn a_batch_larger_than_a_segment_is_written_completely() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
-    log.append(&group(vec![entry(1, 1, b"small")])).unwrap();
-    log.append(&group(vec![entry(2, 1, &vec![9; 50 << 10])])).unwrap();
-    log.append(&group(vec![entry(3, 1, b"small")])).unwrap();
+    log.append(&synced_batch(vec![entry(1, 1, b"small")])).unwrap();
+    log.append(&synced_batch(vec![entry(2, 1, &vec![9; 50 << 10])])).unwrap();
+    log.append(&synced_batch(vec![entry(3, 1, b"small")])).unwrap();
     disk.restart(CrashMode::LoseAll);
     let (_, recovered) = open(&disk);
     assert_eq!(recovered.last().index, 3);
@@ -326,10 +328,10 @@ fn a_group_larger_than_a_segment_is_written_whole() {
 }
 
 #[test]
-fn nothing_old_is_dropped_before_the_new_beginning_is_durable() {
+fn compaction_syncs_the_new_first_segment_before_dropping_old_ones() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk);
-    log.append(&group(vec![entry(1, 1, &[1; 7 << 10])])).unwrap();
+    log.append(&synced_batch(vec![entry(1, 1, &[1; 7 << 10])])).unwrap();
     let lazy = WriteBatch { entries: vec![entry(2, 1, &[2; 2 << 10])], ..WriteBatch::default() };
     log.append(&lazy).unwrap();
     assert_eq!(log.counters().rolls, 1);
@@ -340,11 +342,11 @@ fn nothing_old_is_dropped_before_the_new_beginning_is_durable() {
 }
 
 #[test]
-fn a_segment_whose_folder_could_not_be_synced_keeps_no_later_one() {
+fn a_failed_directory_sync_does_not_block_later_compaction() {
     let mut disk = MemDisk::new();
     let (mut log, _) = open(&disk);
     for index in 1..=150 {
-        log.append(&group(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
+        log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
     }
     // So the call leaves it whose last step failed.
     disk.rename(&log.sealed[0].path, "log/spare-00000000000000000001").unwrap();
@@ -361,32 +363,32 @@ struct Model {
 }
 
 impl Model {
-    fn take(&mut self, group: &WriteBatch) {
-        if let Some(reset) = group.reset {
+    fn apply(&mut self, batch: &WriteBatch) {
+        if let Some(reset) = batch.reset {
             self.floor = reset;
             self.entries.clear();
         }
-        self.hard_state = group.hard_state.unwrap_or(self.hard_state);
-        for entry in &group.entries {
+        self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
+        for entry in &batch.entries {
             self.entries.truncate((entry.index - self.floor.index - 1) as usize);
             self.entries.push(entry.clone());
         }
     }
 
-    fn last(&self) -> u64 {
+    fn last_index(&self) -> u64 {
         self.entries.last().map_or(self.floor.index, |entry| entry.index)
     }
 }
 
-fn random_group(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -> WriteBatch {
+fn random_batch(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -> WriteBatch {
     let mut group = WriteBatch { must_sync: !rng.one_in(6), ..WriteBatch::default() };
     let committed = committed.max(model.floor.index);
-    let mut next = model.last() + 1;
+    let mut next = model.last_index() + 1;
     if rng.one_in(40) {
         next += rng.below(5);
         group.reset = Some(LogPosition { index: next - 1, term });
-    } else if rng.one_in(6) && model.last() > committed {
-        next -= rng.below(model.last() - committed);
+    } else if rng.one_in(6) && model.last_index() > committed {
+        next -= rng.below(model.last_index() - committed);
     }
     let count = rng.below(5);
     for index in next..next + count {
@@ -403,31 +405,34 @@ fn random_group(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -
 
 /// The groups since the last acknowledged one, each with the log before it. A recovered log must
 /// be one of these, with any number of the leading records of the group that followed.
-fn explain(recovered: &Recovered, since: &[(Model, WriteBatch)]) -> Result<Model, String> {
+fn find_matching_model(
+    recovered: &Recovered,
+    since: &[(Model, WriteBatch)],
+) -> Result<Model, String> {
     for (before, group) in since.iter().rev() {
         let parts = group.entries.len() + 2;
         for records in (0..=parts).rev() {
             let mut state = before.clone();
-            state.take(&WriteBatch {
+            state.apply(&WriteBatch {
                 reset: group.reset.filter(|_| records > 0),
                 hard_state: group.hard_state.filter(|_| records > 1),
                 entries: group.entries[..records.saturating_sub(2)].to_vec(),
                 ..WriteBatch::default()
             });
-            if same(&state, recovered) {
+            if matches_model(&state, recovered) {
                 return Ok(state);
             }
         }
     }
-    let acknowledged = since.first().map(|(model, _)| model.last());
+    let acknowledged = since.first().map(|(model, _)| model.last_index());
     Err(format!("recovered {:?}, acknowledged {acknowledged:?}", recovered.last()))
 }
 
-fn same(model: &Model, recovered: &Recovered) -> bool {
+fn matches_model(model: &Model, recovered: &Recovered) -> bool {
     let first = recovered.floor.index.max(model.floor.index);
     let mine = model.entries.iter().filter(|one| one.index > first);
     let theirs = recovered.entries.iter().filter(|one| one.index > first);
-    model.last() == recovered.last().index
+    model.last_index() == recovered.last().index
         && model.hard_state == recovered.hard_state
         && mine.eq(theirs)
 }
@@ -440,8 +445,8 @@ fn reopen(disk: &MemDisk, rng: &mut SeededRng) -> Result<(Log<MemDisk>, Recovere
         }
         let seed = Box::new(SeededRng::new(rng.next_u64()));
         match Log::open(disk.clone(), "log", settings(), seed) {
-            Ok(Opened::Sound(log, recovered)) => return Ok((log, recovered)),
-            Ok(Opened::Damaged(damage, _)) => return Err(damage.to_string()),
+            Ok(LogOpenResult::Intact(log, recovered)) => return Ok((log, recovered)),
+            Ok(LogOpenResult::Damaged(damage, _)) => return Err(damage.to_string()),
             Err(_) => disk.restart(CrashMode::Random(rng.next_u64())),
         }
     }
@@ -449,7 +454,7 @@ fn reopen(disk: &MemDisk, rng: &mut SeededRng) -> Result<(Log<MemDisk>, Recovere
 
 /// A life of random groups, crashes and starts. `early` acknowledges before the sync: the bug that
 /// the property must catch.
-fn life(seed: u64, early: bool) -> Result<(), String> {
+fn run_crash_scenario(seed: u64, early: bool) -> Result<(), String> {
     let mut rng = SeededRng::new(seed);
     let disk = MemDisk::new();
     let mut model = Model::default();
@@ -457,26 +462,26 @@ fn life(seed: u64, early: bool) -> Result<(), String> {
     let mut since = vec![(model.clone(), WriteBatch::default())];
     for term in 1..=6 {
         let (mut log, recovered) = reopen(&disk, &mut rng)?;
-        model = explain(&recovered, &since)?;
-        if model.last() < committed {
+        model = find_matching_model(&recovered, &since)?;
+        if model.last_index() < committed {
             return Err(format!("{} was acknowledged and is gone", committed));
         }
         since = vec![(model.clone(), WriteBatch::default())];
         disk.crash_after(rng.below(160));
         loop {
-            let group = random_group(&mut rng, &model, committed, term);
+            let group = random_batch(&mut rng, &model, committed, term);
             since.push((model.clone(), group.clone()));
             let must_sync = group.must_sync && !early;
             if log.append(&WriteBatch { must_sync, ..group.clone() }).is_err() {
                 break;
             }
-            model.take(&group);
+            model.apply(&group);
             if group.must_sync {
                 since = vec![(model.clone(), WriteBatch::default())];
-                committed = committed.max(model.last().saturating_sub(rng.below(8)));
+                committed = committed.max(model.last_index().saturating_sub(rng.below(8)));
             }
             if rng.one_in(10) && log.compact_to(committed).is_err()
-                || rng.one_in(3) && log.prepare().is_err()
+                || rng.one_in(3) && log.preallocate_step().is_err()
             {
                 break;
             }
@@ -490,26 +495,26 @@ fn life(seed: u64, early: bool) -> Result<(), String> {
         disk.restart(stops[rng.below(4) as usize]);
     }
     let (_, recovered) = reopen(&disk, &mut rng)?;
-    explain(&recovered, &since).map(|_| ())
+    find_matching_model(&recovered, &since).map(|_| ())
 }
 
 #[test]
-fn no_acknowledged_group_is_lost_and_none_invented_in_any_life() {
+fn random_crashes_never_lose_an_acknowledged_batch_or_invent_one() {
     for seed in 0..120 {
-        life(seed, false).unwrap_or_else(|found| panic!("seed {seed}: {found}"));
+        run_crash_scenario(seed, false).unwrap_or_else(|found| panic!("seed {seed}: {found}"));
     }
 }
 
 #[test]
 fn the_property_catches_an_acknowledgement_before_the_sync() {
-    let caught = (0..60).filter(|seed| life(*seed, true).is_err()).count();
+    let caught = (0..60).filter(|seed| run_crash_scenario(*seed, true).is_err()).count();
     assert!(caught > 15, "only {caught} of 60 lives showed the planted bug");
 }
 
 #[test]
-fn a_segment_of_a_later_format_is_named_as_such() {
+fn a_segment_of_a_newer_format_is_reported_as_a_format_error() {
     let disk = MemDisk::new();
-    three_entries(&disk);
+    append_three_entries(&disk);
     let mut bytes = disk.content(SEGMENT).unwrap();
     for offset in format::HEAD_OFFSETS {
         let at = offset as usize;
@@ -518,8 +523,8 @@ fn a_segment_of_a_later_format_is_named_as_such() {
         let sum = crc32c::crc32c(&head[..format::HEAD_BYTES - 4]);
         head[format::HEAD_BYTES - 4..].copy_from_slice(&sum.to_le_bytes());
     }
-    disk.plant(SEGMENT, &bytes);
-    let found = damage(&disk);
+    disk.put_file(SEGMENT, &bytes);
+    let found = expect_damage(&disk);
     assert_eq!(found.reason, DamageReason::Format);
     assert!(found.to_string().contains("a later version wrote it"), "{found}");
 }

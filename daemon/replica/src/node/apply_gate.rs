@@ -3,7 +3,7 @@
 
 use super::{Node, Output, storage};
 use crate::entry::{Entry, EntryKind};
-use crate::membership::raw_change;
+use crate::membership::decode_raw_change;
 use raft::eraftpb;
 
 /// The index up to which a log proves itself committed: a conf change is only proposed after the
@@ -22,28 +22,29 @@ impl Node {
             return;
         }
         let entries: Vec<_> = committed.iter().map(storage::from_raft).collect();
-        let waits = match committed.iter().any(storage::is_conf) {
+        let awaited_batch = match committed.iter().any(storage::is_conf) {
             true => self.unpersisted.back().map(|newest| newest.group),
-            false => self.held.back().map(|(group, _)| *group),
+            false => self.held_entries.back().map(|(group, _)| *group),
         };
-        match waits {
-            Some(group) => self.held.push_back((group, entries)),
-            None => self.give(entries),
+        match awaited_batch {
+            Some(group) => self.held_entries.push_back((group, entries)),
+            None => self.release_entries(entries),
         }
     }
 
     /// Hands out what waited for groups up to this one.
     pub(super) fn release_held(&mut self, group: u64) {
-        while self.held.front().is_some_and(|(waits, _)| *waits <= group) {
-            if let Some((_, entries)) = self.held.pop_front() {
-                self.give(entries);
+        while self.held_entries.front().is_some_and(|(waits, _)| *waits <= group) {
+            if let Some((_, entries)) = self.held_entries.pop_front() {
+                self.release_entries(entries);
             }
         }
     }
 
-    fn give(&mut self, entries: Vec<Entry>) {
+    fn release_entries(&mut self, entries: Vec<Entry>) {
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Conf) {
-            let change = raw_change(&entry.payload).expect("raft parsed it when it was proposed");
+            let change =
+                decode_raw_change(&entry.payload).expect("raft parsed it when it was proposed");
             self.conf_waiting.insert(entry.index, change);
         }
         self.outputs.push(Output::Committed(entries));
@@ -54,10 +55,10 @@ impl Node {
 mod tests {
     use crate::entry::{Entry, EntryKind};
     use crate::membership::{Change, Membership};
-    use crate::node::test_network::{settings, start};
-    use crate::node::tests::{alone, payloads, propose, settle};
+    use crate::node::test_network::{initial_state, settings};
+    use crate::node::tests::{committed_payloads, propose, run_until_idle, single_node};
     use crate::node::{Input, Node, Output};
-    use crate::recovery::Start;
+    use crate::recovery::NodeStartState;
     use bytes::Bytes;
     use protobuf::Message as _;
 
@@ -69,15 +70,16 @@ mod tests {
             Entry { index, term: 1, kind: EntryKind::Conf, payload }
         };
         for (entries, commit) in [(vec![add(2, 4)], 1), (vec![add(2, 4), add(3, 5)], 2)] {
-            let begun = Start { entries, ..start(Membership::of_voters([1, 2, 3])) };
-            assert_eq!(Node::new(settings(1), begun).unwrap().status().commit, commit);
+            let recovered =
+                NodeStartState { entries, ..initial_state(Membership::from_voters([1, 2, 3])) };
+            assert_eq!(Node::new(settings(1), recovered).unwrap().status().commit, commit);
         }
     }
 
     #[test]
-    fn what_follows_a_change_of_members_waits_for_that_alone() {
-        let mut node = alone();
-        settle(&mut node);
+    fn entries_after_a_conf_change_wait_only_for_its_commit_index() {
+        let mut node = single_node();
+        run_until_idle(&mut node);
         let group = |outputs: &[Output]| {
             let group = outputs.iter().find_map(|one| match one {
                 Output::Persist(group) => Some(group.number),
@@ -90,11 +92,13 @@ mod tests {
             node.step(Input::ProposeConf { ticket: 1, change: add, context: Bytes::new() });
         let first = node.step(propose(2, "a"));
         // The change is committed, and this group says so.
-        let said = group(&node.step(Input::Persisted { group: group(&change) }));
+        let commit_batch = group(&node.step(Input::Persisted { group: group(&change) }));
         // More is under way all the time.
         let more = node.step(propose(3, "b"));
-        assert!(payloads(&node.step(Input::Persisted { group: group(&first) })).is_empty());
-        assert!(group(&more) > said);
-        assert_eq!(payloads(&node.step(Input::Persisted { group: said })), ["a"]);
+        assert!(
+            committed_payloads(&node.step(Input::Persisted { group: group(&first) })).is_empty()
+        );
+        assert!(group(&more) > commit_batch);
+        assert_eq!(committed_payloads(&node.step(Input::Persisted { group: commit_batch })), ["a"]);
     }
 }

@@ -14,20 +14,20 @@ impl Node {
     /// Whether proposals are to be handed in now.
     pub fn accepts_proposals(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        !self.leads() || log.committed >= self.round.min(log.last_index())
+        !self.is_leader() || log.committed >= self.last_proposed.min(log.last_index())
     }
 
     /// Members that have committed entries and do not know yet that they are committed.
-    pub fn untold(&self) -> impl Iterator<Item = u64> {
+    pub fn peers_lacking_commit(&self) -> impl Iterator<Item = u64> {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
         let members = raft.prs().iter().filter(move |(id, _)| leads && **id != raft.id);
-        let lacks = members.filter(|(id, progress)| {
-            let sent_commits = self.sent_commits.get(*id).copied().unwrap_or(0);
-            let news = progress.matched.min(raft.raft_log.committed);
-            progress.state == ProgressState::Replicate && news > sent_commits
+        let lagging = members.filter(|(id, progress)| {
+            let sent_commit = self.sent_commits.get(*id).copied().unwrap_or(0);
+            let commit = progress.matched.min(raft.raft_log.committed);
+            progress.state == ProgressState::Replicate && commit > sent_commit
         });
-        lacks.map(|(id, _)| *id)
+        lagging.map(|(id, _)| *id)
     }
 
     /// Tells a member what is committed. One that takes nothing now learns of it with the next
@@ -45,8 +45,8 @@ impl Node {
         for message in messages {
             let kind = message.get_msg_type();
             if matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat) {
-                let sent_commits = self.sent_commits.entry(message.to).or_default();
-                *sent_commits = message.commit.max(*sent_commits);
+                let sent_commit = self.sent_commits.entry(message.to).or_default();
+                *sent_commit = message.commit.max(*sent_commit);
             }
         }
     }
@@ -54,14 +54,14 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use crate::node::test_network::Bus;
+    use crate::node::test_network::RaftTestNetwork;
     use crate::node::tests::propose;
     use crate::node::{Input, Output, Role};
     use std::collections::VecDeque;
 
     #[test]
     fn a_round_ends_when_a_majority_has_it() {
-        let mut bus = Bus::new(&[1, 2, 3]);
+        let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
         let leader = bus.elect();
         let follower = leader % 3 + 1;
         assert!(bus.nodes[&leader].accepts_proposals());
@@ -69,32 +69,37 @@ mod tests {
         let outputs = bus.nodes.get_mut(&leader).unwrap().step(propose(1, "a"));
         assert!(!bus.nodes[&leader].accepts_proposals());
         let mut queue = VecDeque::new();
-        outputs.iter().for_each(|output| bus.carry_out(leader, output, &mut queue));
-        bus.inputs(queue);
+        outputs.iter().for_each(|output| bus.handle_output(leader, output, &mut queue));
+        bus.process_queue(queue);
         assert!(bus.nodes[&leader].accepts_proposals());
     }
 
     #[test]
-    fn every_member_is_told_of_a_commit_and_who_missed_it_again() {
-        let mut bus = Bus::new(&[1, 2, 3]);
+    fn the_commit_index_is_sent_on_request_or_with_the_next_entries() {
+        let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
         let leader = bus.elect();
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-        let untold = |bus: &Bus| {
-            let mut untold: Vec<u64> = bus.nodes[&leader].untold().collect();
-            untold.sort_unstable();
-            untold
+        let lagging = |bus: &RaftTestNetwork| {
+            let mut ids: Vec<u64> = bus.nodes[&leader].peers_lacking_commit().collect();
+            ids.sort_unstable();
+            ids
         };
-        assert!(untold(&bus).is_empty(), "heartbeats told it");
+        assert!(lagging(&bus).is_empty(), "heartbeats told it");
         bus.input(leader, propose(1, "a"));
-        let has = |bus: &Bus, id: u64| bus.applied.get(&id).is_some_and(|list| !list.is_empty());
-        assert!(has(&bus, leader) && !has(&bus, others[0]), "nothing was said for that alone");
-        assert_eq!(untold(&bus), others);
+        let has_applied = |bus: &RaftTestNetwork, id: u64| {
+            bus.applied.get(&id).is_some_and(|list| !list.is_empty())
+        };
+        assert!(
+            has_applied(&bus, leader) && !has_applied(&bus, others[0]),
+            "nothing was said for that alone"
+        );
+        assert_eq!(lagging(&bus), others);
         bus.input(leader, Input::SendCommit { to: others[0] });
-        assert!(has(&bus, others[0]) && !has(&bus, others[1]));
-        assert_eq!(untold(&bus), [others[1]]);
+        assert!(has_applied(&bus, others[0]) && !has_applied(&bus, others[1]));
+        assert_eq!(lagging(&bus), [others[1]]);
         bus.input(leader, propose(2, "b"));
         assert_eq!(bus.applied[&others[1]], ["a"], "with the next entries");
         let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
-        assert!(!bus.answers(others[0]).iter().any(leads));
+        assert!(!bus.outputs_of(others[0]).iter().any(leads));
     }
 }

@@ -23,12 +23,12 @@ impl Node {
     /// Whether a leader's snapshot has replaced the log and is not applied yet. A campaign would
     /// then make raft search dropped entries for conf changes, and panic.
     pub(super) fn is_installing(&self) -> bool {
-        self.raw.raft.raft_log.applied < self.installed
+        self.raw.raft.raft_log.applied < self.installed_index
     }
 
     /// Campaigns at once if nobody else could win and all of the log is persisted. Raft refuses
     /// while a committed change of membership is not applied; the call is repeated then.
-    pub(super) fn lead_if_alone(&mut self) {
+    pub(super) fn campaign_if_only_voter(&mut self) {
         let log = &self.raw.raft.raft_log;
         if self.membership.is_only_voter(self.settings.raft_id)
             && self.raw.raft.state == StateRole::Follower
@@ -45,15 +45,15 @@ impl Node {
 mod tests {
     use crate::entry::{Entry, EntryKind};
     use crate::membership::{Change, Membership};
-    use crate::node::test_network::{Bus, settings, start};
+    use crate::node::test_network::{RaftTestNetwork, initial_state, settings};
     use crate::node::{Envelope, Input, Node, Output, Role};
     use bytes::Bytes;
     use raft::eraftpb::{self, MessageType};
 
     #[test]
-    fn nobody_campaigns_between_a_snapshot_and_its_install() {
-        let members = Membership::of_voters([1, 2, 3]);
-        let mut node = Node::new(settings(3), start(members.clone())).unwrap();
+    fn a_node_does_not_campaign_during_a_snapshot_install() {
+        let members = Membership::from_voters([1, 2, 3]);
+        let mut node = Node::new(settings(3), initial_state(members.clone())).unwrap();
         let message = |kind| {
             let mut message = eraftpb::Message::default();
             message.set_msg_type(kind);
@@ -65,66 +65,66 @@ mod tests {
         (meta.index, meta.term) = (100, 1);
         meta.set_conf_state(members.conf_state());
         offer.mut_snapshot().data = Bytes::from_static(b"chunks");
-        let hear = |node: &mut Node, message| {
+        let deliver = |node: &mut Node, message| {
             let bytes = Envelope { message }.encode().into();
             node.step(Input::Message { from: 1, bytes })
         };
-        let outputs = hear(&mut node, offer);
+        let outputs = deliver(&mut node, offer);
         assert!(outputs.iter().any(|one| matches!(one, Output::InstallSnapshot { .. })));
-        let asks = |node: &mut Node| {
+        let campaigns = |node: &mut Node| {
             let mut outputs: Vec<Output> = (0..100).flat_map(|_| node.step(Input::Tick)).collect();
-            outputs.extend(hear(node, message(MessageType::MsgTimeoutNow)));
+            outputs.extend(deliver(node, message(MessageType::MsgTimeoutNow)));
             outputs
                 .iter()
                 .any(|one| matches!(one, Output::Role(role) if role.role == Role::Candidate))
         };
-        assert!(!asks(&mut node), "it is not written");
+        assert!(!campaigns(&mut node), "it is not written");
         let written = node.step(Input::Persisted { group: 1 });
         assert!(written.iter().any(|one| matches!(one, Output::Send(_))), "it is acknowledged");
-        assert!(!asks(&mut node), "it is not applied");
+        assert!(!campaigns(&mut node), "it is not applied");
         node.step(Input::Applied { index: 100 });
-        assert!(asks(&mut node));
+        assert!(campaigns(&mut node));
     }
 
     #[test]
-    fn who_leads_alone_says_nothing_before_its_term_is_durable() {
-        let members = Membership::of_voters([1]).with(Change::AddLearner(2)).unwrap();
-        let mut node = Node::new(settings(1), start(members)).unwrap();
-        let says = |outputs: &[Output]| outputs.iter().any(|one| matches!(one, Output::Send(_)));
+    fn a_sole_voter_sends_nothing_before_its_term_is_durable() {
+        let members = Membership::from_voters([1]).with_change(Change::AddLearner(2)).unwrap();
+        let mut node = Node::new(settings(1), initial_state(members)).unwrap();
+        let sends = |outputs: &[Output]| outputs.iter().any(|one| matches!(one, Output::Send(_)));
         let ticks =
             |node: &mut Node| (0..10).flat_map(|_| node.step(Input::Tick)).collect::<Vec<_>>();
         let outputs = ticks(&mut node);
         let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
-        assert!(outputs.iter().any(leads) && !says(&outputs), "{outputs:?}");
-        assert!(says(&node.step(Input::Persisted { group: 1 })));
+        assert!(outputs.iter().any(leads) && !sends(&outputs), "{outputs:?}");
+        assert!(sends(&node.step(Input::Persisted { group: 1 })));
         // From then on it speaks while it writes.
-        assert!(says(&ticks(&mut node)));
+        assert!(sends(&ticks(&mut node)));
     }
 
     /// After that, nobody else can tell the one that is left that it is alone: if it started again
     /// and did not know it, it would ask the other one for its vote for ever.
     #[test]
-    fn who_is_left_of_two_has_it_on_its_disk_before_anybody_hears_of_it() {
-        let mut bus = Bus::new(&[1, 2]);
+    fn removing_the_only_peer_is_synced_before_it_is_applied() {
+        let mut bus = RaftTestNetwork::new(&[1, 2]);
         let leader = bus.elect();
         bus.outputs.clear();
         let (change, context) = (Change::Remove(3 - leader), Bytes::from_static(b"why"));
         bus.input(leader, Input::ProposeConf { ticket: 9, change, context });
-        let outputs = bus.answers(leader);
+        let outputs = bus.outputs_of(leader);
         let is_change = |one: &Entry| one.kind == EntryKind::Conf;
-        let sent_commits = outputs.iter().enumerate().find_map(|(at, output)| match output {
+        let committed = outputs.iter().enumerate().find_map(|(at, output)| match output {
             Output::Committed(entries) => {
                 Some((at, entries.iter().find(|one| is_change(one))?.index))
             }
             _ => None,
         });
-        let (at, index) = sent_commits.expect("the change is committed");
-        let knows = |output: &Output| match output {
+        let (at, index) = committed.expect("the change is committed");
+        let syncs_commit = |output: &Output| match output {
             Output::Persist(group) => {
                 group.must_sync && group.hard_state.is_some_and(|state| state.commit >= index)
             }
             _ => false,
         };
-        assert!(outputs[..at].iter().any(knows), "{outputs:?}");
+        assert!(outputs[..at].iter().any(syncs_commit), "{outputs:?}");
     }
 }

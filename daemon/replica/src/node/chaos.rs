@@ -7,21 +7,21 @@ use crate::entry::{Entry, EntryKind};
 use crate::env::Rng;
 use crate::env::mem::{CrashMode, MemDisk, SeededRng};
 use crate::log::{Log, LogSettings};
-use crate::recovery::{FIRST_MARK, SNAPSHOT_FOLDER, bootstrap, recover};
+use crate::recovery::{FIRST_POSITION, SNAPSHOT_FOLDER, bootstrap, recover};
 use crate::snapshot::{self, SnapshotMeta};
 use std::collections::BTreeSet;
 
 const IDS: [u64; 3] = [1, 2, 3];
 /// Messages under way at once; more are lost, as on a full queue.
-const FLIGHT_MAX: usize = 60;
+const IN_TRANSIT_MAX: usize = 60;
 
-struct Member {
+struct ChaosMember {
     disk: MemDisk,
     node: Node,
     log: Log<MemDisk>,
     /// The batches that the log writer has not persisted yet, each with a snapshot to install
     /// first.
-    groups: VecDeque<(WriteBatch, Option<(SnapshotMeta, Bytes)>)>,
+    batches: VecDeque<(WriteBatch, Option<(SnapshotMeta, Bytes)>)>,
     committed: VecDeque<Entry>,
     state: Vec<u64>,
     applied: LogPosition,
@@ -29,7 +29,7 @@ struct Member {
 }
 
 #[derive(Default)]
-struct Truth {
+struct ChaosOracle {
     entries: BTreeMap<u64, (u64, Bytes)>,
     leaders: BTreeMap<u64, u64>,
     acknowledged: u64,
@@ -39,17 +39,17 @@ struct Truth {
     installs: usize,
 }
 
-struct World {
+struct ChaosCluster {
     rng: SeededRng,
-    members: BTreeMap<u64, Member>,
+    members: BTreeMap<u64, ChaosMember>,
     in_transit: Vec<(u64, u64, Bytes)>,
     cut: BTreeSet<(u64, u64)>,
-    truth: Truth,
-    next: u64,
+    oracle: ChaosOracle,
+    last_ticket: u64,
 }
 
 fn log_settings() -> LogSettings {
-    LogSettings { segment_bytes: 12 << 10, first_segment_bytes: 12 << 10, mark_every: 1 }
+    LogSettings { segment_bytes: 12 << 10, first_segment_bytes: 12 << 10, syncs_per_watermark: 1 }
 }
 
 fn encode(state: &[u64]) -> Bytes {
@@ -60,10 +60,10 @@ fn decode(body: &[u8]) -> Vec<u64> {
     body.chunks(8).map(|part| u64::from_le_bytes(part.try_into().unwrap())).collect()
 }
 
-fn boot(id: u64, disk: MemDisk, rng: &mut SeededRng) -> Member {
+fn boot(id: u64, disk: MemDisk, rng: &mut SeededRng) -> ChaosMember {
     let seed = Box::new(SeededRng::new(rng.next_u64()));
     let found = recover(disk.clone(), log_settings(), seed).unwrap();
-    let applied = found.start.snapshot.mark;
+    let applied = found.start.snapshot.position;
     let manifest = Bytes::from(found.body.clone());
     let membership = found.start.snapshot.membership.clone();
     let settings = NodeSettings {
@@ -72,12 +72,12 @@ fn boot(id: u64, disk: MemDisk, rng: &mut SeededRng) -> Member {
         ..NodeSettings::new(id, id)
     };
     let mut node = Node::new(settings, found.start).unwrap();
-    node.receive(Input::SnapshotTaken { mark: applied, membership, manifest });
-    Member {
+    node.receive(Input::SnapshotTaken { position: applied, membership, manifest });
+    ChaosMember {
         disk,
         node,
         log: found.log,
-        groups: VecDeque::new(),
+        batches: VecDeque::new(),
         committed: VecDeque::new(),
         state: decode(&found.body),
         applied,
@@ -85,32 +85,39 @@ fn boot(id: u64, disk: MemDisk, rng: &mut SeededRng) -> Member {
     }
 }
 
-impl World {
-    fn new(seed: u64) -> World {
+impl ChaosCluster {
+    fn new(seed: u64) -> ChaosCluster {
         let mut rng = SeededRng::new(seed);
         let mut members = BTreeMap::new();
         for id in IDS {
             let disk = MemDisk::new();
-            let membership = Membership::of_voters(IDS);
-            let meta = SnapshotMeta { mark: FIRST_MARK, membership };
+            let membership = Membership::from_voters(IDS);
+            let meta = SnapshotMeta { position: FIRST_POSITION, membership };
             let seed = Box::new(SeededRng::new(rng.next_u64()));
             bootstrap(disk.clone(), log_settings(), seed, meta, &[]).unwrap();
             members.insert(id, boot(id, disk, &mut rng));
         }
         let (in_transit, cut) = (Vec::new(), BTreeSet::new());
-        World { rng, members, in_transit, cut, truth: Truth::default(), next: 1 }
+        ChaosCluster {
+            rng,
+            members,
+            in_transit,
+            cut,
+            oracle: ChaosOracle::default(),
+            last_ticket: 1,
+        }
     }
 
-    fn anyone(&mut self) -> u64 {
+    fn random_member(&mut self) -> u64 {
         IDS[self.rng.below(3) as usize]
     }
 
-    fn event(&mut self) {
-        let id = self.anyone();
+    fn random_event(&mut self) {
+        let id = self.random_member();
         match self.rng.below(400) {
             0..=1 => self.power_cut(id),
             2..=4 => {
-                let other = self.anyone();
+                let other = self.random_member();
                 self.cut.insert((id, other));
             }
             5 => {
@@ -121,13 +128,13 @@ impl World {
             9..=59 => self.input(id, Input::Tick),
             60..=99 => self.propose(id),
             100..=114 => {
-                self.next += 1;
-                self.truth.reads.insert(self.next, self.truth.acknowledged);
-                self.input(id, Input::Read { ticket: self.next });
+                self.last_ticket += 1;
+                self.oracle.reads.insert(self.last_ticket, self.oracle.acknowledged);
+                self.input(id, Input::Read { ticket: self.last_ticket });
             }
             115 => self.input(id, Input::Transfer { to: None }),
             116..=119 => {
-                let peer = self.anyone();
+                let peer = self.random_member();
                 self.input(id, Input::Unreachable { peer });
             }
             120..=199 => self.write(id),
@@ -137,9 +144,9 @@ impl World {
     }
 
     fn propose(&mut self, id: u64) {
-        self.next += 1;
-        let payload = Bytes::copy_from_slice(&self.next.to_le_bytes());
-        self.input(id, Input::Propose { ticket: self.next, payload });
+        self.last_ticket += 1;
+        let payload = Bytes::copy_from_slice(&self.last_ticket.to_le_bytes());
+        self.input(id, Input::Propose { ticket: self.last_ticket, payload });
     }
 
     fn deliver(&mut self) {
@@ -165,31 +172,31 @@ impl World {
             CrashMode::Random(self.rng.next_u64()),
         ];
         member.disk.restart(stops[self.rng.below(4) as usize]);
-        self.truth.proposed.retain(|(_, owner), _| *owner != id);
+        self.oracle.proposed.retain(|(_, owner), _| *owner != id);
         let member = boot(id, member.disk, &mut self.rng);
         self.members.insert(id, member);
-        self.outputs(id);
+        self.process_outputs(id);
     }
 
     /// The log writer takes one group.
     fn write(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
-        let Some((group, install)) = member.groups.pop_front() else { return };
+        let Some((group, install)) = member.batches.pop_front() else { return };
         if let Some((meta, body)) = &install {
             snapshot::save(member.disk.clone(), SNAPSHOT_FOLDER, meta.clone(), body).unwrap();
         }
         member.log.append(&group).unwrap();
         if self.rng.one_in(8) {
-            member.log.prepare().unwrap();
+            member.log.preallocate_step().unwrap();
         }
         self.input(id, Input::Persisted { group: group.number });
         if let Some((meta, body)) = install {
             let member = self.members.get_mut(&id).unwrap();
             member.state = decode(&body);
-            member.applied = meta.mark;
-            member.snapshot_index = meta.mark.index;
-            self.truth.installs += 1;
-            self.input(id, Input::Applied { index: meta.mark.index });
+            member.applied = meta.position;
+            member.snapshot_index = meta.position.index;
+            self.oracle.installs += 1;
+            self.input(id, Input::Applied { index: meta.position.index });
         }
     }
 
@@ -198,34 +205,34 @@ impl World {
         let member = self.members.get_mut(&id).unwrap();
         let Some(entry) = member.committed.pop_front() else { return };
         assert_eq!(entry.index, member.applied.index + 1);
-        member.applied = entry.mark();
+        member.applied = entry.position();
         if entry.kind == EntryKind::Normal {
             member.state.extend(decode(&entry.payload));
         }
-        let sent_commits = (entry.term, entry.payload.clone());
-        let truth = self.truth.entries.entry(entry.index).or_insert(sent_commits.clone());
-        assert_eq!(*truth, sent_commits, "node {id} applied another entry at {}", entry.index);
-        if self.truth.proposed.remove(&(entry.index, id)) == Some(entry.term) {
-            self.truth.acknowledged = self.truth.acknowledged.max(entry.index);
+        let applied = (entry.term, entry.payload.clone());
+        let expected = self.oracle.entries.entry(entry.index).or_insert(applied.clone());
+        assert_eq!(*expected, applied, "node {id} applied another entry at {}", entry.index);
+        if self.oracle.proposed.remove(&(entry.index, id)) == Some(entry.term) {
+            self.oracle.acknowledged = self.oracle.acknowledged.max(entry.index);
         }
         self.input(id, Input::Applied { index: entry.index });
-        self.snapshot(id);
+        self.snapshot_if_due(id);
     }
 
-    fn snapshot(&mut self, id: u64) {
+    fn snapshot_if_due(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
         if member.applied.index < member.snapshot_index + 5 {
             return;
         }
-        let mark = member.applied;
-        member.snapshot_index = mark.index;
-        let membership = Membership::of_voters(IDS);
-        let meta = SnapshotMeta { mark, membership: membership.clone() };
+        let position = member.applied;
+        member.snapshot_index = position.index;
+        let membership = Membership::from_voters(IDS);
+        let meta = SnapshotMeta { position, membership: membership.clone() };
         let manifest = encode(&member.state);
         snapshot::save(member.disk.clone(), SNAPSHOT_FOLDER, meta, &manifest).unwrap();
         let index = snapshot::oldest_kept(&mut member.disk, SNAPSHOT_FOLDER).unwrap().unwrap();
         member.log.compact_to(index).unwrap();
-        self.input(id, Input::SnapshotTaken { mark, membership, manifest });
+        self.input(id, Input::SnapshotTaken { position, membership, manifest });
         self.input(id, Input::Compact { index });
     }
 
@@ -233,45 +240,45 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else { return };
         member.node.receive(input);
         if !self.rng.one_in(4) {
-            self.outputs(id); // else it waits for the next input, as in a drained queue
+            self.process_outputs(id); // else it waits for the next input, as in a drained queue
         }
     }
 
-    fn outputs(&mut self, id: u64) {
+    fn process_outputs(&mut self, id: u64) {
         let mut install = None;
         for output in self.members.get_mut(&id).unwrap().node.ready() {
             let member = self.members.get_mut(&id).unwrap();
             match output {
-                Output::Persist(group) => member.groups.push_back((group, install.take())),
+                Output::Persist(group) => member.batches.push_back((group, install.take())),
                 Output::Committed(entries) => member.committed.extend(entries),
-                Output::InstallSnapshot { mark, membership, manifest, .. } => {
+                Output::InstallSnapshot { position: mark, membership, manifest, .. } => {
                     member.committed.clear();
-                    install = Some((SnapshotMeta { mark, membership }, manifest));
+                    install = Some((SnapshotMeta { position: mark, membership }, manifest));
                 }
                 Output::Send(envelopes) => {
                     for envelope in envelopes {
                         let peer = envelope.to();
-                        let snapshot = envelope.snapshot().is_some();
-                        let lost = self.in_transit.len() >= FLIGHT_MAX;
+                        let snapshot = envelope.snapshot_index().is_some();
+                        let lost = self.in_transit.len() >= IN_TRANSIT_MAX;
                         if !lost {
                             self.in_transit.push((id, peer, envelope.encode().into()));
                         }
                         if snapshot {
-                            let sent_commits = Input::SnapshotSent { peer, delivered: !lost };
-                            self.members.get_mut(&id).unwrap().node.receive(sent_commits);
+                            let report = Input::SnapshotSent { peer, delivered: !lost };
+                            self.members.get_mut(&id).unwrap().node.receive(report);
                         }
                     }
                 }
-                Output::Proposed { mark, .. } => {
-                    self.truth.proposed.insert((mark.index, id), mark.term);
+                Output::Proposed { position: mark, .. } => {
+                    self.oracle.proposed.insert((mark.index, id), mark.term);
                 }
                 Output::ReadReady { ticket, index } => {
-                    let least = self.truth.reads[&ticket];
+                    let least = self.oracle.reads[&ticket];
                     assert!(index >= least, "read {ticket} at {index}, {least} was acknowledged");
-                    self.truth.reads_answered += 1;
+                    self.oracle.reads_answered += 1;
                 }
                 Output::Role(report) if report.role == Role::Leader => {
-                    let leader = *self.truth.leaders.entry(report.term).or_insert(id);
+                    let leader = *self.oracle.leaders.entry(report.term).or_insert(id);
                     assert_eq!(leader, id, "two leaders in term {}", report.term);
                 }
                 Output::Halted(halt) => panic!("node {id}: {halt:?}"),
@@ -304,7 +311,7 @@ impl World {
         let applied: BTreeSet<_> = self.members.values().map(|one| one.applied).collect();
         assert_eq!((states.len(), applied.len()), (1, 1), "{applied:?}");
         let last = applied.first().map_or(0, |mark| mark.index);
-        assert!(last >= self.truth.acknowledged, "an acknowledged entry is gone");
+        assert!(last >= self.oracle.acknowledged, "an acknowledged entry is gone");
         let state = states.first().unwrap();
         let unique: BTreeSet<_> = state.iter().collect();
         assert_eq!(unique.len(), state.len(), "an entry was applied twice");
@@ -315,15 +322,15 @@ impl World {
 fn three_nodes_agree_whatever_happens_to_disks_and_network() {
     let (mut acknowledged, mut reads, mut installs, mut terms) = (0, 0, 0, 0);
     for seed in 0..24 {
-        let mut world = World::new(seed);
+        let mut world = ChaosCluster::new(seed);
         for _ in 0..8000 {
-            world.event();
+            world.random_event();
         }
         world.heal();
-        acknowledged += world.truth.acknowledged;
-        reads += world.truth.reads_answered;
-        installs += world.truth.installs;
-        terms += world.truth.leaders.len();
+        acknowledged += world.oracle.acknowledged;
+        reads += world.oracle.reads_answered;
+        installs += world.oracle.installs;
+        terms += world.oracle.leaders.len();
     }
     // A run in which little happened would prove nothing.
     let happened = (acknowledged, reads, installs, terms);

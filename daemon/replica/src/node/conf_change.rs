@@ -11,16 +11,16 @@ impl Node {
     pub(super) fn propose_conf(&mut self, ticket: u64, change: Change, context: Bytes) {
         // Raft silently turns a second pending conf change into an empty entry, so it is refused
         // here. A new leader must first commit in its term.
-        if self.leads()
+        if self.is_leader()
             && (self.raw.raft.has_pending_conf() || !self.raw.raft.commit_to_current_term())
         {
             return self.refuse(ticket, Refusal::TooBusy);
         }
         let adds = matches!(change, Change::AddVoter(_));
-        if !adds && change.member() == self.settings.raft_id && self.leads() {
+        if !adds && change.member() == self.settings.raft_id && self.is_leader() {
             return self.refuse(ticket, Refusal::IsLeader);
         }
-        if let Err(error) = self.membership.with(change) {
+        if let Err(error) = self.membership.with_change(change) {
             return self.refuse(ticket, Refusal::InvalidChange(error));
         }
         let raw = change.to_raft(context);
@@ -30,8 +30,8 @@ impl Node {
         self.propose_entry(ticket, entry);
     }
 
-    pub(super) fn conf_applied(&mut self, index: u64, accepted: bool) {
-        if index <= self.installed {
+    pub(super) fn on_conf_applied(&mut self, index: u64, accepted: bool) {
+        if index <= self.installed_index {
             // A snapshot came in between; it knows the members.
             return;
         }
@@ -43,7 +43,7 @@ impl Node {
         self.membership = Membership::from_conf_state(&state);
         let membership = self.membership.clone();
         self.outputs.push(Output::MembersChanged { index, membership });
-        if self.leads() && !self.membership.voters.contains(&self.settings.raft_id) {
+        if self.is_leader() && !self.membership.voters.contains(&self.settings.raft_id) {
             // This node was elected with its own removal in its log. Raft would keep leading, and
             // panic after the next write.
             self.raw.raft.become_follower(self.raw.raft.term, raft::INVALID_ID);

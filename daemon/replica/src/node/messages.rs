@@ -65,7 +65,7 @@ pub enum Input {
     /// A snapshot is durable on this node; members that are too far behind are sent it.
     SnapshotTaken {
         /// Position of its last applied entry.
-        mark: LogPosition,
+        position: LogPosition,
         /// The members there.
         membership: Membership,
         /// The manifest in raft's message, from which the receiver fetches the chunks.
@@ -93,7 +93,7 @@ pub enum Input {
         /// Raft id.
         peer: u64,
     },
-    /// The snapshot that [`Envelope::snapshot`] announced was delivered or not. Without this call
+    /// The snapshot that [`Envelope::snapshot_index`] announced was delivered or not. Without this call
     /// the peer gets no more entries.
     SnapshotSent {
         /// Raft id.
@@ -122,7 +122,7 @@ pub enum Output {
     Proposed {
         /// The call.
         ticket: u64,
-        mark: LogPosition,
+        position: LogPosition,
     },
     /// The call changed nothing and never will.
     Refused {
@@ -145,7 +145,7 @@ pub enum Output {
         ticket: u64,
     },
     /// Whether the log's disk hangs. This node's proposals may then be in no other log.
-    LogStalls(bool),
+    LogStalled(bool),
     /// Role, term or leader changed.
     Role(RoleReport),
     /// Raft's members changed, at the index of the entry or snapshot that did it.
@@ -162,7 +162,7 @@ pub enum Output {
         /// The group that puts the snapshot in place of the log.
         group: u64,
         /// Its position.
-        mark: LogPosition,
+        position: LogPosition,
         /// The members there.
         membership: Membership,
         /// The manifest from the leader's [`Input::SnapshotTaken`].
@@ -256,7 +256,7 @@ impl Envelope {
 
     /// The index of the snapshot that this message offers, if it does: its chunks go by another
     /// way, and [`Input::SnapshotSent`] must follow.
-    pub fn snapshot(&self) -> Option<u64> {
+    pub fn snapshot_index(&self) -> Option<u64> {
         (self.message.get_msg_type() == eraftpb::MessageType::MsgSnapshot)
             .then(|| self.message.get_snapshot().get_metadata().index)
     }

@@ -12,15 +12,15 @@ use raft::eraftpb::{Message, MessageType};
 impl Node {
     pub(super) fn set_electable(&mut self, electable: bool) {
         self.electable = electable;
-        self.send_priority();
+        self.apply_priority();
     }
 
     pub(super) fn set_priority(&mut self, priority: u32) {
         self.priority = priority;
-        self.send_priority();
+        self.apply_priority();
     }
 
-    pub(super) fn send_priority(&mut self) {
+    pub(super) fn apply_priority(&mut self) {
         let priority = if self.may_lead() { self.priority } else { 0 };
         self.raw.raft.set_priority(i64::from(priority));
     }
@@ -28,13 +28,15 @@ impl Node {
     /// Hands a message to raft.
     pub(super) fn step_raft(&mut self, message: Message) -> raft::Result<()> {
         let kind = message.get_msg_type();
-        let asks = matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
-        let is_chosen = *message.context == *raft::CAMPAIGN_TRANSFER;
-        if asks && (is_chosen || message.log_term > self.raw.raft.raft_log.last_term()) {
+        let is_vote_request =
+            matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
+        let is_transfer = *message.context == *raft::CAMPAIGN_TRANSFER;
+        if is_vote_request && (is_transfer || message.log_term > self.raw.raft.raft_log.last_term())
+        {
             self.raw.raft.set_priority(0);
         }
         let stepped = self.raw.step(message);
-        self.send_priority();
+        self.apply_priority();
         stepped
     }
 }

@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 const ROUNDS_MAX: usize = 4;
 
 #[derive(Debug)]
-struct Round {
-    asked_tick: u64,
-    reads: Vec<Read>,
+struct ReadRound {
+    requested_tick: u64,
+    reads: Vec<PendingRead>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Read {
+struct PendingRead {
     ticket: u64,
     since_tick: u64,
 }
@@ -28,8 +28,8 @@ pub(super) struct PendingReads {
     /// Random number of this run: an answer to the node's former life must not count.
     nonce: u64,
     next_round: u64,
-    waiting: VecDeque<Read>,
-    rounds: BTreeMap<u64, Round>,
+    waiting: VecDeque<PendingRead>,
+    rounds: BTreeMap<u64, ReadRound>,
     retry_ticks: u64,
     give_up_ticks: u64,
     count: usize,
@@ -54,26 +54,26 @@ impl PendingReads {
     }
 
     pub(super) fn add(&mut self, ticket: u64, tick: u64) {
-        self.waiting.push_back(Read { ticket, since_tick: tick });
+        self.waiting.push_back(PendingRead { ticket, since_tick: tick });
         self.count += 1;
     }
 
     /// The context of the next round, if reads wait for one.
-    pub(super) fn next(&mut self, tick: u64) -> Option<Vec<u8>> {
+    pub(super) fn start_round(&mut self, tick: u64) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
             return None;
         }
         let number = self.next_round;
         self.next_round += 1;
         let reads = self.waiting.drain(..).collect();
-        self.rounds.insert(number, Round { asked_tick: tick, reads });
+        self.rounds.insert(number, ReadRound { requested_tick: tick, reads });
         let mut context = self.nonce.to_le_bytes().to_vec();
         context.extend_from_slice(&number.to_le_bytes());
         Some(context)
     }
 
     /// Tickets of the round that raft answered; none if it was asked again meanwhile.
-    pub(super) fn answered(&mut self, context: &[u8]) -> Vec<u64> {
+    pub(super) fn complete_round(&mut self, context: &[u8]) -> Vec<u64> {
         let (Some(nonce), Some(number)) = (context.get(..8), context.get(8..16)) else {
             return Vec::new();
         };
@@ -91,7 +91,7 @@ impl PendingReads {
 
     /// Puts rounds back that were not answered in time, and returns the tickets given up.
     pub(super) fn tick(&mut self, tick: u64) -> Vec<u64> {
-        let late = |round: &Round| tick >= round.asked_tick + self.retry_ticks;
+        let late = |round: &ReadRound| tick >= round.requested_tick + self.retry_ticks;
         let late: Vec<u64> =
             self.rounds.iter().filter(|(_, round)| late(round)).map(|(nr, _)| *nr).collect();
         for number in late {
@@ -113,15 +113,15 @@ impl PendingReads {
     }
 
     /// Asks everything again: the leader that was asked is none any more.
-    pub(super) fn leader_changed(&mut self) {
+    pub(super) fn on_leader_change(&mut self) {
         for (_, round) in std::mem::take(&mut self.rounds) {
             self.waiting.extend(round.reads);
         }
     }
 
     /// All tickets, given up at once.
-    pub(super) fn give_up(&mut self) -> Vec<u64> {
-        self.leader_changed();
+    pub(super) fn abandon_all(&mut self) -> Vec<u64> {
+        self.on_leader_change();
         self.count = 0;
         self.waiting.drain(..).map(|read| read.ticket).collect()
     }
@@ -132,22 +132,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_share_a_round_and_a_lost_round_is_asked_again_until_it_is_too_late() {
+    fn reads_share_a_round_that_is_retried_until_they_time_out() {
         let mut reads = PendingReads::new(77, 3, 10);
-        assert_eq!(reads.next(0), None);
+        assert_eq!(reads.start_round(0), None);
         (1..=3).for_each(|ticket| reads.add(ticket, 0));
-        let first = reads.next(0).unwrap();
+        let first = reads.start_round(0).unwrap();
         reads.add(4, 1);
-        let second = reads.next(1).unwrap();
-        assert_eq!(reads.answered(&second), [4]);
-        assert!(reads.tick(2).is_empty() && reads.next(2).is_none());
+        let second = reads.start_round(1).unwrap();
+        assert_eq!(reads.complete_round(&second), [4]);
+        assert!(reads.tick(2).is_empty() && reads.start_round(2).is_none());
         assert!(reads.tick(3).is_empty());
-        let again = reads.next(3).unwrap();
+        let again = reads.start_round(3).unwrap();
         assert_ne!(first, again);
-        assert!(reads.answered(&first).is_empty(), "late answers do not count twice");
+        assert!(reads.complete_round(&first).is_empty(), "late answers do not count twice");
         let mut foreign = again.clone();
         foreign[0] ^= 1;
-        assert!(reads.answered(&foreign).is_empty(), "nor those to a former life");
+        assert!(reads.complete_round(&foreign).is_empty(), "nor those to a former life");
         assert_eq!((reads.tick(10), reads.count()), (vec![1, 2, 3], 0));
     }
 }

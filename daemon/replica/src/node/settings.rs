@@ -59,7 +59,7 @@ impl NodeSettings {
     pub(super) fn ticks_to_election(&self, elections: u64) -> usize {
         let extra = match elections {
             0 => self.election_extra,
-            _ => (mixed(self.run_nonce ^ elections) % self.election_spread() as u64) as usize,
+            _ => (splitmix64(self.run_nonce ^ elections) % self.election_spread() as u64) as usize,
         };
         self.election_tick + extra
     }
@@ -99,7 +99,7 @@ impl NodeSettings {
 }
 
 /// A number that has nothing of its origin (splitmix64).
-fn mixed(number: u64) -> u64 {
+fn splitmix64(number: u64) -> u64 {
     let mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

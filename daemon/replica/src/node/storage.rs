@@ -20,7 +20,7 @@ pub(super) struct MemStorage {
     membership: Membership,
     snapshot: eraftpb::Snapshot,
     /// A member that needs a newer snapshot than there is, and from which index.
-    wanted: Cell<Option<(u64, u64)>>,
+    snapshot_request: Cell<Option<(u64, u64)>>,
 }
 
 impl MemStorage {
@@ -36,11 +36,11 @@ impl MemStorage {
             hard_state,
             membership,
             snapshot: eraftpb::Snapshot::default(),
-            wanted: Cell::new(None),
+            snapshot_request: Cell::new(None),
         }
     }
 
-    pub(super) fn last(&self) -> LogPosition {
+    pub(super) fn last_position(&self) -> LogPosition {
         self.entries
             .back()
             .map_or(self.floor, |entry| LogPosition { index: entry.index, term: entry.term })
@@ -53,10 +53,10 @@ impl MemStorage {
     /// Appends entries; the first may lie inside, then it replaces what follows.
     pub(super) fn append(&mut self, entries: Vec<eraftpb::Entry>) {
         let Some(first) = entries.first() else { return };
-        let kept = first.index.checked_sub(self.floor.index + 1);
-        let kept = kept.expect("raft never overrules committed entries") as usize;
-        assert!(kept <= self.entries.len(), "raft appends without a gap");
-        self.entries.truncate(kept);
+        let prefix_len = first.index.checked_sub(self.floor.index + 1);
+        let prefix_len = prefix_len.expect("raft never overrules committed entries") as usize;
+        assert!(prefix_len <= self.entries.len(), "raft appends without a gap");
+        self.entries.truncate(prefix_len);
         self.entries.extend(entries);
     }
 
@@ -70,27 +70,27 @@ impl MemStorage {
     }
 
     /// Takes a snapshot in place of everything.
-    pub(super) fn install(&mut self, mark: LogPosition) {
-        self.floor = mark;
+    pub(super) fn reset_to(&mut self, position: LogPosition) {
+        self.floor = position;
         self.entries.clear();
     }
 
     /// The snapshot that members which are behind the floor are sent.
     pub(super) fn set_snapshot(
         &mut self,
-        mark: LogPosition,
+        position: LogPosition,
         membership: &Membership,
         manifest: Bytes,
     ) {
         let mut snapshot = eraftpb::Snapshot { data: manifest, ..Default::default() };
         let meta = snapshot.mut_metadata();
-        (meta.index, meta.term) = (mark.index, mark.term);
+        (meta.index, meta.term) = (position.index, position.term);
         meta.set_conf_state(membership.conf_state());
         self.snapshot = snapshot;
     }
 
-    pub(super) fn take_wanted(&self) -> Option<(u64, u64)> {
-        self.wanted.take()
+    pub(super) fn take_snapshot_request(&self) -> Option<(u64, u64)> {
+        self.snapshot_request.take()
     }
 
     fn entry(&self, index: u64) -> Option<&eraftpb::Entry> {
@@ -118,7 +118,7 @@ impl Storage for MemStorage {
         if low <= self.floor.index {
             return Err(StorageError::Compacted.into());
         }
-        if high > self.last().index + 1 {
+        if high > self.last_position().index + 1 {
             return Err(StorageError::Unavailable.into());
         }
         let from = (low - self.floor.index - 1) as usize;
@@ -149,19 +149,19 @@ impl Storage for MemStorage {
     }
 
     fn last_index(&self) -> raft::Result<u64> {
-        Ok(self.last().index)
+        Ok(self.last_position().index)
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let meta = self.snapshot.get_metadata();
         let newer_than = request_index.max(self.floor.index);
         if meta.index == 0 || meta.index < newer_than {
-            self.wanted.set(Some((to, newer_than)));
+            self.snapshot_request.set(Some((to, newer_than)));
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         // A member ignores a snapshot that does not know it yet.
         if !Membership::from_conf_state(meta.get_conf_state()).contains(to) {
-            self.wanted.set(Some((to, meta.index + 1)));
+            self.snapshot_request.set(Some((to, meta.index + 1)));
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         Ok(self.snapshot.clone())
@@ -202,7 +202,7 @@ pub(super) fn is_conf(entry: &eraftpb::Entry) -> bool {
 mod tests {
     use super::*;
 
-    fn tail() -> MemStorage {
+    fn sample_storage() -> MemStorage {
         let entry = |index| Entry {
             index,
             term: 2,
@@ -214,13 +214,13 @@ mod tests {
             LogPosition { index: 5, term: 1 },
             &entries,
             HardState::default(),
-            Membership::of_voters([1]),
+            Membership::from_voters([1]),
         )
     }
 
     #[test]
     fn reads_are_bounded_by_size_and_never_empty() {
-        let tail = tail();
+        let tail = sample_storage();
         let read = |low, high, size: u64| {
             tail.entries(low, high, size, GetEntriesContext::empty(false)).map(|read| read.len())
         };
@@ -235,27 +235,30 @@ mod tests {
 
     #[test]
     fn a_prefix_is_dropped_and_a_suffix_replaced() {
-        let mut tail = tail();
+        let mut tail = sample_storage();
         tail.compact(7);
         assert_eq!((tail.first_index(), tail.term(7)), (Ok(8), Ok(2)));
         let mut entry = eraftpb::Entry::default();
         (entry.index, entry.term) = (9, 3);
         tail.append(vec![entry]);
-        assert_eq!(tail.last(), LogPosition { index: 9, term: 3 });
+        assert_eq!(tail.last_position(), LogPosition { index: 9, term: 3 });
         tail.compact(100);
-        assert_eq!((tail.last(), tail.first_index()), (LogPosition { index: 9, term: 3 }, Ok(10)));
+        assert_eq!(
+            (tail.last_position(), tail.first_index()),
+            (LogPosition { index: 9, term: 3 }, Ok(10))
+        );
     }
 
     #[test]
-    fn a_snapshot_that_is_too_old_is_asked_for() {
-        let mut tail = tail();
+    fn a_new_snapshot_is_requested_if_the_current_one_is_too_old() {
+        let mut tail = sample_storage();
         assert!(tail.snapshot(0, 7).is_err());
-        assert_eq!(tail.take_wanted(), Some((7, 5)));
-        let strangers = Membership::of_voters([1]);
+        assert_eq!(tail.take_snapshot_request(), Some((7, 5)));
+        let strangers = Membership::from_voters([1]);
         tail.set_snapshot(LogPosition { index: 7, term: 2 }, &strangers, Bytes::new());
         assert!(tail.snapshot(0, 7).is_err());
-        assert_eq!(tail.take_wanted(), Some((7, 8)), "one that knows the member");
-        let members = Membership::of_voters([1, 7]);
+        assert_eq!(tail.take_snapshot_request(), Some((7, 8)), "one that knows the member");
+        let members = Membership::from_voters([1, 7]);
         tail.set_snapshot(LogPosition { index: 8, term: 2 }, &members, Bytes::new());
         assert_eq!(tail.snapshot(0, 7).unwrap().get_metadata().index, 8);
         assert!(tail.snapshot(9, 7).is_err());

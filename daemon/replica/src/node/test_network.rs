@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::entry::EntryKind;
-use crate::recovery::{FIRST_MARK, Start};
+use crate::recovery::{FIRST_POSITION, NodeStartState};
 use crate::snapshot::SnapshotMeta;
 use std::collections::BTreeSet;
 
@@ -11,17 +11,17 @@ pub fn settings(id: u64) -> NodeSettings {
     NodeSettings { election_extra: id as usize * 3, ..NodeSettings::new(id, 40 + id) }
 }
 
-pub fn start(membership: Membership) -> Start {
-    Start {
-        snapshot: SnapshotMeta { mark: FIRST_MARK, membership },
-        floor: FIRST_MARK,
+pub fn initial_state(membership: Membership) -> NodeStartState {
+    NodeStartState {
+        snapshot: SnapshotMeta { position: FIRST_POSITION, membership },
+        floor: FIRST_POSITION,
         entries: Vec::new(),
         hard_state: HardState { term: 1, vote: 0, commit: 1 },
     }
 }
 
 /// Nodes that exchange messages at once unless a link is cut. Disks are perfect, apply is instant.
-pub struct Bus {
+pub struct RaftTestNetwork {
     pub nodes: BTreeMap<u64, Node>,
     pub cut: BTreeSet<u64>,
     pub applied: BTreeMap<u64, Vec<Bytes>>,
@@ -30,11 +30,12 @@ pub struct Bus {
     pub snapshots: BTreeMap<u64, Vec<Bytes>>,
 }
 
-impl Bus {
-    pub fn new(voters: &[u64]) -> Bus {
-        let membership = Membership::of_voters(voters.iter().copied());
-        let make = |id: &u64| (*id, Node::new(settings(*id), start(membership.clone())).unwrap());
-        Bus {
+impl RaftTestNetwork {
+    pub fn new(voters: &[u64]) -> RaftTestNetwork {
+        let membership = Membership::from_voters(voters.iter().copied());
+        let make =
+            |id: &u64| (*id, Node::new(settings(*id), initial_state(membership.clone())).unwrap());
+        RaftTestNetwork {
             nodes: voters.iter().map(make).collect(),
             cut: BTreeSet::new(),
             applied: BTreeMap::new(),
@@ -44,21 +45,21 @@ impl Bus {
     }
 
     pub fn input(&mut self, id: u64, input: Input) {
-        self.inputs(VecDeque::from([(id, input)]));
+        self.process_queue(VecDeque::from([(id, input)]));
     }
 
     /// Inputs that come before what follows from any of them.
-    pub fn inputs(&mut self, mut queue: VecDeque<(u64, Input)>) {
+    pub fn process_queue(&mut self, mut queue: VecDeque<(u64, Input)>) {
         while let Some((id, input)) = queue.pop_front() {
             let Some(node) = self.nodes.get_mut(&id) else { continue };
             for output in node.step(input) {
-                self.carry_out(id, &output, &mut queue);
+                self.handle_output(id, &output, &mut queue);
                 self.outputs.entry(id).or_default().push(output);
             }
         }
     }
 
-    pub fn carry_out(&mut self, id: u64, output: &Output, queue: &mut VecDeque<(u64, Input)>) {
+    pub fn handle_output(&mut self, id: u64, output: &Output, queue: &mut VecDeque<(u64, Input)>) {
         match output {
             Output::Persist(group) => {
                 queue.push_back((id, Input::Persisted { group: group.number }));
@@ -81,7 +82,7 @@ impl Bus {
                     queue.push_back((id, Input::Applied { index }));
                 }
             }
-            Output::InstallSnapshot { mark, .. } => {
+            Output::InstallSnapshot { position: mark, .. } => {
                 let body = self.snapshots.get(&mark.index).cloned().unwrap_or_default();
                 self.applied.insert(id, body);
             }
@@ -93,7 +94,7 @@ impl Bus {
                     }
                     let bytes = Bytes::from(envelope.encode());
                     queue.push_back((to, Input::Message { from: id, bytes }));
-                    if envelope.snapshot().is_some() {
+                    if envelope.snapshot_index().is_some() {
                         queue.push_back((id, Input::SnapshotSent { peer: to, delivered: true }));
                     }
                 }
@@ -130,7 +131,7 @@ impl Bus {
         panic!("no leader after 100 ticks");
     }
 
-    pub fn answers(&self, id: u64) -> &[Output] {
+    pub fn outputs_of(&self, id: u64) -> &[Output] {
         self.outputs.get(&id).map_or(&[], |outputs| outputs)
     }
 }

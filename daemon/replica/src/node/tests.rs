@@ -1,20 +1,20 @@
 //! Nodes without disks: one alone, and three over a bus of messages. Each of raft's known traps
 //! has its test here or beside the code that avoids it.
 
-use super::test_network::{Bus, settings, start};
+use super::test_network::{RaftTestNetwork, initial_state, settings};
 use super::*;
 use crate::entry::{Entry, EntryKind};
 use crate::membership::Change;
-use crate::recovery::{FIRST_MARK, Start, first_snapshot};
+use crate::recovery::{FIRST_POSITION, NodeStartState, first_snapshot};
 use crate::snapshot::SnapshotMeta;
 
-pub(super) fn alone() -> Node {
-    Node::new(settings(1), start(Membership::of_voters([1]))).unwrap()
+pub(super) fn single_node() -> Node {
+    Node::new(settings(1), initial_state(Membership::from_voters([1]))).unwrap()
 }
 
 /// Everything a shell with a perfect disk and instant apply would answer, until nothing is left.
-pub(super) fn settle(node: &mut Node) -> Vec<Output> {
-    let mut seen = Vec::new();
+pub(super) fn run_until_idle(node: &mut Node) -> Vec<Output> {
+    let mut outputs = Vec::new();
     let mut queue = VecDeque::from(node.ready());
     while let Some(output) = queue.pop_front() {
         match &output {
@@ -24,9 +24,9 @@ pub(super) fn settle(node: &mut Node) -> Vec<Output> {
             Output::Committed(entries) => apply(node, entries, &mut queue),
             _ => {}
         }
-        seen.push(output);
+        outputs.push(output);
     }
-    seen
+    outputs
 }
 
 fn apply(node: &mut Node, entries: &[Entry], queue: &mut VecDeque<Output>) {
@@ -39,7 +39,7 @@ fn apply(node: &mut Node, entries: &[Entry], queue: &mut VecDeque<Output>) {
     }
 }
 
-pub(super) fn payloads(outputs: &[Output]) -> Vec<Bytes> {
+pub(super) fn committed_payloads(outputs: &[Output]) -> Vec<Bytes> {
     let committed = outputs.iter().filter_map(|output| match output {
         Output::Committed(entries) => Some(entries),
         _ => None,
@@ -53,13 +53,13 @@ pub(super) fn propose(ticket: u64, payload: &'static str) -> Input {
 
 #[test]
 fn a_node_alone_leads_at_once_and_commits_only_what_is_persisted() {
-    let mut node = alone();
+    let mut node = single_node();
     let outputs = node.ready();
     let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
     assert!(outputs.iter().any(leads), "no tick was needed: {outputs:?}");
-    settle(&mut node);
+    run_until_idle(&mut node);
     node.receive(Input::Persisted { group: 1 });
-    settle(&mut node);
+    run_until_idle(&mut node);
     node.receive(propose(7, "one"));
     node.receive(propose(8, "two"));
     let outputs = node.ready();
@@ -72,17 +72,17 @@ fn a_node_alone_leads_at_once_and_commits_only_what_is_persisted() {
         .collect();
     assert_eq!(groups.len(), 1, "what waited together shares a group");
     assert!(groups[0].must_sync && groups[0].entries.len() == 2);
-    assert!(payloads(&outputs).is_empty(), "nothing is committed before it is durable");
+    assert!(committed_payloads(&outputs).is_empty(), "nothing is committed before it is durable");
     let outputs = node.step(Input::Persisted { group: groups[0].number });
-    assert_eq!(payloads(&outputs), ["one", "two"]);
+    assert_eq!(committed_payloads(&outputs), ["one", "two"]);
 }
 
 #[test]
 fn a_commit_index_alone_is_written_with_the_next_tick_and_never_synced() {
-    let mut node = alone();
-    settle(&mut node);
+    let mut node = single_node();
+    run_until_idle(&mut node);
     node.receive(propose(1, "x"));
-    settle(&mut node);
+    run_until_idle(&mut node);
     let commit = node.status().commit;
     let outputs = node.step(Input::Tick);
     let [Output::Persist(group)] = &outputs[..] else { panic!("{outputs:?}") };
@@ -100,28 +100,31 @@ fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
             kind: EntryKind::Normal,
             payload: Bytes::from_static(b"x"),
         };
-        let begun = Start {
-            snapshot: SnapshotMeta { mark: LogPosition { index: 3, term: 1 }, ..first_snapshot(1) },
+        let begun = NodeStartState {
+            snapshot: SnapshotMeta {
+                position: LogPosition { index: 3, term: 1 },
+                ..first_snapshot(1)
+            },
             entries: (2..=5).map(entry).collect(),
             hard_state: HardState { term: 1, vote: 1, commit },
-            ..start(Membership::of_voters([1]))
+            ..initial_state(Membership::from_voters([1]))
         };
         let mut node = Node::new(settings(1), begun).unwrap();
-        let outputs = settle(&mut node);
-        assert_eq!(payloads(&outputs).len(), 2, "entries 4 and 5 are replayed, 3 is not");
+        let outputs = run_until_idle(&mut node);
+        assert_eq!(committed_payloads(&outputs).len(), 2, "entries 4 and 5 are replayed, 3 is not");
     }
 }
 
 #[test]
 fn a_log_that_does_not_fit_its_snapshot_is_refused() {
     for (snapshot, floor) in [(1, 4), (9, 1)] {
-        let begun = Start {
+        let begun = NodeStartState {
             snapshot: SnapshotMeta {
-                mark: LogPosition { index: snapshot, term: 1 },
+                position: LogPosition { index: snapshot, term: 1 },
                 ..first_snapshot(1)
             },
             floor: LogPosition { index: floor, term: 1 },
-            ..start(Membership::of_voters([1]))
+            ..initial_state(Membership::from_voters([1]))
         };
         let refused = Node::new(settings(1), begun);
         assert!(matches!(refused, Err(NodeError::LogDoesNotFit { .. })));
@@ -129,9 +132,9 @@ fn a_log_that_does_not_fit_its_snapshot_is_refused() {
 }
 
 #[test]
-fn calls_that_cannot_be_are_refused_by_name() {
-    let mut node = alone();
-    settle(&mut node);
+fn invalid_proposals_are_refused_with_a_reason() {
+    let mut node = single_node();
+    run_until_idle(&mut node);
     let refusal = |outputs: Vec<Output>| match &outputs[..] {
         [Output::Refused { ticket: 5, reason }, ..] => *reason,
         other => panic!("{other:?}"),
@@ -147,21 +150,22 @@ fn calls_that_cannot_be_are_refused_by_name() {
     let outputs = node.step(add(2));
     assert!(outputs.iter().any(|one| matches!(one, Output::Proposed { ticket: 5, .. })));
     assert_eq!(refusal(node.step(add(3))), Refusal::TooBusy, "one change at a time");
-    let mut follower = Node::new(settings(1), start(Membership::of_voters([1, 2, 3]))).unwrap();
+    let mut follower =
+        Node::new(settings(1), initial_state(Membership::from_voters([1, 2, 3]))).unwrap();
     let reason = refusal(follower.step(propose(5, "x")));
     assert_eq!(reason, Refusal::NotLeader { leader: None });
 }
 
 #[test]
-fn too_many_bytes_under_way_are_refused_until_they_are_committed() {
+fn proposals_are_refused_while_uncommitted_bytes_exceed_the_limit() {
     let small = NodeSettings { uncommitted_bytes_max: 100, message_bytes_max: 100, ..settings(1) };
-    let mut node = Node::new(small, start(Membership::of_voters([1]))).unwrap();
-    settle(&mut node);
+    let mut node = Node::new(small, initial_state(Membership::from_voters([1]))).unwrap();
+    run_until_idle(&mut node);
     let payload = Bytes::from(vec![1; 80]);
     let call = |ticket| Input::Propose { ticket, payload: payload.clone() };
     node.receive(call(1));
     node.receive(call(2));
-    let outputs = settle(&mut node);
+    let outputs = run_until_idle(&mut node);
     let busy =
         |one: &Output| matches!(one, Output::Refused { ticket: 2, reason: Refusal::TooBusy });
     assert!(outputs.iter().any(busy));
@@ -170,34 +174,34 @@ fn too_many_bytes_under_way_are_refused_until_they_are_committed() {
 }
 
 /// A member of these voters, in whose log another one's removal is the newest entry.
-fn behind_removal(of: u64, voters: &[u64]) -> Start {
-    let raw = Change::Remove(of).to_raft(Bytes::new());
+fn start_with_removal(removed: u64, voters: &[u64]) -> NodeStartState {
+    let raw = Change::Remove(removed).to_raft(Bytes::new());
     let entry = Entry {
         index: 2,
         term: 1,
         kind: EntryKind::Conf,
         payload: raw.write_to_bytes().unwrap().into(),
     };
-    let membership = Membership::of_voters(voters.iter().copied());
-    Start { entries: vec![entry], ..start(membership) }
+    let membership = Membership::from_voters(voters.iter().copied());
+    NodeStartState { entries: vec![entry], ..initial_state(membership) }
 }
 
 #[test]
-fn a_node_alone_with_a_change_in_its_log_leads_once_that_is_applied() {
+fn a_sole_voter_becomes_leader_after_applying_its_conf_change() {
     // The log of a cluster of two whose second member was removed: raft refuses to campaign while
     // a committed change is not applied.
     let hard_state = HardState { term: 1, vote: 1, commit: 2 };
-    let begun = Start { hard_state, ..behind_removal(2, &[1, 2]) };
+    let begun = NodeStartState { hard_state, ..start_with_removal(2, &[1, 2]) };
     let mut node = Node::new(settings(1), begun).unwrap();
-    settle(&mut node);
+    run_until_idle(&mut node);
     assert_eq!(node.status().role.role, Role::Leader);
-    assert_eq!(node.status().membership, Membership::of_voters([1]));
+    assert_eq!(node.status().membership, Membership::from_voters([1]));
 }
 
 #[test]
-fn a_failed_write_stops_the_node_for_good() {
-    let mut node = alone();
-    settle(&mut node);
+fn a_failed_write_halts_the_node_permanently() {
+    let mut node = single_node();
+    run_until_idle(&mut node);
     node.receive(Input::Read { ticket: 3 });
     node.receive(propose(1, "doubtful"));
     let outputs = node.step(Input::PersistFailed);
@@ -213,7 +217,7 @@ fn a_failed_write_stops_the_node_for_good() {
 
 #[test]
 fn three_nodes_elect_replicate_and_hand_leadership_over() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     let leader = bus.elect();
     assert_eq!(leader, 1, "the shortest fixed election time wins, in every run");
     for ticket in 0..20 {
@@ -232,8 +236,8 @@ fn three_nodes_elect_replicate_and_hand_leadership_over() {
 }
 
 #[test]
-fn a_lost_leader_is_replaced_and_its_unconfirmed_entry_overruled() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+fn a_partitioned_leader_is_replaced_and_loses_its_uncommitted_entry() {
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     let first = bus.elect();
     let term = bus.nodes[&first].status().role.term;
     bus.cut.insert(first);
@@ -247,7 +251,7 @@ fn a_lost_leader_is_replaced_and_its_unconfirmed_entry_overruled() {
     assert_ne!(status.role.role, Role::Leader, "it stepped down without a quorum");
     assert_eq!(status.role.term, term, "and raised no term while it was alone");
     let answered = |one: &Output| matches!(one, Output::ReadReady { ticket: 2, .. });
-    assert!(!bus.answers(first).iter().any(answered), "no read from a leader that is cut off");
+    assert!(!bus.outputs_of(first).iter().any(answered), "no read from a leader that is cut off");
     bus.cut.clear();
     bus.tick(30);
     assert_eq!(bus.leader(), Some(second), "its return disturbs nobody");
@@ -256,12 +260,12 @@ fn a_lost_leader_is_replaced_and_its_unconfirmed_entry_overruled() {
     let failed = |one: &Output| {
         matches!(one, Output::ReadFailed { ticket: 2 } | Output::ReadReady { ticket: 2, .. })
     };
-    assert_eq!(bus.answers(first).iter().filter(|one| failed(one)).count(), 1);
+    assert_eq!(bus.outputs_of(first).iter().filter(|one| failed(one)).count(), 1);
 }
 
 #[test]
 fn reads_wait_for_a_leader_and_are_answered_on_every_node() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     for id in 1..=3 {
         bus.input(id, Input::Read { ticket: 10 + id });
     }
@@ -273,13 +277,13 @@ fn reads_wait_for_a_leader_and_are_answered_on_every_node() {
             Output::ReadReady { ticket, index } => *ticket == 10 + id && *index > 1,
             _ => false,
         };
-        assert_eq!(bus.answers(id).iter().filter(ready).count(), 1, "node {id}");
+        assert_eq!(bus.outputs_of(id).iter().filter(ready).count(), 1, "node {id}");
     }
 }
 
 #[test]
 fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
-    let mut bus = Bus::new(&[1]);
+    let mut bus = RaftTestNetwork::new(&[1]);
     bus.nodes.get_mut(&1).unwrap().ready();
     bus.input(1, Input::Persisted { group: 1 });
     for ticket in 0..5 {
@@ -292,7 +296,7 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
     bus.input(
         1,
         Input::SnapshotTaken {
-            mark,
+            position: mark,
             membership: status.membership,
             manifest: Bytes::from_static(b"chunks"),
         },
@@ -300,21 +304,21 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
     bus.input(1, Input::Compact { index: mark.index });
     // The joining node is seeded as `join` does it: with a snapshot that already names it.
     let learner = Change::AddLearner(2);
-    let joined = Membership::of_voters([1]).with(learner).unwrap();
-    let mut seeded = start(joined);
-    seeded.snapshot.mark = FIRST_MARK;
+    let joined = Membership::from_voters([1]).with_change(learner).unwrap();
+    let mut seeded = initial_state(joined);
+    seeded.snapshot.position = FIRST_POSITION;
     bus.nodes.insert(2, Node::new(settings(2), seeded).unwrap());
     let conf = |ticket, change| Input::ProposeConf { ticket, change, context: Bytes::new() };
     bus.input(1, conf(20, learner));
     bus.tick(6);
     let wanted = |one: &Output| matches!(one, Output::SnapshotWanted { peer: 2, .. });
-    assert!(bus.answers(1).iter().any(wanted), "the snapshot at hand does not know the member");
+    assert!(bus.outputs_of(1).iter().any(wanted), "the snapshot at hand does not know the member");
     let status = bus.nodes[&1].status();
     bus.snapshots.insert(status.applied, bus.applied[&1].clone());
     bus.input(
         1,
         Input::SnapshotTaken {
-            mark: status.last,
+            position: status.last,
             membership: status.membership,
             manifest: Bytes::from_static(b"chunks"),
         },
@@ -324,7 +328,7 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
         Output::InstallSnapshot { manifest, .. } => &manifest[..] == b"chunks",
         _ => false,
     };
-    assert!(bus.answers(2).iter().any(installed), "{:?}", bus.nodes[&2]);
+    assert!(bus.outputs_of(2).iter().any(installed), "{:?}", bus.nodes[&2]);
     // What apply still had to say of a log that the snapshot has replaced.
     bus.input(2, Input::ConfApplied { index: 1, accepted: true });
     bus.input(1, propose(21, "late"));
@@ -332,7 +336,7 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
     assert_eq!(bus.applied[&2], bus.applied[&1]);
     bus.input(1, conf(22, Change::AddVoter(2)));
     bus.tick(6);
-    assert_eq!(bus.nodes[&2].status().membership, Membership::of_voters([1, 2]));
+    assert_eq!(bus.nodes[&2].status().membership, Membership::from_voters([1, 2]));
     bus.input(1, Input::Transfer { to: None });
     bus.tick(3);
     assert_eq!(bus.leader(), Some(2));
@@ -345,17 +349,17 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
 }
 
 #[test]
-fn a_leader_that_commits_its_own_removal_leads_no_more() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+fn a_leader_that_commits_its_own_removal_steps_down() {
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     // The leader of before proposed it, wrote it to this node alone, and was gone.
     let hard_state = HardState { term: 1, vote: 0, commit: 1 };
-    let begun = Start { hard_state, ..behind_removal(1, &[1, 2, 3]) };
+    let begun = NodeStartState { hard_state, ..start_with_removal(1, &[1, 2, 3]) };
     bus.nodes.insert(1, Node::new(settings(1), begun).unwrap());
     bus.elect();
     bus.tick(80);
     let next = bus.leader().unwrap();
     assert_ne!(next, 1);
-    assert_eq!(bus.nodes[&next].status().membership, Membership::of_voters([2, 3]));
+    assert_eq!(bus.nodes[&next].status().membership, Membership::from_voters([2, 3]));
     assert_eq!(bus.nodes[&1].status().role.role, Role::Follower);
     bus.input(next, propose(5, "after"));
     bus.tick(3);
@@ -364,8 +368,8 @@ fn a_leader_that_commits_its_own_removal_leads_no_more() {
 
 #[test]
 fn a_refused_change_of_membership_leaves_the_members_as_they_were() {
-    let mut node = alone();
-    settle(&mut node);
+    let mut node = single_node();
+    run_until_idle(&mut node);
     let add = Input::ProposeConf { ticket: 1, change: Change::AddVoter(2), context: Bytes::new() };
     node.receive(add);
     let mut outputs = VecDeque::from(node.ready());
@@ -385,29 +389,29 @@ fn a_refused_change_of_membership_leaves_the_members_as_they_were() {
         }
     }
     assert!(applied);
-    assert_eq!(node.status().membership, Membership::of_voters([1]));
+    assert_eq!(node.status().membership, Membership::from_voters([1]));
 }
 
 #[test]
-fn a_node_that_lost_what_it_acknowledged_stops_instead_of_panicking() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+fn a_node_that_lost_acknowledged_entries_halts_without_panicking() {
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     let leader = bus.elect();
     bus.input(leader, propose(1, "x"));
     bus.tick(3);
-    let membership = Membership::of_voters([1, 2, 3]);
-    let forgetful = Node::new(settings(3), start(membership)).unwrap();
+    let membership = Membership::from_voters([1, 2, 3]);
+    let forgetful = Node::new(settings(3), initial_state(membership)).unwrap();
     bus.nodes.insert(3, forgetful);
     bus.tick(3);
     let lost = |one: &Output| matches!(one, Output::Halted(Halt::LogLost { last: 1, .. }));
-    assert!(bus.answers(3).iter().any(lost));
+    assert!(bus.outputs_of(3).iter().any(lost));
     bus.input(leader, propose(2, "y"));
     assert_eq!(bus.applied[&leader].len(), 2, "the others go on");
 }
 
 #[test]
 fn votes_wait_until_they_are_persisted() {
-    let membership = Membership::of_voters([1, 2, 3]);
-    let mut node = Node::new(settings(1), start(membership)).unwrap();
+    let membership = Membership::from_voters([1, 2, 3]);
+    let mut node = Node::new(settings(1), initial_state(membership)).unwrap();
     let mut ask = eraftpb::Message::default();
     ask.set_msg_type(MessageType::MsgRequestVote);
     (ask.from, ask.to, ask.term) = (2, 1, 2);
@@ -426,8 +430,8 @@ fn votes_wait_until_they_are_persisted() {
 }
 
 #[test]
-fn a_node_that_must_not_lead_asks_for_no_vote() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+fn an_unelectable_node_does_not_campaign() {
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     bus.input(1, Input::Electable(false));
     assert_eq!(bus.elect(), 2, "node 1 would have been first");
     bus.input(2, Input::Transfer { to: Some(1) });
@@ -437,7 +441,7 @@ fn a_node_that_must_not_lead_asks_for_no_vote() {
 
 #[test]
 fn the_higher_priority_wins_and_a_transfer_ignores_priorities() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     assert_eq!(bus.elect(), 1);
     bus.input(3, Input::Priority(5));
     bus.cut.insert(1);
@@ -449,8 +453,8 @@ fn the_higher_priority_wins_and_a_transfer_ignores_priorities() {
 }
 
 #[test]
-fn who_is_wanted_and_may_not_lead_keeps_nobody_from_it() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+fn an_unelectable_high_priority_node_does_not_block_an_election() {
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     assert_eq!(bus.elect(), 1);
     bus.input(3, Input::Priority(5));
     bus.input(3, Input::Electable(false));
@@ -459,8 +463,8 @@ fn who_is_wanted_and_may_not_lead_keeps_nobody_from_it() {
 }
 
 #[test]
-fn who_is_wanted_less_leads_if_it_alone_has_all_entries() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+fn a_low_priority_node_wins_if_only_it_has_all_entries() {
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     let leader = bus.elect();
     assert_eq!(leader, 1);
     bus.cut.insert(3);
@@ -473,8 +477,8 @@ fn who_is_wanted_less_leads_if_it_alone_has_all_entries() {
 }
 
 #[test]
-fn who_is_wanted_and_has_more_entries_of_an_old_term_keeps_nobody_from_leading() {
-    let mut bus = Bus::new(&[1, 2, 3]);
+fn a_high_priority_node_with_a_longer_stale_log_blocks_no_election() {
+    let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
     assert_eq!(bus.elect(), 1);
     bus.input(1, Input::Priority(5));
     bus.cut.insert(1);
@@ -491,8 +495,8 @@ fn who_is_wanted_and_has_more_entries_of_an_old_term_keeps_nobody_from_leading()
 
 #[test]
 fn a_snapshot_may_be_applied_before_it_is_persisted() {
-    let membership = Membership::of_voters([1, 2, 3]);
-    let mut node = Node::new(settings(1), start(membership.clone())).unwrap();
+    let membership = Membership::from_voters([1, 2, 3]);
+    let mut node = Node::new(settings(1), initial_state(membership.clone())).unwrap();
     let mut offer = eraftpb::Message::default();
     offer.set_msg_type(MessageType::MsgSnapshot);
     (offer.from, offer.to, offer.term) = (2, 1, 2);
@@ -518,16 +522,16 @@ fn a_snapshot_may_be_applied_before_it_is_persisted() {
 }
 
 #[test]
-fn nodes_that_campaign_at_the_same_time_do_not_do_so_for_ever() {
+fn split_votes_do_not_repeat_forever() {
     for nonce in 0..200 {
-        let mut bus = Bus::new(&[1, 2, 3]);
+        let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
         bus.nodes.retain(|id, _| *id != 1);
         for (id, node) in &mut bus.nodes {
             let alike = NodeSettings { election_extra: 4, run_nonce: nonce + id, ..settings(*id) };
-            *node = Node::new(alike, start(Membership::of_voters([1, 2, 3]))).unwrap();
+            *node = Node::new(alike, initial_state(Membership::from_voters([1, 2, 3]))).unwrap();
         }
         let elected = (0..200).any(|_| {
-            bus.inputs([(2, Input::Tick), (3, Input::Tick)].into());
+            bus.process_queue([(2, Input::Tick), (3, Input::Tick)].into());
             bus.leader().is_some()
         });
         assert!(elected, "nonce {nonce}: {:?}", bus.nodes);

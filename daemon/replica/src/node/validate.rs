@@ -7,7 +7,7 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{RaftLog, Storage};
 
 /// Whether a message asks for a vote, real or tentative.
-pub(super) fn asks_for_votes(message: &Message) -> bool {
+pub(super) fn is_vote_request(message: &Message) -> bool {
     let kind = message.get_msg_type();
     matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
 }
@@ -15,7 +15,7 @@ pub(super) fn asks_for_votes(message: &Message) -> bool {
 /// Passes a message of member `from` to member `to`, or says why not. `from_learner` is what this
 /// node has applied: one that lags may know the leader of today as a learner, or as one that may
 /// not ask for votes, and learns better only from that leader. So a learner may speak like a voter.
-pub(super) fn screen(
+pub(super) fn validate_message(
     message: &Message,
     from: u64,
     to: u64,
@@ -68,7 +68,7 @@ pub(super) fn screen(
 
 /// The first index at which a leader's append contradicts an entry that is committed here. Raft
 /// would keep the own entry and refuse all later appends, silently and for ever.
-pub(super) fn contradiction(append: &Message, log: &RaftLog<impl Storage>) -> Option<u64> {
+pub(super) fn committed_conflict(append: &Message, log: &RaftLog<impl Storage>) -> Option<u64> {
     let entries = append.get_entries().iter().map(|entry| (entry.index, entry.term));
     let claims = [(append.index, append.log_term)].into_iter().chain(entries);
     // The term of an entry that was compacted away reads as 0.
@@ -91,27 +91,37 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_member_may_say_passes() {
+    fn only_messages_that_a_member_may_send_are_accepted() {
         let append = message(MessageType::MsgAppend);
-        assert_eq!(screen(&append, 2, 1, false), Ok(()));
-        assert!(screen(&append, 3, 1, false).is_err(), "false sender");
-        assert!(screen(&append, 2, 9, false).is_err(), "former life");
+        assert_eq!(validate_message(&append, 2, 1, false), Ok(()));
+        assert!(validate_message(&append, 3, 1, false).is_err(), "false sender");
+        assert!(validate_message(&append, 2, 9, false).is_err(), "former life");
         for kind in [
             MessageType::MsgAppend,
             MessageType::MsgHeartbeat,
             MessageType::MsgRequestVote,
             MessageType::MsgRequestPreVote,
         ] {
-            assert_eq!(screen(&message(kind), 2, 1, true), Ok(()), "it may be a voter by now");
+            assert_eq!(
+                validate_message(&message(kind), 2, 1, true),
+                Ok(()),
+                "it may be a voter by now"
+            );
         }
-        assert!(screen(&message(MessageType::MsgTimeoutNow), 2, 1, true).is_err(), "learner");
+        assert!(
+            validate_message(&message(MessageType::MsgTimeoutNow), 2, 1, true).is_err(),
+            "learner"
+        );
         let answer = message(MessageType::MsgAppendResponse);
-        assert_eq!(screen(&answer, 2, 1, true), Ok(()));
+        assert_eq!(validate_message(&answer, 2, 1, true), Ok(()));
         let mut answer = message(MessageType::MsgReadIndexResp);
         answer.set_entries(vec![Entry::default()].into());
-        assert_eq!(screen(&answer, 2, 1, false), Ok(()));
+        assert_eq!(validate_message(&answer, 2, 1, false), Ok(()));
         answer.term = 0;
-        assert!(screen(&answer, 2, 1, false).is_err(), "raft would commit what is not there");
+        assert!(
+            validate_message(&answer, 2, 1, false).is_err(),
+            "raft would commit what is not there"
+        );
         for kind in [
             MessageType::MsgHup,
             MessageType::MsgPropose,
@@ -119,28 +129,28 @@ mod tests {
             MessageType::MsgSnapshot,
             MessageType::MsgReadIndex,
         ] {
-            assert!(screen(&message(kind), 2, 1, false).is_err(), "{kind:?}");
+            assert!(validate_message(&message(kind), 2, 1, false).is_err(), "{kind:?}");
         }
     }
 
     #[test]
-    fn entries_that_raft_would_choke_on_are_dropped() {
+    fn entries_that_would_make_raft_panic_are_dropped() {
         let entry = |index, term| {
             let mut entry = Entry::default();
             (entry.index, entry.term) = (index, term);
             entry
         };
-        let with = |entries: Vec<Entry>| {
+        let validate = |entries: Vec<Entry>| {
             let mut append = message(MessageType::MsgAppend);
             append.index = 7;
             append.set_entries(entries.into());
-            screen(&append, 2, 1, false)
+            validate_message(&append, 2, 1, false)
         };
-        assert_eq!(with(vec![entry(8, 5), entry(9, 5)]), Ok(()));
-        assert!(with(vec![entry(8, 5), entry(10, 5)]).is_err());
-        assert!(with(vec![entry(8, 6)]).is_err());
+        assert_eq!(validate(vec![entry(8, 5), entry(9, 5)]), Ok(()));
+        assert!(validate(vec![entry(8, 5), entry(10, 5)]).is_err());
+        assert!(validate(vec![entry(8, 6)]).is_err());
         let mut first_form = entry(8, 5);
         first_form.set_entry_type(EntryType::EntryConfChange);
-        assert!(with(vec![first_form]).is_err());
+        assert!(validate(vec![first_form]).is_err());
     }
 }

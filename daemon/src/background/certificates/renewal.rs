@@ -11,8 +11,8 @@ use crate::cluster::address_of;
 use crate::cluster::peer::PeerTlsError;
 use crate::cluster::rpc::{self, RemoteError};
 use crate::engine::Engine;
-use crate::local::ca::{self, Authority, CaError};
-use crate::local::certificate::{Holder, Summary, summaries_from_pem};
+use crate::local::ca::{self, CaError, CertificateAuthority};
+use crate::local::certificate::{CertHolder, CertSummary, summaries_from_pem};
 use crate::local::clock::wall_now;
 use crate::local::identity::{self, Identity};
 use bytes::Bytes;
@@ -28,10 +28,10 @@ use tiebeam_proto::time::Time;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Pause after a renewal that failed.
-const AGAIN: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Pause while there may be no master yet, and how often that is believed.
-const AT_THE_START: Duration = Duration::from_secs(1);
-const TRIES_AT_THE_START: u32 = 30;
+const FAST_RETRY_DELAY: Duration = Duration::from_secs(1);
+const FAST_RETRIES: u32 = 30;
 /// Warnings are logged every so many looks: once a day.
 const WARN_EVERY: u32 = 2880;
 /// Hosts beside the address that a certificate is made out to.
@@ -62,10 +62,10 @@ pub enum RenewalError {
     NotAMember,
     /// Dates would be made from a wall clock that is not believed.
     #[error("the wall clock of this node is suspect: put it right, or accept it with clock_accept")]
-    Clock,
+    ClockSuspect,
     /// The wall clock shows a time at which there was no authority yet.
     #[error("the wall clock is behind: the cluster's authority begins at {0}; put it right")]
-    Behind(Time),
+    ClockBehind(Time),
     /// The master gave none.
     #[error("the master was asked in vain")]
     Remote(#[source] RemoteError),
@@ -76,24 +76,24 @@ pub enum RenewalError {
 
 /// Renews this node's certificate whenever it is due, and warns of every one that ends soon.
 pub async fn run(engine: Arc<Engine>) {
-    let (mut looks, mut failed) = (0_u32, 0_u32);
+    let (mut polls, mut failures) = (0_u32, 0_u32);
     loop {
         let pause = match renew_if_due(&engine).await {
             Ok(()) => {
-                warn(&engine, looks);
-                looks = looks.wrapping_add(1);
-                failed = 0;
+                log_warnings_daily(&engine, polls);
+                polls = polls.wrapping_add(1);
+                failures = 0;
                 POLL_INTERVAL
             }
             Err(error) => {
                 let why = report::chain(&error);
-                failed += 1;
-                if failed < TRIES_AT_THE_START {
+                failures += 1;
+                if failures < FAST_RETRIES {
                     tracing::debug!(why, "the node's certificate is not renewed yet");
-                    AT_THE_START
+                    FAST_RETRY_DELAY
                 } else {
                     tracing::warn!(why, "the node's certificate is not renewed");
-                    AGAIN
+                    RETRY_DELAY
                 }
             }
         };
@@ -104,21 +104,21 @@ pub async fn run(engine: Arc<Engine>) {
     }
 }
 
-fn warn(engine: &Engine, looks: u32) {
-    if looks.is_multiple_of(WARN_EVERY) {
+fn log_warnings_daily(engine: &Engine, polls: u32) {
+    if polls.is_multiple_of(WARN_EVERY) {
         for warning in serving::warnings(engine) {
             tracing::warn!("{warning}");
         }
     }
 }
 
-fn first_of(pem: &str, which: &'static str) -> Result<Summary, RenewalError> {
+fn first_certificate(pem: &str, which: &'static str) -> Result<CertSummary, RenewalError> {
     let all = summaries_from_pem(pem).map_err(|_| RenewalError::Foreign(which))?;
     all.into_iter().next().ok_or(RenewalError::Foreign(which))
 }
 
 /// The hosts by which this node is reached, by its own settings and by the configuration.
-fn hosts(engine: &Engine) -> Vec<String> {
+fn own_hosts(engine: &Engine) -> Vec<String> {
     let mut hosts = engine.settings.load().hosts();
     let address = address_of(&engine.applied.state(), engine.identity.raft_id());
     let host = address.as_deref().and_then(crate::local::settings::host_and_port);
@@ -127,7 +127,7 @@ fn hosts(engine: &Engine) -> Vec<String> {
 }
 
 /// Whether one of these hosts is not in the certificate: clients would refuse it there.
-fn lacks_host(certificate: &Summary, hosts: &[String]) -> bool {
+fn lacks_host(certificate: &CertSummary, hosts: &[String]) -> bool {
     hosts.iter().any(|host| {
         let name = match host.parse::<IpAddr>() {
             // "All addresses" is in no certificate.
@@ -141,27 +141,25 @@ fn lacks_host(certificate: &Summary, hosts: &[String]) -> bool {
 
 async fn renew_if_due(engine: &Engine) -> Result<(), RenewalError> {
     let read = |name| ca::read_certificate(&engine.data, name).map_err(RenewalError::Certificate);
-    let old = first_of(&read(ca::NODE_CERTIFICATE)?, "present")?;
-    let hosts = hosts(engine);
+    let old = first_certificate(&read(ca::NODE_CERTIFICATE)?, "present")?;
+    let hosts = own_hosts(engine);
     if !ca::is_renewal_due(&old, wall_now()) && !lacks_host(&old, &hosts) {
         return Ok(());
     }
     check_clock(engine)?;
     let key = &engine.keys.node_key;
-    let request = RenewalRequest {
-        request: ca::certificate_request(key).map_err(RenewalError::Certificate)?,
-        hosts,
-    };
+    let request =
+        RenewalRequest { request: ca::create_csr(key).map_err(RenewalError::Certificate)?, hosts };
     let pem = match engine.is_master() {
         true => issue(engine, engine.identity.raft_id(), &request)?,
         false => {
-            let told = certificate_of_master(&engine.cluster, &request).await;
-            String::from_utf8_lossy(&told.map_err(RenewalError::Remote)?).into_owned()
+            let response = request_certificate(&engine.cluster, &request).await;
+            String::from_utf8_lossy(&response.map_err(RenewalError::Remote)?).into_owned()
         }
     };
-    let new = first_of(&pem, "new")?;
+    let new = first_certificate(&pem, "new")?;
     let Identity { cluster_id, node_id, incarnation, .. } = &engine.identity;
-    let own = Holder::Node { node_id: *node_id, incarnation: *incarnation };
+    let own = CertHolder::Node { node_id: *node_id, incarnation: *incarnation };
     if new.key_hash != old.key_hash || new.holder(cluster_id) != own {
         return Err(RenewalError::Foreign("new"));
     }
@@ -169,23 +167,23 @@ async fn renew_if_due(engine: &Engine) -> Result<(), RenewalError> {
     engine.peer_tls.replace(&pem, key, &authority).map_err(RenewalError::Peers)?;
     ca::write_certificate(&engine.data, ca::NODE_CERTIFICATE, &pem)
         .map_err(RenewalError::Certificate)?;
-    serving::refresh(engine);
+    serving::reload_certificates(engine);
     tracing::info!(until = %new.not_after, before = %old.not_after, "certificate renewed");
     Ok(())
 }
 
 fn check_clock(engine: &Engine) -> Result<(), RenewalError> {
     match engine.cluster.clocks.is_suspect(&engine.applied.state()) {
-        true => Err(RenewalError::Clock),
+        true => Err(RenewalError::ClockSuspect),
         false => Ok(()),
     }
 }
 
 /// Nothing is signed before the authority began. A clock that shows such a time is behind, as after
 /// a start without a battery, and the certificate would be over as soon as it is right.
-fn check_begun(authority: &Summary, now: Time) -> Result<(), RenewalError> {
+fn check_ca_started(authority: &CertSummary, now: Time) -> Result<(), RenewalError> {
     match now < authority.not_before {
-        true => Err(RenewalError::Behind(authority.not_before)),
+        true => Err(RenewalError::ClockBehind(authority.not_before)),
         false => Ok(()),
     }
 }
@@ -202,10 +200,10 @@ pub fn issue(
 ) -> Result<String, RenewalError> {
     check_clock(engine)?;
     let (public_key, key_hash) =
-        ca::requested_key(&request.request).map_err(RenewalError::Certificate)?;
+        ca::public_key_from_csr(&request.request).map_err(RenewalError::Certificate)?;
     let state = engine.applied.state();
     let (node, _) = state
-        .member_of(raft_id)
+        .member_by_raft_id(raft_id)
         .filter(|(_, member)| is_same_key(&member.key_hash, &key_hash))
         .ok_or(RenewalError::NotAMember)?;
     let entry = state.config.value(&State::node_path(node)).unwrap_or_default();
@@ -220,11 +218,11 @@ pub fn issue(
     let mut hosts: Vec<String> = request.hosts.iter().take(HOSTS_MAX).cloned().collect();
     let address = text("address");
     hosts.extend(crate::local::settings::host_and_port(&address).map(|(host, _)| host.to_owned()));
-    let key = engine.keys.authority_key().ok_or(RenewalError::NoAuthority)?;
+    let key = engine.keys.ca_private_key().ok_or(RenewalError::NoAuthority)?;
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
     let (ca, now) = (ca.map_err(RenewalError::Certificate)?, wall_now());
-    check_begun(&first_of(&ca, "authority's")?, now)?;
-    let authority = Authority::new(&ca, key).map_err(RenewalError::Certificate)?;
+    check_ca_started(&first_certificate(&ca, "authority's")?, now)?;
+    let authority = CertificateAuthority::new(&ca, key).map_err(RenewalError::Certificate)?;
     authority.issue_node(&public_key, &node, &hosts, now).map_err(RenewalError::Certificate)
 }
 
@@ -235,8 +233,8 @@ fn is_same_key(one: &str, other: &str) -> bool {
 }
 
 /// When certificates end, in seconds since 1970, for `/metrics`: name, and 0 if there is none.
-pub fn ends(engine: &Engine) -> [(&'static str, u64); 3] {
-    let facts = serving::facts(engine);
+pub fn expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {
+    let facts = serving::describe_certificates(engine);
     let end = |name: &str| {
         let text = facts[name]["not_after"].clone();
         let time = match text {
@@ -249,14 +247,14 @@ pub fn ends(engine: &Engine) -> [(&'static str, u64); 3] {
 }
 
 /// A certificate for this node, signed by the cluster's authority.
-async fn certificate_of_master(
+async fn request_certificate(
     cluster: &Cluster,
     request: &RenewalRequest,
 ) -> Result<Bytes, RemoteError> {
-    let master = cluster.master_elsewhere().ok_or(RemoteError::Nobody)?;
+    let master = cluster.remote_master().ok_or(RemoteError::NoPeers)?;
     let body = serde_json::to_vec(request).unwrap_or_default();
-    let sent = rpc::post("/certificate".to_owned(), body);
-    cluster.request_peer(master, sent, rpc::ANSWER_WAIT).await
+    let post = rpc::post("/certificate".to_owned(), body);
+    cluster.request_peer(master, post, rpc::RESPONSE_TIMEOUT).await
 }
 
 #[cfg(test)]
@@ -267,15 +265,18 @@ mod tests {
     /// A node that started with such a clock took a certificate that was over once it was right.
     #[test]
     fn a_clock_from_before_the_authority_signs_nothing() {
-        let authority = first_of(&Pki::new().ca, "authority's").expect("it is read");
-        assert!(check_begun(&authority, NOW).is_ok());
-        let found = check_begun(&authority, Time(authority.not_before.0 - 1_000_000));
-        assert!(matches!(found, Err(RenewalError::Behind(begin)) if begin == authority.not_before));
+        let authority = first_certificate(&Pki::new().ca, "authority's").expect("it is read");
+        assert!(check_ca_started(&authority, NOW).is_ok());
+        let found = check_ca_started(&authority, Time(authority.not_before.0 - 1_000_000));
+        assert!(
+            matches!(found, Err(RenewalError::ClockBehind(begin)) if begin == authority.not_before)
+        );
     }
 
     #[test]
     fn a_node_that_moved_needs_a_certificate_for_its_new_address() {
-        let certificate = first_of(&Pki::new().node_certificate(), "present").expect("it is read");
+        let certificate =
+            first_certificate(&Pki::new().node_certificate(), "present").expect("it is read");
         let lacks = |hosts: [&str; 3]| lacks_host(&certificate, &hosts.map(str::to_owned));
         assert!(!lacks(["0.0.0.0", "0:0::1", "N11.example"]) && !lacks(["127.0.0.11"; 3]));
         assert!(lacks(["127.0.0.11", "10.0.0.12", "::1"]) && lacks(["n12.example"; 3]));

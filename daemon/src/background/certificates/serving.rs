@@ -5,8 +5,8 @@
 
 use crate::engine::Engine;
 use crate::local::ca;
-use crate::local::certificate::{self, Anchor, CertError, Summary};
-use crate::local::keys::{KeyError, Keys};
+use crate::local::certificate::{self, CertError, CertSummary, ChainAnchor};
+use crate::local::keys::{KeyError, NodeKeys};
 use crate::local::secret::Secret;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use tiebeam_core::{State, settings, tree};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::world::{CertificateInput, CheckedCertificate};
 use tiebeam_proto::report;
-use tiebeamd_front::tls::{ClientCertificates, TlsState};
+use tiebeamd_front::tls::{ClientCertMode, TlsState};
 
 /// Days before an expiry at which warnings begin.
 const WARN_DAYS: i64 = 30;
@@ -39,7 +39,7 @@ pub enum CertificatesError {
 }
 
 /// The certificate for clients, from State and the data directory.
-pub struct Serving {
+pub struct ServedCertificate {
     /// The chain, PEM.
     pub chain: String,
     /// Its key, PEM.
@@ -47,14 +47,18 @@ pub struct Serving {
     /// Authorities of client certificates, PEM.
     pub client_authorities: String,
     /// Whether clients are asked for one.
-    pub mode: ClientCertificates,
+    pub mode: ClientCertMode,
 }
 
 /// The certificate to serve under `state`.
 ///
 /// # Errors
 /// A file or the stored key cannot be read.
-pub fn serving(data: &Path, keys: &Keys, state: &State) -> Result<Serving, CertificatesError> {
+pub fn select_certificate(
+    data: &Path,
+    keys: &NodeKeys,
+    state: &State,
+) -> Result<ServedCertificate, CertificatesError> {
     let text = |name: &str| {
         state.config.value(&path(&["ssl", name])).and_then(|v| v.as_str().map(str::to_owned))
     };
@@ -81,15 +85,15 @@ pub fn serving(data: &Path, keys: &Keys, state: &State) -> Result<Serving, Certi
         Some(more) => format!("{authority}{more}"),
         None => authority,
     };
-    let mode = match settings::word(&state.config, "ssl", "cert_verify").as_str() {
-        "required" => ClientCertificates::Required,
-        "optional" => ClientCertificates::Optional,
-        _ => ClientCertificates::None,
+    let mode = match settings::string_setting(&state.config, "ssl", "cert_verify").as_str() {
+        "required" => ClientCertMode::Required,
+        "optional" => ClientCertMode::Optional,
+        _ => ClientCertMode::None,
     };
-    Ok(Serving { chain, key, client_authorities, mode })
+    Ok(ServedCertificate { chain, key, client_authorities, mode })
 }
 
-fn open_key(keys: &Keys, sealed: &str) -> Result<Secret<String>, CertificatesError> {
+fn open_key(keys: &NodeKeys, sealed: &str) -> Result<Secret<String>, CertificatesError> {
     let opened = keys.cluster.open(sealed).map_err(CertificatesError::Open)?;
     // The encrypted value is canonical JSON, so the string has quotes.
     let text: String = serde_json::from_slice(opened.expose()).unwrap_or_default();
@@ -99,10 +103,10 @@ fn open_key(keys: &Keys, sealed: &str) -> Result<Secret<String>, CertificatesErr
 type TlsMaterial =
     (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
 
-fn parts(serving: &Serving) -> Result<TlsMaterial, CertificatesError> {
+fn parse_material(serving: &ServedCertificate) -> Result<TlsMaterial, CertificatesError> {
     let chain = certificate::chain_from_pem(&serving.chain, "cert");
     let authorities = certificate::chain_from_pem(&serving.client_authorities, "ca");
-    let key = certificate::private_key(&serving.key).map_err(CertificatesError::Malformed)?;
+    let key = certificate::parse_private_key(&serving.key).map_err(CertificatesError::Malformed)?;
     Ok((
         chain.map_err(CertificatesError::Malformed)?,
         key,
@@ -114,40 +118,44 @@ fn parts(serving: &Serving) -> Result<TlsMaterial, CertificatesError> {
 ///
 /// # Errors
 /// See [`CertificatesError`].
-pub fn tls(data: &Path, keys: &Keys, state: &State) -> Result<Arc<TlsState>, CertificatesError> {
-    let serving = serving(data, keys, state)?;
-    let (chain, key, authorities) = parts(&serving)?;
-    let made = TlsState::new(chain, key, &authorities, serving.mode);
-    let made = made.map_err(CertificatesError::Serve)?;
-    serve_joining(data, keys, &made)?;
-    Ok(Arc::new(made))
+pub fn build_tls(
+    data: &Path,
+    keys: &NodeKeys,
+    state: &State,
+) -> Result<Arc<TlsState>, CertificatesError> {
+    let serving = select_certificate(data, keys, state)?;
+    let (chain, key, authorities) = parse_material(&serving)?;
+    let tls = TlsState::new(chain, key, &authorities, serving.mode);
+    let tls = tls.map_err(CertificatesError::Serve)?;
+    serve_joining(data, keys, &tls)?;
+    Ok(Arc::new(tls))
 }
 
 /// To nodes that join, the node's own certificate is shown, with the authority that issued it.
-fn serve_joining(data: &Path, keys: &Keys, tls: &TlsState) -> Result<(), CertificatesError> {
+fn serve_joining(data: &Path, keys: &NodeKeys, tls: &TlsState) -> Result<(), CertificatesError> {
     let own = |name: &str| ca::read_certificate(data, name).map_err(CertificatesError::Read);
     let authority = own(ca::CA_CERTIFICATE)?;
-    let own = Serving {
+    let own = ServedCertificate {
         chain: format!("{}{authority}", own(ca::NODE_CERTIFICATE)?),
         key: Secret::new(keys.node_key.expose().clone()),
         client_authorities: authority,
-        mode: ClientCertificates::None,
+        mode: ClientCertMode::None,
     };
-    let (chain, key, _) = parts(&own)?;
-    tls.serve_joining(chain, key).map_err(CertificatesError::Serve)
+    let (chain, key, _) = parse_material(&own)?;
+    tls.set_join_chain(chain, key).map_err(CertificatesError::Serve)
 }
 
-fn switch(engine: &Engine, state: &State) -> Result<(), CertificatesError> {
-    let serving = serving(&engine.data, &engine.keys, state)?;
-    let (chain, key, authorities) = parts(&serving)?;
+fn switch_certificates(engine: &Engine, state: &State) -> Result<(), CertificatesError> {
+    let serving = select_certificate(&engine.data, &engine.keys, state)?;
+    let (chain, key, authorities) = parse_material(&serving)?;
     let replaced = engine.tls.replace(chain, key, &authorities, serving.mode);
     replaced.map_err(CertificatesError::Serve)?;
     serve_joining(&engine.data, &engine.keys, &engine.tls)
 }
 
 /// Serves what the newest State and the files say: a certificate or a key is another one now.
-pub fn refresh(engine: &Engine) {
-    if let Err(error) = switch(engine, &engine.applied.state()) {
+pub fn reload_certificates(engine: &Engine) {
+    if let Err(error) = switch_certificates(engine, &engine.applied.state()) {
         tracing::error!(error = %report::chain(&error), "certificates not switched");
     }
 }
@@ -158,26 +166,26 @@ fn ssl_revision(state: &State) -> Option<u64> {
 }
 
 /// Serves what the newest State says, and gives the revision of its section `ssl`. For the start:
-/// the snapshot, with which [`tls`] was made, may be older than the log.
+/// the snapshot, with which [`build_tls`] was made, may be older than the log.
 ///
 /// # Errors
 /// See [`CertificatesError`].
 pub fn catch_up(engine: &Engine) -> Result<Option<u64>, CertificatesError> {
     let state = engine.applied.state();
-    switch(engine, &state)?;
+    switch_certificates(engine, &state)?;
     Ok(ssl_revision(&state))
 }
 
 /// Follows the section `ssl` of State, of which `served` is in force, and serves what it says,
 /// until the node stops.
-pub async fn follow(engine: Arc<Engine>, mut served: Option<u64>) {
+pub async fn watch_ssl_section(engine: Arc<Engine>, mut served: Option<u64>) {
     let mut changes = engine.applied.follow_cluster();
     loop {
         let state = engine.applied.state();
         let newest = ssl_revision(&state);
         if newest != served {
             served = newest;
-            match switch(&engine, &state) {
+            match switch_certificates(&engine, &state) {
                 Ok(()) => tracing::info!(revision = state.revision, "serving other certificates"),
                 Err(error) => {
                     let error = report::chain(&error);
@@ -193,14 +201,17 @@ pub async fn follow(engine: Arc<Engine>, mut served: Option<u64>) {
 }
 
 /// The warning for a certificate from another CA.
-const FOREIGN: &str = "clients that trust only the cluster's ca.crt refuse this certificate: give \
+const FOREIGN_CA_WARNING: &str = "clients that trust only the cluster's ca.crt refuse this certificate: give \
                        them its authority";
 
 /// Checks a certificate that somebody wants served.
 ///
 /// # Errors
 /// What is wrong, naming the parameter.
-pub fn check(engine: &Engine, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+pub fn validate_certificate(
+    engine: &Engine,
+    offer: &CertificateInput,
+) -> Result<CheckedCertificate, JobError> {
     let key = Secret::new(offer.key.clone());
     let now = crate::local::clock::wall_now();
     let (names, force) = (&offer.names, offer.force);
@@ -218,36 +229,37 @@ pub fn check(engine: &Engine, offer: &CertificateInput) -> Result<CheckedCertifi
     let check =
         |anchor| certificate::check_server_certificate(&key, &chain, anchor, names, force, now);
     let anchor = match (offer.verify, &offer.ca) {
-        (Some(false), _) => Anchor::Unchecked,
-        (_, Some(ca)) => Anchor::Authority(ca),
-        (_, None) => Anchor::Last,
+        (Some(false), _) => ChainAnchor::Unchecked,
+        (_, Some(ca)) => ChainAnchor::Authority(ca),
+        (_, None) => ChainAnchor::Last,
     };
     let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
-    let of_own = own_ca.as_deref().map(|ca| check(Anchor::Authority(ca)));
+    let of_own = own_ca.as_deref().map(|ca| check(ChainAnchor::Authority(ca)));
     let is_own = matches!(of_own, Some(Ok(_)));
     let summary = match check(anchor) {
         Err(CertError::Issuer { .. }) if is_own || offer.verify.is_none() => {
-            check(Anchor::Unchecked)
+            check(ChainAnchor::Unchecked)
         }
         checked => checked,
     };
     let summary = summary.map_err(refused)?;
     let mut warnings = Vec::new();
     if !is_own {
-        warnings.push(FOREIGN.to_owned());
+        warnings.push(FOREIGN_CA_WARNING.to_owned());
     }
-    warnings.extend(missing_issuer(engine, &chain, offer.ca.as_deref()));
+    warnings.extend(missing_issuer_warning(engine, &chain, offer.ca.as_deref()));
     Ok(CheckedCertificate { facts: describe(&summary), warnings, chain })
 }
 
 /// The warning for a certificate that comes without its issuer's. Clients have the cluster's CA
 /// certificate, so a certificate of that CA needs none.
-fn missing_issuer(engine: &Engine, chain: &str, authority: Option<&str>) -> Option<String> {
+fn missing_issuer_warning(engine: &Engine, chain: &str, authority: Option<&str>) -> Option<String> {
     let certificates = certificate::summaries_from_pem(chain).ok()?;
     let [leaf] = &certificates[..] else { return None };
     let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
-    let is_own = own_ca.as_deref().and_then(first_of).is_some_and(|ca| ca.subject == leaf.issuer);
-    if authority.is_some() || leaf.signed_itself() || is_own {
+    let is_own =
+        own_ca.as_deref().and_then(first_certificate).is_some_and(|ca| ca.subject == leaf.issuer);
+    if authority.is_some() || leaf.is_self_signed() || is_own {
         return None;
     }
     Some(format!(
@@ -258,7 +270,7 @@ fn missing_issuer(engine: &Engine, chain: &str, authority: Option<&str>) -> Opti
     ))
 }
 
-fn describe(summary: &Summary) -> Value {
+fn describe(summary: &CertSummary) -> Value {
     json!({
         "subject": summary.subject,
         "issuer": summary.issuer,
@@ -269,51 +281,51 @@ fn describe(summary: &Summary) -> Value {
     })
 }
 
-fn first_of(pem: &str) -> Option<Summary> {
+fn first_certificate(pem: &str) -> Option<CertSummary> {
     certificate::summaries_from_pem(pem).ok()?.into_iter().next()
 }
 
 /// The certificates in use, without keys.
-pub fn facts(engine: &Engine) -> Value {
+pub fn describe_certificates(engine: &Engine) -> Value {
     let state = engine.applied.state();
     let read = |name: &str| {
         let pem = ca::read_certificate(&engine.data, name).ok()?;
-        first_of(&pem).as_ref().map(describe)
+        first_certificate(&pem).as_ref().map(describe)
     };
     let own = state.config.value(&path(&["ssl", "certificate"]));
-    let own = own.as_ref().and_then(|pem| first_of(pem.as_str()?));
+    let own = own.as_ref().and_then(|pem| first_certificate(pem.as_str()?));
     let node = read(ca::NODE_CERTIFICATE);
     json!({
         "clients": own.as_ref().map(describe).or_else(|| node.clone()),
         "node": node,
         "authority": read(ca::CA_CERTIFICATE),
-        "cert_verify": settings::word(&state.config, "ssl", "cert_verify"),
+        "cert_verify": settings::string_setting(&state.config, "ssl", "cert_verify"),
     })
 }
 
 /// Warnings of certificates that end soon, lack their issuer, or do not cover all members.
 pub fn warnings(engine: &Engine) -> Vec<String> {
-    let all = facts(engine);
+    let all = describe_certificates(engine);
     let now = crate::local::clock::wall_now();
     let state = engine.applied.state();
-    let stored = |name| state.config.at(&["ssl"]).and_then(|ssl| ssl.text(name));
+    let stored = |name| state.config.at(&["ssl"]).and_then(|ssl| ssl.string_field(name));
     let has_site_certificate = stored("certificate").is_some();
     // An authority that has not begun comes first: its node certificates cannot be renewed.
     let early = ["authority", "node", "clients"].into_iter().find_map(|name| {
         let begins = tiebeam_proto::time::Time::parse(all[name]["not_before"].as_str()?)?;
-        (begins > now).then(|| not_valid_yet(name, begins, has_site_certificate))
+        (begins > now).then(|| not_yet_valid_warning(name, begins, has_site_certificate))
     });
     let soon = now.0 + WARN_DAYS * 86_400 * 1_000_000;
     let ends = ["clients", "node", "authority"].into_iter().filter_map(|name| {
         let until = tiebeam_proto::time::Time::parse(all[name]["not_after"].as_str()?)?;
         (until.0 < soon).then(|| format!("the certificate `{name}` ends at {until}"))
     });
-    let issuer =
-        stored("certificate").and_then(|chain| missing_issuer(engine, chain, stored("authority")));
-    ends.chain(early).chain(issuer).chain(uncovered(&state)).collect()
+    let issuer = stored("certificate")
+        .and_then(|chain| missing_issuer_warning(engine, chain, stored("authority")));
+    ends.chain(early).chain(issuer).chain(coverage_warning(&state)).collect()
 }
 
-fn not_valid_yet(
+fn not_yet_valid_warning(
     name: &str,
     begins: tiebeam_proto::time::Time,
     has_site_certificate: bool,
@@ -324,19 +336,19 @@ fn not_valid_yet(
              certificate and are not affected, but no node certificate is renewed before then"
         );
     }
-    let way_out = match name {
+    let remedy = match name {
         "node" => "the node renews it; if its clock is suspect, run clock_accept first",
         _ => "give a valid one by cert_update; the unix socket works meanwhile",
     };
     format!(
         "the certificate `{name}` is not valid yet, so clients refuse it until {begins}. If this \
-         node's clock is behind, set it right. If the clock was ahead when it was made, {way_out}"
+         node's clock is behind, set it right. If the clock was ahead when it was made, {remedy}"
     )
 }
 
 /// A member that joined after `cert_update`, or was restored at another address: clients refuse it,
 /// and all of them are lost when it becomes the master.
-fn uncovered(state: &State) -> Option<String> {
+fn coverage_warning(state: &State) -> Option<String> {
     let certificate = state.config.value(&path(&["ssl", "certificate"]))?;
     let address = |node: &u32| {
         let entry = state.config.value(&State::node_path(*node))?;
@@ -344,7 +356,7 @@ fn uncovered(state: &State) -> Option<String> {
         Some(host.to_owned())
     };
     let hosts: Vec<String> = state.members.keys().filter_map(address).collect();
-    let missing = certificate::uncovered(certificate.as_str()?, &hosts).ok()?;
+    let missing = certificate::uncovered_names(certificate.as_str()?, &hosts).ok()?;
     (!missing.is_empty()).then(|| {
         format!(
             "the certificate `clients` does not cover {}: clients refuse these members; \
@@ -359,26 +371,27 @@ mod tests {
     use super::*;
     use crate::local::keys::ClusterKeys;
     use tiebeam_core::fixture;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     #[test]
     fn a_node_without_the_key_of_the_certificate_shows_its_own() {
-        let folder = Folder::new();
-        let (data, keys) = (folder.path(), Keys::create(folder.path()).unwrap());
+        let folder = ScratchFolder::new();
+        let (data, keys) = (folder.path(), NodeKeys::create(folder.path()).unwrap());
         for name in [ca::CA_CERTIFICATE, ca::NODE_CERTIFICATE] {
             ca::write_certificate(data, name, name).unwrap();
         }
-        let newer = ClusterKeys::generate().unwrap().successor(1).unwrap();
+        let newer = ClusterKeys::generate().unwrap().generate_next(1).unwrap();
         let mut state = fixture::state();
         let set = |state: &mut State, name: &str, value: Value| {
             state.config = state.config.set(&path(&["ssl", name]), &value, 2).unwrap();
         };
         set(&mut state, "certificate", json!("theirs"));
-        let key = |keys: &ClusterKeys| tree::sealed(&keys.seal(b"\"secret\"").unwrap(), "digest");
+        let key =
+            |keys: &ClusterKeys| tree::sealed_value(&keys.seal(b"\"secret\"").unwrap(), "digest");
         set(&mut state, "key", key(&newer));
-        let shown = serving(data, &keys, &state).unwrap();
+        let shown = select_certificate(data, &keys, &state).unwrap();
         assert!(shown.chain.starts_with(ca::NODE_CERTIFICATE), "{}", shown.chain);
         set(&mut state, "key", key(&keys.cluster));
-        assert_eq!(serving(data, &keys, &state).unwrap().chain, "theirs");
+        assert_eq!(select_certificate(data, &keys, &state).unwrap().chain, "theirs");
     }
 }

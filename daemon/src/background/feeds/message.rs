@@ -3,12 +3,12 @@
 use crate::engine::Engine;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tiebeam_devices::cell::line;
+use tiebeam_devices::check_result::sanitize_line;
 use tiebeam_proto::record::JobRecord;
 
 /// One message.
 #[derive(Serialize)]
-pub struct Message {
+pub struct FeedMessage {
     /// The same whenever the message is repeated.
     pub id: String,
     #[serde(rename = "type")]
@@ -20,38 +20,45 @@ pub struct Message {
     pub title: String,
 }
 
-impl Message {
-    fn new(engine: &Engine, (id, kind): (String, &str), mut data: Value, title: &str) -> Message {
+impl FeedMessage {
+    fn new(
+        engine: &Engine,
+        (id, kind): (String, &str),
+        mut data: Value,
+        title: &str,
+    ) -> FeedMessage {
         let cluster = &engine.applied.state().cluster.name;
         // A restored cluster uses the numbers of records again.
         let incarnation = engine.applied.state().cluster.incarnation;
         let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
         let page = data["job"].as_str().map_or("history".to_owned(), |job| format!("jobs/{job}"));
-        data["url"] =
-            json!(format!("https://{}/console/{page}", engine.settings.load().advertised()));
+        data["url"] = json!(format!(
+            "https://{}/console/{page}",
+            engine.settings.load().advertised_address()
+        ));
         data["cluster"] = json!(cluster);
         let (timestamp, title) =
-            (json!(engine.proposer.wall()), line(&format!("{cluster}: {title}")));
-        Message { id, kind: kind.to_owned(), timestamp, data, title }
+            (json!(engine.proposer.wall_now()), sanitize_line(&format!("{cluster}: {title}")));
+        FeedMessage { id, kind: kind.to_owned(), timestamp, data, title }
     }
 
     /// The message of a job or an event.
-    pub fn of(engine: &Engine, index: u64, record: &Value) -> Message {
+    pub fn from_record(engine: &Engine, index: u64, record: &Value) -> FeedMessage {
         let text = |key: &str| record[key].as_str().unwrap_or_default();
-        let some =
+        let pick =
             |keys: &[&str]| Value::from_iter(keys.iter().map(|key| (*key, record[key].clone())));
         if let Some(event) = record["event"].as_str() {
             let node =
                 record["node"].as_u64().map(|node| format!(" on node {node}")).unwrap_or_default();
-            let message = Message::new(
+            let message = FeedMessage::new(
                 engine,
                 (index.to_string(), &format!("event.{event}")),
-                some(&["node", "text"]),
+                pick(&["node", "text"]),
                 &format!("{event}{node}"),
             );
-            return Message { timestamp: record["time"].clone(), ..message };
+            return FeedMessage { timestamp: record["time"].clone(), ..message };
         }
-        let mut data = some(&["job", "name", "kind", "user", "outcome", "reason"]);
+        let mut data = pick(&["job", "name", "kind", "user", "outcome", "reason"]);
         data["error"] = record["result"]["result_desc"].clone();
         data["revision"] = record["result"]["result_revision"].clone();
         data["whole"] = json!(
@@ -64,25 +71,25 @@ impl Message {
             text("user"),
             text("outcome")
         );
-        let message = Message::new(
+        let message = FeedMessage::new(
             engine,
             (index.to_string(), &format!("job.{}", text("outcome"))),
             data,
             &title,
         );
-        Message { timestamp: record["stages"]["finished"].clone(), ..message }
+        FeedMessage { timestamp: record["stages"]["finished"].clone(), ..message }
     }
 
     /// The message of records that are gone. No record can have its id any more.
-    pub fn gap(engine: &Engine, from: u64, to: u64) -> Message {
+    pub fn for_gap(engine: &Engine, from: u64, to: u64) -> FeedMessage {
         let title = format!("records {from} to {to} were deleted before this feed sent them");
-        Message::new(engine, (to.to_string(), "gap"), json!({"from": from, "to": to}), &title)
+        FeedMessage::new(engine, (to.to_string(), "gap"), json!({"from": from, "to": to}), &title)
     }
 
     /// The message of `feed_test`. Standard Webhooks allows no dot in an id.
-    pub fn test(engine: &Engine, feed: &str, job: &str) -> Message {
+    pub fn for_test(engine: &Engine, feed: &str, job: &str) -> FeedMessage {
         let id = format!("test-{}", job.replace('.', "-"));
-        Message::new(
+        FeedMessage::new(
             engine,
             (id, "test"),
             json!({"job": job}),
@@ -97,14 +104,14 @@ impl Message {
 
     /// The text for people, without the link.
     pub fn text(&self) -> String {
-        self.text_with(|detail| detail)
+        self.text_quoted(|detail| detail)
     }
 
     /// The text for people, with `quote` applied to each detail that a user or a program wrote.
-    pub fn text_with(&self, quote: impl Fn(String) -> String) -> String {
+    pub fn text_quoted(&self, quote: impl Fn(String) -> String) -> String {
         let details = [("", "error"), ("", "text"), ("Reason: ", "reason")].into_iter();
         let details = details.filter_map(|(label, key)| {
-            Some(format!("\n{label}{}", quote(line(self.data[key].as_str()?))))
+            Some(format!("\n{label}{}", quote(sanitize_line(self.data[key].as_str()?))))
         });
         self.title.clone() + &String::from_iter(details)
     }

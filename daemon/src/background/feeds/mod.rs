@@ -4,15 +4,15 @@
 mod message;
 mod receiver;
 
-use crate::cluster::voters;
+use crate::cluster::succession;
 use crate::engine::Engine;
-use message::Message;
-use receiver::Receiver;
+use message::FeedMessage;
+use receiver::FeedReceiver;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tiebeam_core::feed::{FeedCursorMoved, SECTION};
+use tiebeam_core::feed_cursor::{FeedCursorMoved, SECTION};
 use tiebeam_core::proposal::Body;
 use tiebeam_proto::report;
 use tokio_util::task::AbortOnDropHandle;
@@ -22,13 +22,13 @@ const CURSOR_EVERY: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Receivers restart, and nobody should be woken for that.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const STUCK_AFTER: Duration = Duration::from_secs(3600);
 /// Records in one reading.
 const PAGE: u64 = 500;
 
 /// One feed on this master.
 #[derive(Default)]
-struct Running {
+struct FeedSender {
     /// Outlives a change of the feed's entry, so that such a change repeats nothing.
     sent: Arc<AtomicU64>,
     /// The task, and the revision of the entry that it has read.
@@ -36,8 +36,9 @@ struct Running {
 }
 
 /// Keeps a task for each feed while this node is the master.
-pub async fn send(engine: Arc<Engine>) {
-    let (mut running, mut noted) = (BTreeMap::<String, Running>::new(), Instant::now());
+pub async fn run_feeds(engine: Arc<Engine>) {
+    let (mut running, mut cursor_saved_at) =
+        (BTreeMap::<String, FeedSender>::new(), Instant::now());
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {
         let state = engine.applied.state();
         let section = state
@@ -47,23 +48,23 @@ pub async fn send(engine: Arc<Engine>) {
             .filter(|_| engine.is_master());
         running.retain(|name, _| section.is_some() && state.config.at(&[SECTION, name]).is_some());
         for (name, entry) in section.into_iter().flat_map(|all| all.iter()) {
-            let Running { sent, task } = running.entry(name.to_string()).or_default();
+            let FeedSender { sent, task } = running.entry(name.to_string()).or_default();
             // A sender formats users' text, so its panic restarts the sender and not the node.
             task.take_if(|(revision, work)| *revision != entry.revision() || work.is_finished());
             if task.is_none() {
-                sent.fetch_max(state.cursor_of(name), Relaxed);
-                let work =
-                    tokio::spawn(keep_sending(engine.clone(), name.to_string(), sent.clone()));
+                sent.fetch_max(state.feed_cursor(name), Relaxed);
+                let work = tokio::spawn(run_sender(engine.clone(), name.to_string(), sent.clone()));
                 *task = Some((entry.revision(), AbortOnDropHandle::new(work)));
             }
         }
-        if noted.elapsed() >= CURSOR_EVERY {
-            noted = Instant::now();
+        if cursor_saved_at.elapsed() >= CURSOR_EVERY {
+            cursor_saved_at = Instant::now();
             let all = running.iter().map(|(feed, one)| FeedCursorMoved {
                 feed: feed.clone(),
                 cursor: one.sent.load(Relaxed),
             });
-            for fed in all.filter(|fed| fed.cursor > state.cursor_of(&fed.feed)).collect::<Vec<_>>()
+            for fed in
+                all.filter(|fed| fed.cursor > state.feed_cursor(&fed.feed)).collect::<Vec<_>>()
             {
                 // A lost entry only makes the next master repeat more.
                 let _ = engine.proposer.propose(Body::Fed(fed)).await;
@@ -72,27 +73,27 @@ pub async fn send(engine: Arc<Engine>) {
     }
 }
 
-async fn keep_sending(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>) {
+async fn run_sender(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>) {
     let (mut receiver, mut failing) = (None, None);
     loop {
         let before = sent.load(Relaxed);
-        let ended = send_page(&engine, &name, &mut receiver, &sent).await;
+        let result = send_page(&engine, &name, &mut receiver, &sent).await;
         let has_moved = sent.load(Relaxed) > before;
         if has_moved {
             failing = None;
         }
-        let Err(why) = ended else {
+        let Err(why) = result else {
             tokio::time::sleep(if has_moved { Duration::ZERO } else { POLL_INTERVAL }).await;
             continue;
         };
-        let places =
-            || ["feed", "feed_stuck"].map(|kind| engine.retry_errors.open(kind, name.clone()));
+        let open_errors =
+            || ["feed", "feed_stuck"].map(|kind| engine.retry_errors.slot(kind, name.clone()));
         let (since, pause, [error, problem]) =
-            failing.get_or_insert_with(|| (Instant::now(), RETRY.0, places()));
-        if since.elapsed() >= PATIENCE {
-            problem.note(why.clone());
+            failing.get_or_insert_with(|| (Instant::now(), RETRY.0, open_errors()));
+        if since.elapsed() >= STUCK_AFTER {
+            problem.set_error(why.clone());
         }
-        error.note(why);
+        error.set_error(why);
         tokio::time::sleep(std::mem::replace(pause, RETRY.1.min(2 * *pause))).await;
     }
 }
@@ -100,7 +101,7 @@ async fn keep_sending(engine: Arc<Engine>, name: String, sent: Arc<AtomicU64>) {
 async fn send_page(
     engine: &Engine,
     name: &str,
-    receiver: &mut Option<Receiver>,
+    receiver: &mut Option<FeedReceiver>,
     sent: &AtomicU64,
 ) -> Result<(), String> {
     let (from, history) = (sent.load(Relaxed) + 1, engine.history.clone());
@@ -110,7 +111,7 @@ async fn send_page(
     }
     let receiver = match receiver {
         Some(receiver) => receiver,
-        None => receiver.insert(Receiver::of(engine, name)?),
+        None => receiver.insert(FeedReceiver::from_config(engine, name)?),
     };
     // Asked before the reading, which passes over gaps: one may be filled right after it.
     let gaps = engine.history.gaps(engine.applied.state().chain.floor_index.max(1));
@@ -120,15 +121,16 @@ async fn send_page(
     let mut records = read.map_err(|error| report::chain(&error))?;
     // Asked after the reading, so that no cut slips in between.
     let floor = engine.applied.state().chain.floor_index;
-    let cut = (from < floor).then(|| (from, floor - 1));
-    let gap = cut.or(gaps.into_iter().find(|(_, last)| *last >= from));
+    let pruned = (from < floor).then(|| (from, floor - 1));
+    let gap = pruned.or(gaps.into_iter().find(|(_, last)| *last >= from));
     if let Some((_, last)) = gap.filter(|(first, _)| *first <= from) {
-        if cut.is_none() && !voters::is_only_voter(&engine.applied.state(), engine.identity.node_id)
+        if pruned.is_none()
+            && !succession::is_only_voter(&engine.applied.state(), engine.identity.node_id)
         {
             return Err(format!("records {from} to {last} are not on the master yet"));
         }
         return receiver
-            .send(&Message::gap(engine, from, last))
+            .send(&FeedMessage::for_gap(engine, from, last))
             .await
             .map(|()| sent.store(last, Relaxed));
     }
@@ -143,8 +145,8 @@ async fn send_page(
             break;
         }
         let record = serde_json::from_slice(&archived.canonical).unwrap_or_default();
-        if receiver.feed.what.keeps(&record) {
-            receiver.send(&Message::of(engine, archived.link.index, &record)).await?;
+        if receiver.feed.what.matches(&record) {
+            receiver.send(&FeedMessage::from_record(engine, archived.link.index, &record)).await?;
         }
         sent.store(archived.link.index, Relaxed);
     }
@@ -155,6 +157,6 @@ async fn send_page(
 ///
 /// # Errors
 /// Says why the receiver did not take it.
-pub async fn test(engine: &Engine, name: &str, job: &str) -> Result<(), String> {
-    Receiver::of(engine, name)?.send(&Message::test(engine, name, job)).await
+pub async fn send_test(engine: &Engine, name: &str, job: &str) -> Result<(), String> {
+    FeedReceiver::from_config(engine, name)?.send(&FeedMessage::for_test(engine, name, job)).await
 }

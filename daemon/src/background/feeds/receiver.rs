@@ -1,6 +1,6 @@
 //! Handing one message to a feed's receiver. No error holds the address, which may be a secret.
 
-use super::message::Message;
+use super::message::FeedMessage;
 use crate::engine::Engine;
 use crate::local::clock::wall_now;
 use base64::Engine as _;
@@ -12,17 +12,17 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::feed::SECTION;
+use tiebeam_core::feed_cursor::SECTION;
 use tiebeam_core::tree::sealed_text;
 use tiebeam_jobs::feed::{Feed, FeedFormat, feeds};
 use tiebeamd_probe::http_client;
 use tokio::io::AsyncWriteExt;
 use zeroize::Zeroizing;
 
-const ANSWER: Duration = Duration::from_secs(30);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A feed with its secrets opened.
-pub struct Receiver {
+pub struct FeedReceiver {
     /// The open fields.
     pub feed: Feed,
     to: Zeroizing<String>,
@@ -33,62 +33,62 @@ pub struct Receiver {
     revision: Option<u64>,
 }
 
-impl Receiver {
+impl FeedReceiver {
     /// The receiver of a feed as the configuration has it now.
-    pub fn of(engine: &Engine, name: &str) -> Result<Receiver, String> {
+    pub fn from_config(engine: &Engine, name: &str) -> Result<FeedReceiver, String> {
         let state = engine.applied.state();
         let feed = feeds(&state).remove(name).ok_or("there is no such feed any more")?;
-        let open = |field: &str| {
+        let decrypt = |field: &str| {
             let sealed = state.config.at(&[SECTION, name, field])?.to_sealed_value();
             let opened = engine.keys.cluster.open(sealed_text(&sealed)?).ok()?;
             serde_json::from_slice::<String>(opened.expose()).ok().map(Zeroizing::new)
         };
         let lost = "`to` or `secret` cannot be read; give it again by feed_set";
         let key = state.config.at(&[SECTION, name, "secret"]).map(|_| {
-            let bytes =
-                open("secret").and_then(|text| STANDARD.decode(text.strip_prefix("whsec_")?).ok());
+            let bytes = decrypt("secret")
+                .and_then(|text| STANDARD.decode(text.strip_prefix("whsec_")?).ok());
             bytes.map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &Zeroizing::new(bytes))).ok_or(lost)
         });
-        let (to, key) = (open("to").ok_or(lost)?, key.transpose()?);
-        let client = http_client::client(&to, feed.authority.as_deref())?
+        let (to, key) = (decrypt("to").ok_or(lost)?, key.transpose()?);
+        let client = http_client::client_builder(&to, feed.authority.as_deref())?
             .redirect(reqwest::redirect::Policy::none());
         let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
-        Ok(Receiver {
+        Ok(FeedReceiver {
             feed,
             to,
             key,
-            client: client.build().map_err(http_client::failure)?,
+            client: client.build().map_err(http_client::error_message)?,
             file,
-            revision: revision(&state, name),
+            revision: feed_revision(&state, name),
         })
     }
 
     /// Whether the feed was neither changed nor removed since.
     pub fn is_current(&self, state: &State, name: &str) -> bool {
-        self.revision == revision(state, name)
+        self.revision == feed_revision(state, name)
     }
 
     /// Returns once the receiver has the message.
-    pub async fn send(&self, message: &Message) -> Result<(), String> {
+    pub async fn send(&self, message: &FeedMessage) -> Result<(), String> {
         let sent = async {
             match self.feed.form {
                 FeedFormat::Webhook => self.post(message, json!(message)).await,
-                FeedFormat::Slack => self.post(message, slack(message)).await,
-                FeedFormat::Teams => self.post(message, teams(message)).await,
+                FeedFormat::Slack => self.post(message, slack_payload(message)).await,
+                FeedFormat::Teams => self.post(message, teams_payload(message)).await,
                 FeedFormat::Mail => {
-                    self.mail(message).await.map_err(|error| format!("sendmail: {error}"))
+                    self.send_mail(message).await.map_err(|error| format!("sendmail: {error}"))
                 }
                 FeedFormat::Lines => {
-                    self.line(message).await.map_err(|error| format!("{}: {error}", *self.to))
+                    self.write_line(message).await.map_err(|error| format!("{}: {error}", *self.to))
                 }
             }
         };
-        tokio::time::timeout(ANSWER, sent)
+        tokio::time::timeout(DELIVERY_TIMEOUT, sent)
             .await
-            .map_err(|_| format!("no answer within {ANSWER:?}"))?
+            .map_err(|_| format!("no answer within {DELIVERY_TIMEOUT:?}"))?
     }
 
-    async fn post(&self, Message { id, .. }: &Message, body: Value) -> Result<(), String> {
+    async fn post(&self, FeedMessage { id, .. }: &FeedMessage, body: Value) -> Result<(), String> {
         let (body, now_s) = (body.to_string(), wall_now().0 / 1_000_000);
         let mut request =
             self.client.post(self.to.as_str()).header("content-type", "application/json");
@@ -98,11 +98,11 @@ impl Receiver {
             request =
                 request.header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
         }
-        let status = request.body(body).send().await.map_err(http_client::failure)?.status();
+        let status = request.body(body).send().await.map_err(http_client::error_message)?.status();
         status.is_success().then_some(()).ok_or_else(|| format!("the receiver answers {status}"))
     }
 
-    async fn mail(&self, message: &Message) -> io::Result<()> {
+    async fn send_mail(&self, message: &FeedMessage) -> io::Result<()> {
         let recipients = Vec::from_iter(self.to.split(',').map(str::trim));
         let sender = self.feed.from.as_deref();
         let text = mail_text(sender, &recipients, message);
@@ -113,7 +113,7 @@ impl Receiver {
             .args(["-i", "--"])
             .args(&recipients)
             .env_clear()
-            .envs(crate::engine::probe::environment())
+            .envs(crate::engine::probe_process::probe_environment())
             .env("PATH", path);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
@@ -123,7 +123,7 @@ impl Receiver {
         if status.success() { written } else { Err(io::Error::other(status.to_string())) }
     }
 
-    async fn line(&self, message: &Message) -> io::Result<()> {
+    async fn write_line(&self, message: &FeedMessage) -> io::Result<()> {
         let line = format!("{}\n", json!(message));
         if *self.to == "syslog" {
             // The facility daemon, and the level info.
@@ -146,13 +146,13 @@ impl Receiver {
     }
 }
 
-fn revision(state: &State, name: &str) -> Option<u64> {
+fn feed_revision(state: &State, name: &str) -> Option<u64> {
     state.config.at(&[SECTION, name]).map(|entry| entry.revision())
 }
 
 /// A mail as `sendmail` takes it. RFC 5322 allows 998 bytes in a line, so the recipients have a
 /// line each, and the body is quoted-printable.
-fn mail_text(sender: Option<&str>, recipients: &[&str], message: &Message) -> String {
+fn mail_text(sender: Option<&str>, recipients: &[&str], message: &FeedMessage) -> String {
     let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
     let body = format!("{}\n{}\n", message.text(), message.url()).replace('\n', "\r\n");
     let lines = [
@@ -170,14 +170,14 @@ fn mail_text(sender: Option<&str>, recipients: &[&str], message: &Message) -> St
 
 /// Users write reasons, and a mention in one would wake everybody. Slack reads `<!channel>`.
 /// Mattermost takes the same format, and reads `@channel` and links everywhere but in a code span.
-fn slack(message: &Message) -> Value {
-    let text = message.text_with(|detail| format!("`{}`", detail.replace('`', "'")));
+fn slack_payload(message: &FeedMessage) -> Value {
+    let text = message.text_quoted(|detail| format!("`{}`", detail.replace('`', "'")));
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     json!({"text": format!("{text}\n{}", message.url())})
 }
 
 /// An Adaptive Card. A run of text, unlike a block, is not read as Markdown.
-fn teams(message: &Message) -> Value {
+fn teams_payload(message: &FeedMessage) -> Value {
     let text = json!({"type": "TextRun", "text": message.text()});
     let card = json!({
         "type": "AdaptiveCard",

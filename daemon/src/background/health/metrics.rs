@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
 /// The Prometheus text of a node.
-pub fn text(engine: &Engine) -> String {
+pub fn render_metrics(engine: &Engine) -> String {
     let mut registry = Registry::with_prefix("tiebeam");
     let metrics = &engine.metrics;
     // Prometheus sees no increase in a counter that appears with its first count.
@@ -30,15 +30,15 @@ pub fn text(engine: &Engine) -> String {
     for (name, help, counter) in counters {
         registry.register(name, help, counter.clone());
     }
-    for (name, help, value) in counted_elsewhere(engine) {
+    for (name, help, value) in atomic_counters(engine) {
         let counter: Counter = Counter::default();
         counter.inc_by(value);
         registry.register(name, help, counter);
     }
-    let problems = super::verdict(engine)["problems"].as_array().map_or(0, Vec::len);
+    let problems = super::health_report(engine)["problems"].as_array().map_or(0, Vec::len);
     let problems = [("problems", "Entries of `problems` on this node", problems as u64)];
     for (name, help, value) in
-        gauges(engine).into_iter().chain(problems).chain(certificate_ends(engine))
+        gauges(engine).into_iter().chain(problems).chain(certificate_gauges(engine))
     {
         let gauge: Gauge = Gauge::default();
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
@@ -52,7 +52,7 @@ pub fn text(engine: &Engine) -> String {
 }
 
 /// The counters that other threads keep in atomics.
-fn counted_elsewhere(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
+fn atomic_counters(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let metrics = &engine.metrics;
     let mut counted = vec![
         ("log_syncs", "Syncs of the raft log", metrics.log_syncs.load(Ordering::Relaxed)),
@@ -76,13 +76,13 @@ fn counted_elsewhere(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> 
 }
 
 /// When certificates end.
-fn certificate_ends(engine: &Engine) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-    let named = |(name, end)| match name {
+fn certificate_gauges(engine: &Engine) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
+    let gauge = |(name, end)| match name {
         "node" => ("certificate_node_end_seconds", "End of the node's certificate, Unix time", end),
         "clients" => ("certificate_clients_end_seconds", "End of the one that clients see", end),
         _ => ("certificate_authority_end_seconds", "End of the authority's certificate", end),
     };
-    crate::background::certificates::renewal::ends(engine).into_iter().map(named)
+    crate::background::certificates::renewal::expiry_times(engine).into_iter().map(gauge)
 }
 
 fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
@@ -108,7 +108,7 @@ fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         ("live_jobs", "Jobs that are not archived", count(state.jobs.len())),
         ("waiting_jobs", "Jobs that wait for locks", count(state.waiting.len())),
         ("locks_in_doubt", "Jobs whose locks are in doubt", count(state.locks_in_doubt().count())),
-        ("waiting_calls", "Calls that wait for a job", count(engine.waiting.count())),
+        ("waiting_calls", "Calls that wait for a job", count(engine.wait_limits.count())),
         ("request_ids", "Idempotency keys kept", count(state.requests.len())),
         ("request_ids_dropped_early", "Keys dropped before 24 h", state.requests.dropped_early),
         ("uptime_seconds", "Seconds since the daemon started", engine.started.elapsed().as_secs()),
@@ -120,7 +120,7 @@ fn gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
 
 fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let state = engine.applied.state();
-    let (free, all) = engine.space.bytes();
+    let (free, total) = engine.space.free_and_total();
     let (history_records, _) = engine.history_thread.lag();
     let job_files_lag = engine.job_files.lag.load(Ordering::Relaxed);
     let skipped = engine.job_files.skipped.load(Ordering::Relaxed);
@@ -137,7 +137,7 @@ fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         (
             "log_stalls",
             "Whether the disk under the log does not answer",
-            u64::from(engine.metrics.log_stalls.lasts().is_some()),
+            u64::from(engine.metrics.log_stalls.active_for().is_some()),
         ),
         (
             "history_index_out_of_use",
@@ -148,13 +148,13 @@ fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         (
             "history_bytes_max",
             "Bytes that it may use",
-            crate::background::retention::bytes_max(engine),
+            crate::background::retention::history_limit(engine),
         ),
         ("history_lag_records", "Records not yet written", count(history_records)),
         (
             "history_gap_records",
             "Records not here and not fetched yet",
-            engine.history.gap_records(),
+            engine.history.missing_record_count(),
         ),
         (
             "history_whole_from",
@@ -164,12 +164,12 @@ fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         (
             "blobs_short",
             "Outputs of commands with fewer copies than there should be",
-            engine.metrics.blobs_short.load(Ordering::Relaxed),
+            engine.metrics.under_replicated.load(Ordering::Relaxed),
         ),
         ("job_files_lag_records", "Records whose job file is not written", job_files_lag),
         ("job_files_skipped", "Job files left out because there were newer ones", skipped),
         ("disk_free_bytes", "Free bytes below the data folder", free),
         ("disk_reserve_bytes", "Bytes that the reserve file holds", engine.space.reserve_bytes()),
-        ("disk_bytes", "All bytes below the data folder", all),
+        ("disk_bytes", "All bytes below the data folder", total),
     ]
 }

@@ -1,29 +1,29 @@
 //! The health of this node: its facts and problems, for methods and job functions.
 
-mod addresses;
-pub mod debug;
+mod address_mismatch;
 pub mod metrics;
+pub mod support_archive;
 
-use crate::cluster::voters;
+use crate::cluster::succession;
 use crate::engine::Engine;
 use crate::state::metrics::CompactionBacklog;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tiebeam_core::state::{Chain, Member, ProofChain};
+use tiebeam_core::state::{HistoryChain, Member, ProofChain};
 use tiebeam_core::{State, size_limit};
 use tiebeam_jobs::JobError;
 use tiebeam_proto::chain::to_text as text_of;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
-use tiebeamd_store::history::Proven;
+use tiebeamd_store::history::SecondChainBounds;
 
 /// Compaction that waits this long for a majority's histories is a problem.
-const LOG_PATIENCE: Duration = Duration::from_secs(120);
+const COMPACTION_WARN_AFTER: Duration = Duration::from_secs(120);
 
 /// When this machine booted, RFC 3339.
-pub fn booted() -> Option<String> {
+pub fn boot_time() -> Option<String> {
     let text = std::fs::read_to_string("/proc/stat").ok()?;
     let seconds = text.lines().find_map(|line| line.strip_prefix("btime "))?;
     let seconds: i64 = seconds.trim().parse().ok()?;
@@ -31,12 +31,12 @@ pub fn booted() -> Option<String> {
 }
 
 /// A node's facts. A node that does not respond has only those from the configuration.
-pub fn node(engine: &Engine, node: u32) -> Value {
+pub fn node_facts(engine: &Engine, node: u32) -> Value {
     if node != engine.identity.node_id {
         return engine.members_facts.load().get(&node).cloned().unwrap_or_else(|| json!({}));
     }
     let state = engine.applied.state();
-    let (free, all) = engine.space.bytes();
+    let (free, total) = engine.space.free_and_total();
     let (lag_records, lag_bytes) = engine.history_thread.lag();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: Vec<f64> = load.split(' ').take(3).filter_map(|text| text.parse().ok()).collect();
@@ -47,43 +47,43 @@ pub fn node(engine: &Engine, node: u32) -> Value {
         "applied_revision": state.revision,
         "published_revision": engine.published.revision(),
         "uptime_s": engine.started.elapsed().as_secs(),
-        "booted": booted(),
+        "booted": boot_time(),
         "wall_us": crate::local::clock::wall_now().0,
         "load": load,
-        "machine": crate::local::machine_id::facts(),
-        "disk": {"free_bytes": free, "bytes": all, "enough": engine.space.is_enough(),
+        "machine": crate::local::machine_id::machine_facts(),
+        "disk": {"free_bytes": free, "bytes": total, "enough": engine.space.has_enough_space(),
                  "reserve_bytes": engine.space.reserve_bytes()},
         "history": {
             "oldest": engine.history.oldest(),
             "newest": engine.history.newest(),
             "whole_from": engine.history.contiguous_from(),
-            "missing": engine.history.gap_records(),
+            "missing": engine.history.missing_record_count(),
             "durable": engine.history_thread.metrics().durable.load(Relaxed),
             "lag_records": lag_records,
             "lag_bytes": lag_bytes,
             "bytes": engine.history.bytes(),
-            "bytes_max": crate::background::retention::bytes_max(engine),
+            "bytes_max": crate::background::retention::history_limit(engine),
         },
         "job_files": {
             "lag_records": engine.job_files.lag.load(Relaxed),
             "skipped": engine.job_files.skipped.load(Relaxed),
         },
-        "problems": Vec::from_iter(problems_here(engine).into_iter().map(|one| one.text)),
-        "waiting_calls": engine.waiting.count(),
-        "certificates": crate::background::certificates::serving::facts(engine),
+        "problems": Vec::from_iter(local_problems(engine).into_iter().map(|one| one.text)),
+        "waiting_calls": engine.wait_limits.count(),
+        "certificates": crate::background::certificates::serving::describe_certificates(engine),
     })
 }
 
 /// The problem of a node that the others no longer accept as a member.
-fn removed(engine: &Engine) -> Option<String> {
+fn removal_problem(engine: &Engine) -> Option<String> {
     let is_member = engine.applied.state().members.contains_key(&engine.identity.node_id);
-    let deniers = engine.cluster.peers().map(|peers| peers.deniers()).unwrap_or_default();
-    let back = "`tiebeamd join` with an empty data folder and a new token brings it back";
+    let deniers = engine.cluster.peers().map(|peers| peers.denying_nodes()).unwrap_or_default();
+    let remedy = "`tiebeamd join` with an empty data folder and a new token brings it back";
     match (is_member, deniers.as_slice()) {
-        (false, _) => Some(format!("this node was removed from the cluster: {back}")),
+        (false, _) => Some(format!("this node was removed from the cluster: {remedy}")),
         (true, []) => None,
         (true, deniers) => Some(format!(
-            "nodes {deniers:?} say that this node is no member: if it was removed, {back}"
+            "nodes {deniers:?} say that this node is no member: if it was removed, {remedy}"
         )),
     }
 }
@@ -95,16 +95,16 @@ pub struct Problem {
     /// The fault and the way out, for people.
     pub text: String,
     /// Whether every member sees the same.
-    pub of_all: bool,
+    pub is_cluster_wide: bool,
 }
 
 /// The health of the cluster as this node sees it.
-pub fn verdict(engine: &Engine) -> Value {
+pub fn health_report(engine: &Engine) -> Value {
     let no_master = engine.cluster.leader().is_none();
     let mut texts: Vec<String> = Vec::new();
     if no_master {
         texts.push("no master is known here".to_owned());
-        texts.extend(removed(engine));
+        texts.extend(removal_problem(engine));
     }
     texts.extend(problems(engine).into_iter().map(|problem| problem.text));
     texts.extend(engine.cluster.clocks.warnings(&engine.applied.state()));
@@ -113,41 +113,40 @@ pub fn verdict(engine: &Engine) -> Value {
 
 /// This node's problems, except a missing master and wrong clocks.
 pub fn problems(engine: &Engine) -> Vec<Problem> {
-    let (state, mut problems) = (engine.applied.state(), problems_here(engine));
-    let mut of_all = |key, text| problems.push(Problem { key, text, of_all: true });
+    let (state, mut problems) = (engine.applied.state(), local_problems(engine));
+    let mut add = |key, text| problems.push(Problem { key, text, is_cluster_wide: true });
     if engine.is_master() {
-        let silent = silent(&state, |raft_id| engine.cluster.is_online(raft_id));
-        silent.into_iter().for_each(|text| of_all("silent", text));
-        hanging(engine, &state).into_iter().for_each(|text| of_all("disk_of_a_member", text));
+        let silent = offline_members_problem(&state, |raft_id| engine.cluster.is_online(raft_id));
+        silent.into_iter().for_each(|text| add("silent", text));
+        stalled_disk_problems(engine, &state)
+            .into_iter()
+            .for_each(|text| add("disk_of_a_member", text));
     }
-    let held = engine.retry_errors.of("held");
+    let held = engine.retry_errors.by_kind("held");
     if let Some((first, why)) = held.first_key_value() {
         let names = tiebeam_devices::hostlist::fold(held.keys().map(String::as_str));
-        of_all(
-            "held",
-            format!("not back in service after an update: {names:.500}. {first}: {why}"),
-        );
+        add("held", format!("not back in service after an update: {names:.500}. {first}: {why}"));
     }
-    for (feed, why) in engine.retry_errors.of("feed_stuck") {
-        of_all("feed", format!("nobody has taken the feed {feed} for an hour: {why}"));
+    for (feed, why) in engine.retry_errors.by_kind("feed_stuck") {
+        add("feed", format!("nobody has taken the feed {feed} for an hour: {why}"));
     }
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
-        of_all("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));
+        add("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));
     }
-    let retention = crate::background::retention::warning(engine);
-    retention.into_iter().for_each(|text| of_all("history_size", text));
-    configuration_size(&state).into_iter().for_each(|text| of_all("configuration_size", text));
+    let retention = crate::background::retention::size_warning(engine);
+    retention.into_iter().for_each(|text| add("history_size", text));
+    config_size_problem(&state).into_iter().for_each(|text| add("configuration_size", text));
     let certificates = crate::background::certificates::serving::warnings(engine);
-    certificates.into_iter().for_each(|text| of_all("certificate", text));
+    certificates.into_iter().for_each(|text| add("certificate", text));
     problems
 }
 
 /// The problems of this node's disk, history and log.
-fn problems_here(engine: &Engine) -> Vec<Problem> {
+fn local_problems(engine: &Engine) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut add = |key, text: String| problems.push(Problem { key, text, of_all: false });
-    if let Some(lasts) = engine.metrics.log_stalls.lasts() {
+    let mut add = |key, text: String| problems.push(Problem { key, text, is_cluster_wide: false });
+    if let Some(lasts) = engine.metrics.log_stalls.active_for() {
         let text = format!(
             "the disk under the log has not answered for {} s: look at the drive, the file system \
              and what freezes it; another voter leads meanwhile, if its disk works",
@@ -155,10 +154,10 @@ fn problems_here(engine: &Engine) -> Vec<Problem> {
         );
         add("log_stalls", text);
     }
-    if engine.space.is_spent() {
+    if engine.space.is_exhausted() {
         let text = "the disk is full: the reserve is given back, only volatile reads go";
         add("disk_full", text.to_owned());
-    } else if !engine.space.is_enough() {
+    } else if !engine.space.has_enough_space() {
         let text = "the disk is nearly full: new jobs that change something are refused";
         add("disk_full", text.to_owned());
     }
@@ -166,46 +165,51 @@ fn problems_here(engine: &Engine) -> Vec<Problem> {
         let text = "the hot index is out of use: the newest jobs are not found here";
         add("hot_index", text.to_owned());
     }
-    if engine.metrics.snapshot_missing.tried().is_some() {
+    if engine.metrics.snapshot_missing.since_failure().is_some() {
         let text = "no snapshot can be written: the log here does not get shorter";
         add("snapshot", text.to_owned());
     }
-    if crate::local::restart::is_outdated() {
+    if crate::local::restart::is_binary_replaced() {
         add(
             "outdated",
             "another tiebeamd is installed than the one that runs: see node_restart".to_owned(),
         );
     }
-    if !engine.observations.is_written() {
+    if !engine.observations.is_durable() {
         let text = "what this node sees is in memory only: the file `notices` cannot be written";
         add("notices", text.to_owned());
     }
-    log_held_back(&engine.metrics.log_held_back).into_iter().for_each(|text| add("log", text));
+    compaction_problem(&engine.metrics.log_held_back).into_iter().for_each(|text| add("log", text));
     let state = engine.applied.state();
     let node = engine.identity.node_id;
     let settings = engine.settings.load();
-    addresses::problems(&state, node, &settings).into_iter().for_each(|text| add("address", text));
-    if voters::is_only_voter(&state, node) {
+    address_mismatch::address_problems(&state, node, &settings)
+        .into_iter()
+        .for_each(|text| add("address", text));
+    if succession::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
-            add("history_gap", format!("history: {}", missing(from, to, true)));
+            add("history_gap", format!("history: {}", describe_gap(from, to, true)));
         }
     }
     problems
 }
 
-fn configuration_size(state: &State) -> Option<String> {
+fn config_size_problem(state: &State) -> Option<String> {
     let percent = state.config.bytes() * 100 / CONFIG_LIMITS.1;
     (percent >= size_limit::WARN_PERCENT).then(|| {
         let mib = CONFIG_LIMITS.1 >> 20;
-        format!("the configuration has {percent} % of its {mib} MiB: {}", size_limit::WAY_OUT)
+        format!(
+            "the configuration has {percent} % of its {mib} MiB: {}",
+            size_limit::FULL_CONFIG_HINT
+        )
     })
 }
 
 /// Names the members that do not answer. Only the master hears from every member often enough to
 /// say it; a member that has never run is not reported.
-fn silent(state: &State, is_online: impl Fn(u64) -> bool) -> Option<String> {
-    let missed = |member: &Member| !member.joining && !is_online(member.raft_id);
-    let members = state.members.iter().filter(|(_, member)| missed(member));
+fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Option<String> {
+    let is_offline = |member: &Member| !member.joining && !is_online(member.raft_id);
+    let members = state.members.iter().filter(|(_, member)| is_offline(member));
     let nodes: Vec<String> = members.map(|(node, _)| node.to_string()).collect();
     match nodes.as_slice() {
         [] => None,
@@ -215,7 +219,7 @@ fn silent(state: &State, is_online: impl Fn(u64) -> bool) -> Option<String> {
 }
 
 /// Names the members whose disks hang, as they said.
-fn hanging(engine: &Engine, state: &State) -> Vec<String> {
+fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
     let own = engine.identity.node_id;
     let hangs = |(node, member): &(&u32, &Member)| {
         let report = engine.cluster.newest_report(member.raft_id);
@@ -226,8 +230,8 @@ fn hanging(engine: &Engine, state: &State) -> Vec<String> {
 }
 
 /// Says that the log does not get shorter, when that has lasted.
-fn log_held_back(held_back: &CompactionBacklog) -> Option<String> {
-    let waited = held_back.waited().filter(|waited| *waited >= LOG_PATIENCE)?;
+fn compaction_problem(held_back: &CompactionBacklog) -> Option<String> {
+    let waited = held_back.wait_time().filter(|waited| *waited >= COMPACTION_WARN_AFTER)?;
     let (entries, seconds) = (held_back.entries(), waited.as_secs());
     Some(format!(
         "the log keeps {entries} entries, for {seconds} s already: no majority of voters has their \
@@ -236,7 +240,7 @@ fn log_held_back(held_back: &CompactionBacklog) -> Option<String> {
 }
 
 /// Describes a gap in the history. Other members can fill it, unless this node is the only voter.
-pub fn missing(from: u64, to: u64, only_voter: bool) -> String {
+pub fn describe_gap(from: u64, to: u64, only_voter: bool) -> String {
     match only_voter {
         true => format!("records {from} to {to} are missing, and there is no other voter to ask"),
         false => format!(
@@ -255,26 +259,26 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
     // Sync the history up to State's head, so that the last link of the second chain can be
     // checked.
     let _ = engine.history_thread.sync_to(chain.index);
-    let mut report = engine.history.verify(proven(&chain)).map_err(|error| {
+    let mut report = engine.history.verify(expected_proof(&chain)).map_err(|error| {
         tracing::error!(error = %tiebeam_proto::report::chain(&error), "cannot verify the history");
         JobError::failed("the history cannot be read; the daemon's log has the reason")
     })?;
-    report.require(chain.floor_index, report.to);
+    report.require_range(chain.floor_index, report.to);
     // State once more: it may have let go of reads while they were read.
     let reads_below = engine.applied.state().chain.reads_below;
-    report.require_reads(engine.history.folder(), reads_below);
+    report.check_pruning(engine.history.folder(), reads_below);
     let mut problems: Vec<Value> = report
         .problems
         .iter()
         .map(|problem| json!({"file": problem.path.display().to_string(), "what": problem.what}))
         .collect();
-    let begins = begins_as_cut(engine, &chain);
+    let begins = is_floor_linked(engine, &chain);
     if !begins {
         let what = format!("record {} does not follow what was cut", chain.floor_index);
         problems.push(json!({"file": engine.history.folder().display().to_string(), "what": what}));
     }
-    let alone = voters::is_only_voter(&engine.applied.state(), engine.identity.node_id);
-    let gap = |(from, to): &(u64, u64)| missing(*from, *to, alone);
+    let alone = succession::is_only_voter(&engine.applied.state(), engine.identity.node_id);
+    let gap = |(from, to): &(u64, u64)| describe_gap(*from, *to, alone);
     Ok(json!({
         "ok": report.problem_count == 0 && (report.gaps.is_empty() || !alone) && begins,
         "complete": report.gaps.is_empty(),
@@ -295,16 +299,16 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
 }
 
 /// The expected head of the second chain, from State.
-pub fn proven(chain: &Chain) -> Proven {
+pub fn expected_proof(chain: &HistoryChain) -> SecondChainBounds {
     let ProofChain { first, begin, head } = chain.proof;
-    Proven { first, begin, last: chain.index, head }
+    SecondChainBounds { first, begin, last: chain.index, head }
 }
 
 /// Whether the record at the floor follows the hash that the cut left in State.
-fn begins_as_cut(engine: &Engine, chain: &Chain) -> bool {
-    let begins = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
+fn is_floor_linked(engine: &Engine, chain: &HistoryChain) -> bool {
+    let is_linked = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
     chain.floor_index <= 1
-        || engine.history.record(chain.floor_index).is_ok_and(|found| found.is_none_or(begins))
+        || engine.history.record(chain.floor_index).is_ok_and(|found| found.is_none_or(is_linked))
 }
 
 #[cfg(test)]
@@ -312,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_does_not_answer_is_named_unless_it_has_not_begun() {
+    fn offline_members_are_reported_unless_they_are_joining() {
         let member = |node: u32| Member {
             raft_id: u64::from(node) << 16 | 1,
             key_hash: String::new(),
@@ -322,9 +326,11 @@ mod tests {
         };
         let members = [11, 12, 13, 14].map(|node| (node, member(node)));
         let state = State { members: members.into_iter().collect(), ..State::default() };
-        let told = |online: &[u64]| silent(&state, |raft_id| online.contains(&(raft_id >> 16)));
-        assert_eq!(told(&[11, 12, 13]), None);
-        assert_eq!(told(&[11, 13]).as_deref(), Some("node 12 does not answer"));
-        assert_eq!(told(&[11]).as_deref(), Some("nodes 12, 13 do not answer"));
+        let problem = |online: &[u64]| {
+            offline_members_problem(&state, |raft_id| online.contains(&(raft_id >> 16)))
+        };
+        assert_eq!(problem(&[11, 12, 13]), None);
+        assert_eq!(problem(&[11, 13]).as_deref(), Some("node 12 does not answer"));
+        assert_eq!(problem(&[11]).as_deref(), Some("nodes 12, 13 do not answer"));
     }
 }

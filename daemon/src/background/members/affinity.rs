@@ -6,7 +6,7 @@
 //! not say that it cannot lead. Between equal affinities nothing is ever moved.
 
 use crate::cluster::Cluster;
-use crate::cluster::voters;
+use crate::cluster::succession;
 use crate::engine::Engine;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,11 +18,11 @@ const STEADY_TIMEOUTS: u32 = 20;
 
 /// Since when voters that are wanted more have been ready without a break.
 #[derive(Default)]
-struct Ready(BTreeMap<u64, Instant>);
+struct ReadinessTracker(BTreeMap<u64, Instant>);
 
-impl Ready {
+impl ReadinessTracker {
     /// Notes who is ready now, best first; the first one that has been for `steady`.
-    fn look(&mut self, ready: &[u64], now: Instant, steady: Duration) -> Option<u64> {
+    fn update(&mut self, ready: &[u64], now: Instant, steady: Duration) -> Option<u64> {
         self.0.retain(|node, _| ready.contains(node));
         for node in ready {
             self.0.entry(*node).or_insert(now);
@@ -33,14 +33,14 @@ impl Ready {
 }
 
 /// Voters that could take over now and are wanted more than this node, best first.
-fn wanted_more(cluster: &Cluster, state: &State) -> Vec<u64> {
-    let own = voters::affinity(state, cluster.own());
-    let mut ranked = voters::successors(cluster, state);
+fn preferred_voters(cluster: &Cluster, state: &State) -> Vec<u64> {
+    let own = succession::affinity(state, cluster.node_id());
+    let mut ranked = succession::ranked_successors(cluster, state);
     ranked.retain(|raft_id| {
-        state.member_of(*raft_id).is_some_and(|(node, _)| {
-            voters::affinity(state, node) > own
-                && voters::is_near(cluster, state, node)
-                && voters::could_lead(cluster, state, *raft_id)
+        state.member_by_raft_id(*raft_id).is_some_and(|(node, _)| {
+            succession::affinity(state, node) > own
+                && succession::is_nearly_caught_up(cluster, state, node)
+                && succession::is_eligible_leader(cluster, state, *raft_id)
         })
     });
     ranked
@@ -48,30 +48,33 @@ fn wanted_more(cluster: &Cluster, state: &State) -> Vec<u64> {
 
 /// Transfers leadership to a voter with a higher affinity.
 pub struct AffinityBalancer {
-    ready: Ready,
+    ready: ReadinessTracker,
     steady: Duration,
 }
 
 impl AffinityBalancer {
     /// For this election timeout.
     pub fn new(election_timeout: Duration) -> AffinityBalancer {
-        AffinityBalancer { ready: Ready::default(), steady: election_timeout * STEADY_TIMEOUTS }
+        AffinityBalancer {
+            ready: ReadinessTracker::default(),
+            steady: election_timeout * STEADY_TIMEOUTS,
+        }
     }
 
     /// Looks once. The keeper does so now and then, and whenever a member said something.
     pub fn step(&mut self, engine: &Engine, state: &State) {
-        let wanted = match engine.is_master() {
-            true => wanted_more(&engine.cluster, state),
+        let preferred = match engine.is_master() {
+            true => preferred_voters(&engine.cluster, state),
             false => Vec::new(),
         };
-        if let Some(next) = self.ready.look(&wanted, Instant::now(), self.steady) {
+        if let Some(next) = self.ready.update(&preferred, Instant::now(), self.steady) {
             tracing::info!(
                 node = RaftId(next).node(),
                 "a voter with a higher affinity gets the place"
             );
-            engine.proposer.transfer(Some(next));
+            engine.proposer.transfer_leadership(Some(next));
             // A voter that does not take over is tried again only after the same delay.
-            self.ready = Ready::default();
+            self.ready = ReadinessTracker::default();
         }
     }
 }
@@ -81,16 +84,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_was_ready_without_a_break_gets_the_place() {
+    fn only_a_continuously_ready_voter_gets_leadership() {
         let (begin, second) = (Instant::now(), Duration::from_secs(1));
-        let mut ready = Ready::default();
-        let mut look = |at: u32, nodes: &[u64]| ready.look(nodes, begin + second * at, 10 * second);
-        assert_eq!(look(0, &[12, 13]), None);
-        assert_eq!(look(9, &[13]), None, "12 was away");
-        assert_eq!(look(10, &[12, 13]), Some(13));
-        assert_eq!(look(18, &[12, 13]), Some(13), "12 is not steady yet");
-        assert_eq!(look(20, &[12, 13]), Some(12), "the best one comes first");
-        assert_eq!(look(21, &[]), None);
-        assert_eq!(look(40, &[12]), None, "this node led no more, or nobody was there");
+        let mut ready = ReadinessTracker::default();
+        let mut update =
+            |at: u32, nodes: &[u64]| ready.update(nodes, begin + second * at, 10 * second);
+        assert_eq!(update(0, &[12, 13]), None);
+        assert_eq!(update(9, &[13]), None, "12 was away");
+        assert_eq!(update(10, &[12, 13]), Some(13));
+        assert_eq!(update(18, &[12, 13]), Some(13), "12 is not steady yet");
+        assert_eq!(update(20, &[12, 13]), Some(12), "the best one comes first");
+        assert_eq!(update(21, &[]), None);
+        assert_eq!(update(40, &[12]), None, "this node led no more, or nobody was there");
     }
 }

@@ -28,13 +28,13 @@ const BYTES_PER_SECOND: u64 = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Pause after the first failure; it doubles with each further one.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Longest pause after failures.
-const AGAIN_MAX: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Pause after a failure of this node's own disk.
-const AFTER_ERROR: Duration = Duration::from_secs(5);
+const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
 
 /// Requests one batch of the records that end at `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub struct BackfillRequest {
 }
 
 #[derive(Clone, Debug)]
-pub struct Sent {
+pub struct BackfillResponse {
     /// The member's raft id.
     pub member: u64,
     /// A batch, or no bytes if it does not have the records.
@@ -58,79 +58,79 @@ pub struct Sent {
 /// A member did not answer, or there is none.
 #[derive(Debug, thiserror::Error)]
 #[error("it did not answer")]
-pub struct NotSent {
+pub struct BackfillFetchError {
     pub member: Option<u64>,
     #[source]
     pub source: RemoteError,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum BatchRejection {
     #[error("it sent no parcel")]
-    Broken(#[source] RecordBatchError),
+    Malformed(#[source] RecordBatchError),
     #[error("it sent records {0} to {1}")]
-    NotAsked(u64, u64),
+    WrongRange(u64, u64),
     #[error("what it sent does not belong there")]
     Mismatch(#[source] HistoryError),
 }
 
 enum BatchOutcome {
-    Taken,
+    Stored,
     /// The gap changed while it was on its way.
-    Overtaken,
-    Refused(Refused),
+    Stale,
+    Refused(BatchRejection),
     /// This node's own failure.
     Failed(HistoryError),
 }
 
 /// The next member to ask, and the time for it.
 #[derive(Debug, Default)]
-struct Plan {
+struct BackfillPacer {
     turn: usize,
     /// Failures since the last batch that was taken.
     failures: u32,
     /// Members that failed, and of which the log says so.
-    named: BTreeSet<u64>,
+    logged: BTreeSet<u64>,
 }
 
-impl Plan {
+impl BackfillPacer {
     /// The pause after a batch that was taken.
-    fn took(&mut self, bytes: usize, work: Duration) -> Duration {
+    fn on_success(&mut self, bytes: usize, work: Duration) -> Duration {
         self.failures = 0;
         let rate = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND);
         rate.max(work)
     }
 
     /// The pause after a failure, and whether it is to be said.
-    fn failed(&mut self, member: Option<u64>) -> (Duration, bool) {
+    fn on_failure(&mut self, member: Option<u64>) -> (Duration, bool) {
         self.turn = self.turn.wrapping_add(1);
-        let pause = AGAIN.saturating_mul(1 << self.failures.min(16)).min(AGAIN_MAX);
+        let pause = RETRY_DELAY.saturating_mul(1 << self.failures.min(16)).min(RETRY_DELAY_MAX);
         self.failures = self.failures.saturating_add(1);
         // No member has the raft id 0.
-        (pause, self.named.insert(member.unwrap_or(0)))
+        (pause, self.logged.insert(member.unwrap_or(0)))
     }
 
     /// Nothing is missing, so failures for the next gap are logged anew.
-    fn rest(&mut self) -> Duration {
-        *self = Plan { turn: self.turn, ..Plan::default() };
+    fn on_idle(&mut self) -> Duration {
+        *self = BackfillPacer { turn: self.turn, ..BackfillPacer::default() };
         POLL_INTERVAL
     }
 }
 
 /// Fills gaps of this node's history from the other members until the node stops.
-pub async fn from_members(engine: Arc<Engine>) {
+pub async fn run_backfill(engine: Arc<Engine>) {
     let cluster = engine.cluster.clone();
-    let fetch = move |ask: BackfillRequest| -> BoxFuture<'static, _> {
+    let fetch = move |request: BackfillRequest| -> BoxFuture<'static, _> {
         let cluster = cluster.clone();
         Box::pin(async move {
-            let others = cluster.others();
-            let nth = ask.turn.checked_rem(others.len());
+            let others = cluster.other_members();
+            let nth = request.turn.checked_rem(others.len());
             let Some(member) = nth.and_then(|nth| others.get(nth).copied()) else {
-                return Err(NotSent { member: None, source: RemoteError::Nobody });
+                return Err(BackfillFetchError { member: None, source: RemoteError::NoPeers });
             };
-            match history_batch(&cluster, member, ask.from, ask.to).await {
-                Ok(bytes) => Ok(Sent { member, bytes }),
-                Err(source) => Err(NotSent { member: Some(member), source }),
+            match request_batch(&cluster, member, request.from, request.to).await {
+                Ok(bytes) => Ok(BackfillResponse { member, bytes }),
+                Err(source) => Err(BackfillFetchError { member: Some(member), source }),
             }
         })
     };
@@ -141,12 +141,14 @@ pub async fn from_members(engine: Arc<Engine>) {
 /// [`History::batch`](tiebeamd_store::history::History::batch) makes it, and gives up by itself.
 pub async fn fill_gaps<F>(handle: HistoryHandle, fetch: F, stop: CancellationToken)
 where
-    F: Fn(BackfillRequest) -> BoxFuture<'static, Result<Sent, NotSent>> + Send + Sync,
+    F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>
+        + Send
+        + Sync,
 {
-    let mut plan = Plan::default();
+    let mut pacer = BackfillPacer::default();
     let work = async {
         loop {
-            let pause = step(&handle, &fetch, &mut plan).await;
+            let pause = backfill_batch(&handle, &fetch, &mut pacer).await;
             tokio::time::sleep(pause).await;
         }
     };
@@ -157,33 +159,33 @@ where
 }
 
 /// Fetches one batch; gives how long to rest.
-async fn step<F>(handle: &HistoryHandle, fetch: &F, plan: &mut Plan) -> Duration
+async fn backfill_batch<F>(handle: &HistoryHandle, fetch: &F, pacer: &mut BackfillPacer) -> Duration
 where
-    F: Fn(BackfillRequest) -> BoxFuture<'static, Result<Sent, NotSent>>,
+    F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>,
 {
-    let wanted = match blocking(handle, HistoryHandle::wanted).await {
+    let wanted = match run_blocking(handle, HistoryHandle::next_missing_range).await {
         Some(Ok(Some(wanted))) => wanted,
-        Some(Ok(None)) => return plan.rest(),
-        Some(Err(error)) => return own_failure(&error),
-        None => return AFTER_ERROR,
+        Some(Ok(None)) => return pacer.on_idle(),
+        Some(Err(error)) => return on_local_failure(&error),
+        None => return DISK_ERROR_DELAY,
     };
-    let ask = BackfillRequest { from: wanted.0, to: wanted.1, turn: plan.turn };
-    let sent = match fetch(ask).await {
+    let request = BackfillRequest { from: wanted.0, to: wanted.1, turn: pacer.turn };
+    let response = match fetch(request).await {
         Ok(sent) => sent,
-        Err(error) => return member_failed(plan, ask, error.member, &error),
+        Err(error) => return on_member_failure(pacer, request, error.member, &error),
     };
-    let (begun, member, size) = (Instant::now(), sent.member, sent.bytes.len());
-    match blocking(handle, move |handle| keep(handle, ask, &sent.bytes)).await {
-        Some(BatchOutcome::Taken) => plan.took(size, begun.elapsed()),
-        Some(BatchOutcome::Overtaken) => Duration::ZERO,
-        Some(BatchOutcome::Refused(why)) => member_failed(plan, ask, Some(member), &why),
-        Some(BatchOutcome::Failed(error)) => own_failure(&error),
-        None => AFTER_ERROR,
+    let (begun, member, size) = (Instant::now(), response.member, response.bytes.len());
+    match run_blocking(handle, move |handle| store_batch(handle, request, &response.bytes)).await {
+        Some(BatchOutcome::Stored) => pacer.on_success(size, begun.elapsed()),
+        Some(BatchOutcome::Stale) => Duration::ZERO,
+        Some(BatchOutcome::Refused(why)) => on_member_failure(pacer, request, Some(member), &why),
+        Some(BatchOutcome::Failed(error)) => on_local_failure(&error),
+        None => DISK_ERROR_DELAY,
     }
 }
 
 /// Runs something that reads or writes files; `None` if the runtime ends.
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     handle: &HistoryHandle,
     work: impl FnOnce(&HistoryHandle) -> T + Send + 'static,
 ) -> Option<T> {
@@ -192,37 +194,39 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Verifies what was sent and keeps it.
-fn keep(handle: &HistoryHandle, ask: BackfillRequest, bytes: &[u8]) -> BatchOutcome {
+fn store_batch(handle: &HistoryHandle, request: BackfillRequest, bytes: &[u8]) -> BatchOutcome {
     let batch = match RecordBatch::decode(bytes) {
         Ok(batch) => batch,
-        Err(error) => return BatchOutcome::Refused(Refused::Broken(error)),
+        Err(error) => return BatchOutcome::Refused(BatchRejection::Malformed(error)),
     };
     let (first, last) = (batch.first(), batch.last());
-    if last != ask.to || first < ask.from {
-        return BatchOutcome::Refused(Refused::NotAsked(first, last));
+    if last != request.to || first < request.from {
+        return BatchOutcome::Refused(BatchRejection::WrongRange(first, last));
     }
-    match handle.fill(&batch) {
-        Ok(BackfillOutcome::Taken { .. }) => BatchOutcome::Taken,
-        Ok(BackfillOutcome::NotWanted) => BatchOutcome::Overtaken,
-        Err(error @ HistoryError::Mismatch(_)) => BatchOutcome::Refused(Refused::Mismatch(error)),
+    match handle.backfill(&batch) {
+        Ok(BackfillOutcome::Stored { .. }) => BatchOutcome::Stored,
+        Ok(BackfillOutcome::NotWanted) => BatchOutcome::Stale,
+        Err(error @ HistoryError::Mismatch(_)) => {
+            BatchOutcome::Refused(BatchRejection::Mismatch(error))
+        }
         Err(error) => BatchOutcome::Failed(error),
     }
 }
 
-fn own_failure(error: &HistoryError) -> Duration {
+fn on_local_failure(error: &HistoryError) -> Duration {
     tracing::warn!(error = %chain(error), "missing history cannot be kept");
-    AFTER_ERROR
+    DISK_ERROR_DELAY
 }
 
-fn member_failed(
-    plan: &mut Plan,
-    ask: BackfillRequest,
+fn on_member_failure(
+    pacer: &mut BackfillPacer,
+    request: BackfillRequest,
     member: Option<u64>,
     error: &dyn Error,
 ) -> Duration {
-    let (pause, say) = plan.failed(member);
-    if say {
-        let (from, to) = (ask.from, ask.to);
+    let (pause, should_log) = pacer.on_failure(member);
+    if should_log {
+        let (from, to) = (request.from, request.to);
         let why = chain(error);
         tracing::warn!(member, from, to, why, "missing history did not come from this member");
     }
@@ -230,13 +234,15 @@ fn member_failed(
 }
 
 /// A batch of records of the history that ends with `to`, from this member; empty if it has none.
-async fn history_batch(
+async fn request_batch(
     cluster: &Cluster,
     member: u64,
     from: u64,
     to: u64,
 ) -> Result<Bytes, RemoteError> {
-    cluster.request_peer(member, rpc::get(format!("/history/{from}/{to}")), rpc::ANSWER_WAIT).await
+    cluster
+        .request_peer(member, rpc::get(format!("/history/{from}/{to}")), rpc::RESPONSE_TIMEOUT)
+        .await
 }
 
 #[cfg(test)]
@@ -246,14 +252,14 @@ mod tests {
     use tiebeam_proto::chain::{Head, from_text};
     use tiebeam_proto::record::Archived;
     use tiebeam_testkit::eventually_async;
-    use tiebeamd_store::history::fixture::{Folder, Maker};
+    use tiebeamd_store::history::fixture::{RecordGenerator, ScratchFolder};
     use tiebeamd_store::history::{History, HistoryOptions, HistoryThread};
 
-    fn spawn(folder: &Folder, head: Head) -> HistoryThread {
-        HistoryThread::spawn(&HistoryOptions::behind(folder.path(), head)).unwrap()
+    fn spawn(folder: &ScratchFolder, head: Head) -> HistoryThread {
+        HistoryThread::spawn(&HistoryOptions::for_recovery(folder.path(), head)).unwrap()
     }
 
-    fn filled(folder: &Folder, records: &[Archived]) -> HistoryThread {
+    fn filled(folder: &ScratchFolder, records: &[Archived]) -> HistoryThread {
         let thread = spawn(folder, Head::EMPTY);
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         thread.handle.sync_to(records.len() as u64).unwrap();
@@ -261,31 +267,37 @@ mod tests {
     }
 
     /// Four members: one is down, one has nothing, one lies, one is sound.
-    fn member(
+    fn mock_response(
         nth: usize,
         sound: &History,
         liar: &History,
-        ask: BackfillRequest,
-    ) -> Result<Sent, NotSent> {
+        request: BackfillRequest,
+    ) -> Result<BackfillResponse, BackfillFetchError> {
         let member = nth as u64 + 1;
-        let batch =
-            |history: &History| -> Bytes { history.batch(ask.from, ask.to).unwrap().into() };
+        let batch = |history: &History| -> Bytes {
+            history.batch(request.from, request.to).unwrap().into()
+        };
         let bytes = match nth {
-            0 => return Err(NotSent { member: Some(member), source: RemoteError::Late }),
+            0 => {
+                return Err(BackfillFetchError {
+                    member: Some(member),
+                    source: RemoteError::Timeout,
+                });
+            }
             1 => Bytes::new(),
             2 => batch(liar),
             _ => batch(sound),
         };
-        Ok(Sent { member, bytes })
+        Ok(BackfillResponse { member, bytes })
     }
 
     #[tokio::test]
-    async fn what_is_missing_comes_from_the_member_that_has_it() {
-        let folders = [Folder::new(), Folder::new(), Folder::new()];
-        let records = Maker::new().jobs(1_500);
+    async fn missing_records_are_fetched_from_a_healthy_member() {
+        let folders = [ScratchFolder::new(), ScratchFolder::new(), ScratchFolder::new()];
+        let records = RecordGenerator::new().jobs(1_500);
         let hash = from_text(&records[1_499].link.this).unwrap();
         let sound = filled(&folders[0], &records);
-        let mut forger = Maker::new();
+        let mut forger = RecordGenerator::new();
         let mut forged = vec![forger.audit()];
         forged.extend(forger.jobs(1_499));
         let liar = filled(&folders[1], &forged);
@@ -295,13 +307,13 @@ mod tests {
             let (asked, sound, liar) = (asked.clone(), sound.history.clone(), liar.history.clone());
             move |ask: BackfillRequest| -> BoxFuture<'static, _> {
                 asked.lock().unwrap().push(ask);
-                let sent = member(ask.turn % 4, &sound, &liar, ask);
+                let sent = mock_response(ask.turn % 4, &sound, &liar, ask);
                 Box::pin(async move { sent })
             }
         };
         let filling = tokio::spawn(fill_gaps(thread.handle.clone(), fetch, stop.clone()));
         eventually_async("the gaps are filled", async || {
-            thread.history.gap_records() == 0 && thread.history.gaps(1).is_empty()
+            thread.history.missing_record_count() == 0 && thread.history.gaps(1).is_empty()
         })
         .await;
         stop.cancel();
@@ -318,21 +330,24 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_named_once_and_asked_later_and_later() {
-        let mut plan = Plan::default();
-        let first = plan.failed(Some(7));
-        assert_eq!((first, plan.failed(Some(7))), ((AGAIN, true), (AGAIN * 2, false)));
-        assert_eq!(plan.failed(None), (AGAIN * 4, true));
+    fn a_failing_member_is_logged_once_and_retried_with_backoff() {
+        let mut plan = BackfillPacer::default();
+        let first = plan.on_failure(Some(7));
+        assert_eq!(
+            (first, plan.on_failure(Some(7))),
+            ((RETRY_DELAY, true), (RETRY_DELAY * 2, false))
+        );
+        assert_eq!(plan.on_failure(None), (RETRY_DELAY * 4, true));
         for _ in 0..100 {
-            plan.failed(Some(7));
+            plan.on_failure(Some(7));
         }
-        assert_eq!((plan.failed(None), plan.turn), ((AGAIN_MAX, false), 104));
+        assert_eq!((plan.on_failure(None), plan.turn), ((RETRY_DELAY_MAX, false), 104));
         // The rate, and half of the time.
         let second = Duration::from_secs(1);
-        assert_eq!(plan.took(BYTES_PER_SECOND as usize, Duration::ZERO), second);
-        assert_eq!(plan.took(10, second), second);
-        assert_eq!(plan.failed(Some(7)), (AGAIN, false));
-        plan.rest();
-        assert_eq!((plan.failed(Some(7)), plan.turn), ((AGAIN, true), 106));
+        assert_eq!(plan.on_success(BYTES_PER_SECOND as usize, Duration::ZERO), second);
+        assert_eq!(plan.on_success(10, second), second);
+        assert_eq!(plan.on_failure(Some(7)), (RETRY_DELAY, false));
+        plan.on_idle();
+        assert_eq!((plan.on_failure(Some(7)), plan.turn), ((RETRY_DELAY, true), 106));
     }
 }

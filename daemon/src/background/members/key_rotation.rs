@@ -22,64 +22,64 @@ use tiebeam_core::state::SharedKey;
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// Pause after an earlier key that no member gave: it may be lost for good.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A login waits this long for a new cluster key. That is longer than it takes to detect a dead
 /// member.
-const LOGIN_WAITS: Duration = Duration::from_secs(5);
+const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
 /// Waits until no new key is on its way: a token that is made with the present one would end with
 /// it, in a moment. A token is better than none, so the wait has an end.
-pub async fn settled(engine: &Engine) {
+pub async fn wait_for_rotation(engine: &Engine) {
     let is_settled = || {
-        let named = &engine.applied.state().shared_key;
-        !is_on_its_way(named) && engine.keys.cluster.newest() >= named.number
+        let shared_key = &engine.applied.state().shared_key;
+        !is_rotation_pending(shared_key) && engine.keys.cluster.newest_number() >= shared_key.number
     };
     let wait = async {
         while !is_settled() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let _late = tokio::time::timeout(LOGIN_WAITS, wait).await;
+    let _late = tokio::time::timeout(LOGIN_WAIT, wait).await;
 }
 
 /// Whether State names a key that is not here.
 pub fn lacks_key(engine: &Engine) -> bool {
     let state = engine.applied.state();
-    state.shared_key.number > 0 && engine.keys.held(&state.shared_key) == 0
+    state.shared_key.number > 0 && engine.keys.held_key_number(&state.shared_key) == 0
 }
 
 /// Fetches the key that State names.
 pub async fn fetch_key(engine: Arc<Engine>) {
-    let named = engine.applied.state().shared_key.clone();
-    fetch(&engine, &named).await;
+    let shared_key = engine.applied.state().shared_key.clone();
+    fetch_and_store(&engine, &shared_key).await;
 }
 
 /// Whether an earlier key is not here although something was to be opened with it.
-pub fn lacks_earlier(engine: &Engine) -> bool {
-    engine.keys.cluster.missed() > 0
+pub fn lacks_earlier_key(engine: &Engine) -> bool {
+    engine.keys.cluster.missing_number() > 0
 }
 
 /// Fetches the earlier key that was missed.
-pub async fn fetch_earlier(engine: Arc<Engine>) {
-    let number = engine.keys.cluster.missed();
-    let given = ask(&engine, number).await;
+pub async fn fetch_earlier_key(engine: Arc<Engine>) {
+    let number = engine.keys.cluster.missing_number();
+    let fetched = request_keys(&engine, number).await;
     // Nothing newer: a key is used once State says so.
-    let Some(earlier) = given.and_then(|keys| keys.up_to(number)) else {
-        return tokio::time::sleep(AGAIN).await;
+    let Some(earlier) = fetched.and_then(|keys| keys.up_to(number)) else {
+        return tokio::time::sleep(RETRY_DELAY).await;
     };
-    match engine.keys.keep_earlier(&engine.data, &earlier) {
+    match engine.keys.store_earlier_keys(&engine.data, &earlier) {
         Ok(()) => {
             tracing::info!(number, "an earlier cluster key that was missed is here");
-            crate::background::certificates::serving::refresh(&engine);
+            crate::background::certificates::serving::reload_certificates(&engine);
         }
-        Err(error) => tell_of(&error),
+        Err(error) => log_key_error(&error),
     }
 }
 
 /// Fetches the cluster key with this number, and the earlier ones, from any member that has it.
-async fn ask(engine: &Engine, number: u32) -> Option<ClusterKeys> {
-    let given = match cluster_key(&engine.cluster, number).await {
+async fn request_keys(engine: &Engine, number: u32) -> Option<ClusterKeys> {
+    let given = match request_key_text(&engine.cluster, number).await {
         Ok(text) => Secret::new(String::from_utf8_lossy(&text).into_owned()),
         Err(error) => {
             tracing::debug!(
@@ -90,80 +90,87 @@ async fn ask(engine: &Engine, number: u32) -> Option<ClusterKeys> {
             return None;
         }
     };
-    ClusterKeys::from_text(&given).inspect_err(tell_of).ok()
+    ClusterKeys::from_text(&given).inspect_err(log_key_error).ok()
 }
 
-async fn fetch(engine: &Engine, named: &SharedKey) {
-    let Some(key) = ask(engine, named.number).await else { return };
-    let kept = match key.fingerprint(named.number).is_some_and(|print| print == named.print) {
-        true => engine.keys.keep_next(&engine.data, key).map(|()| true),
-        false => Ok(false),
-    };
-    match kept {
-        Ok(true) => tracing::info!(number = named.number, "the new cluster key is here"),
-        Ok(false) => tracing::warn!(number = named.number, "a member gave another key"),
-        Err(error) => tell_of(&error),
+async fn fetch_and_store(engine: &Engine, shared_key: &SharedKey) {
+    let Some(key) = request_keys(engine, shared_key.number).await else { return };
+    let stored =
+        match key.fingerprint(shared_key.number).is_some_and(|print| print == shared_key.print) {
+            true => engine.keys.store_next_key(&engine.data, key).map(|()| true),
+            false => Ok(false),
+        };
+    match stored {
+        Ok(true) => tracing::info!(number = shared_key.number, "the new cluster key is here"),
+        Ok(false) => tracing::warn!(number = shared_key.number, "a member gave another key"),
+        Err(error) => log_key_error(&error),
     }
 }
 
 /// Uses the key that State names, if it says so and the key is here and not in use.
-pub fn take_up(engine: &Engine, named: &SharedKey) {
-    if !named.used {
+pub fn activate_key(engine: &Engine, shared_key: &SharedKey) {
+    if !shared_key.used {
         return;
     }
-    match engine.keys.use_next(&engine.data, named) {
+    match engine.keys.activate_next_key(&engine.data, shared_key) {
         Ok(false) => {}
         Ok(true) => {
-            tracing::info!(number = named.number, "the new cluster key is used");
-            crate::background::certificates::serving::refresh(engine);
+            tracing::info!(number = shared_key.number, "the new cluster key is used");
+            crate::background::certificates::serving::reload_certificates(engine);
         }
-        Err(error) => tell_of(&error),
+        Err(error) => log_key_error(&error),
     }
 }
 
-fn tell_of(error: &KeyError) {
+fn log_key_error(error: &KeyError) {
     tracing::error!(error = %tiebeam_proto::report::chain(error), "a cluster key is not kept");
 }
 
 /// Whether a new key is due, or made and not used yet.
-fn is_on_its_way(named: &SharedKey) -> bool {
-    named.due || named.number > 0 && !named.used
+fn is_rotation_pending(shared_key: &SharedKey) -> bool {
+    shared_key.due || shared_key.number > 0 && !shared_key.used
 }
 
 /// Whether a master may have something to do about the key.
-pub fn is_key_due(engine: &Engine) -> bool {
-    engine.is_master() && is_on_its_way(&engine.applied.state().shared_key)
+pub fn is_rotation_due(engine: &Engine) -> bool {
+    engine.is_master() && is_rotation_pending(&engine.applied.state().shared_key)
 }
 
 /// The master's side of a rotation: it creates the key that is due, and activates it.
-pub async fn lead(engine: Arc<Engine>) {
+pub async fn drive_rotation(engine: Arc<Engine>) {
     let engine = &*engine;
     let state = engine.applied.state();
-    let named = &state.shared_key;
+    let shared_key = &state.shared_key;
     // A key that is made takes the place of the one that waits, which may be used since a moment.
-    take_up(engine, named);
-    let is_here = named.number == 0 || named.used || engine.keys.held(named) == named.number;
-    let missed_for = engine.cluster.misses_key((!is_here).then_some(named.number));
-    if named.due || missed_for.is_some_and(|so_long| so_long > LOST_AFTER) {
-        engine.cluster.misses_key(None);
-        return make(engine, named).await;
+    activate_key(engine, shared_key);
+    let has_key = shared_key.number == 0
+        || shared_key.used
+        || engine.keys.held_key_number(shared_key) == shared_key.number;
+    let missed_for = engine.cluster.track_missing_key((!has_key).then_some(shared_key.number));
+    if shared_key.due || missed_for.is_some_and(|so_long| so_long > LOST_AFTER) {
+        engine.cluster.track_missing_key(None);
+        return create_key(engine, shared_key).await;
     }
-    if named.number > 0 && !named.used && is_here && all_have_it(&engine.cluster, &state) {
-        propose_step(engine, KeyStep::Used { number: named.number }).await;
+    if shared_key.number > 0
+        && !shared_key.used
+        && has_key
+        && is_key_distributed(&engine.cluster, &state)
+    {
+        propose_step(engine, KeyStep::Used { number: shared_key.number }).await;
     }
 }
 
 /// Creates the key, and makes it durable before any member learns of it.
-async fn make(engine: &Engine, named: &SharedKey) {
-    let made = engine.keys.cluster.successor(named.number).and_then(|key| {
-        let number = key.newest();
+async fn create_key(engine: &Engine, shared_key: &SharedKey) {
+    let created = engine.keys.cluster.generate_next(shared_key.number).and_then(|key| {
+        let number = key.newest_number();
         let print = key.fingerprint(number).unwrap_or_default();
-        engine.keys.keep_next(&engine.data, key)?;
+        engine.keys.store_next_key(&engine.data, key)?;
         Ok((number, print))
     });
-    match made {
+    match created {
         Ok((number, print)) => propose_step(engine, KeyStep::Made { number, print }).await,
-        Err(error) => tell_of(&error),
+        Err(error) => log_key_error(&error),
     }
 }
 
@@ -175,17 +182,17 @@ async fn propose_step(engine: &Engine, step: KeyStep) {
 }
 
 /// Whether every other member that is online has reported to this master that it has the key.
-fn all_have_it(cluster: &Cluster, state: &State) -> bool {
+fn is_key_distributed(cluster: &Cluster, state: &State) -> bool {
     let number = u64::from(state.shared_key.number);
     state.members.iter().all(|(node, member)| {
         let raft_id = member.raft_id;
-        *node == cluster.own()
+        *node == cluster.node_id()
             || !cluster.is_online(raft_id)
             || cluster.newest_report(raft_id).is_some_and(|report| report.key == number)
     })
 }
 
 /// The text of one cluster key, from the master or whoever has it.
-async fn cluster_key(cluster: &Cluster, number: u32) -> Result<Bytes, RemoteError> {
-    cluster.request_any_peer(format!("/cluster-key/{number}"), rpc::ANSWER_WAIT).await
+async fn request_key_text(cluster: &Cluster, number: u32) -> Result<Bytes, RemoteError> {
+    cluster.request_any_peer(format!("/cluster-key/{number}"), rpc::RESPONSE_TIMEOUT).await
 }

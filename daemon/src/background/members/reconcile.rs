@@ -3,13 +3,14 @@
 //!
 //! All of it follows from State and from what was reported, so a new master goes on where the old
 //! one stopped. One loop looks at everything, when something changed that may concern it; what
-//! takes a while is a `Duty` and goes on in a task of its own.
+//! takes a while is a `MembershipTask` and goes on in a task of its own.
 
 use super::affinity::AffinityBalancer;
 use super::key_rotation;
 use crate::cluster::rpc::{self, RemoteError};
-use crate::cluster::voters::{
-    affinity, could_lead, is_only_voter, lacks_little, may_lead, nodes_path, successors,
+use crate::cluster::succession::{
+    affinity, has_small_lag, is_eligible_leader, is_only_voter, may_lead, nodes_path,
+    ranked_successors,
 };
 use crate::cluster::{Cluster, MemberReport, snapshot_source};
 use crate::engine::Engine;
@@ -39,29 +40,29 @@ const FACTS_EVERY: Duration = Duration::from_secs(5);
 /// After so many election timeouts without a master a node leads that only lacks its hot index.
 const MASTERLESS_TIMEOUTS: u32 = 5;
 /// Election timeouts between two attempts to transfer leadership.
-const TRY_TIMEOUTS: u32 = 10;
+const TRANSFER_TIMEOUTS: u32 = 10;
 /// Nothing was applied for so long: nobody waits.
 const QUIET_AFTER: Duration = Duration::from_millis(100);
 /// This node's report as of now.
-pub fn report_now(engine: &Engine) -> MemberReport {
+pub fn current_report(engine: &Engine) -> MemberReport {
     let state = engine.applied.state();
     let (floor, metrics) = (state.chain.floor_index.max(1), engine.history_thread.metrics());
     let history_from = engine.history.contiguous_above(floor);
-    let log_stalls = engine.metrics.log_stalls.lasts().is_some();
+    let log_stalls = engine.metrics.log_stalls.active_for().is_some();
     MemberReport {
         term: 0,
         applied: state.applied,
         published: engine.published.revision(),
         history_to: metrics.durable.load(Relaxed),
         history_from,
-        wall_us: u64::try_from(engine.proposer.wall().0).unwrap_or(0),
+        wall_us: u64::try_from(engine.proposer.wall_now().0).unwrap_or(0),
         feature_level: u64::from(FEATURE_LEVEL),
-        key: engine.cluster.key(),
+        key: engine.cluster.key_number(),
         leaving: false,
         cannot_lead: log_stalls
             || history_from > floor
             || metrics.index_out_of_use.load(Relaxed)
-            || !engine.space.is_enough(),
+            || !engine.space.has_enough_space(),
         log_stalls,
     }
 }
@@ -70,9 +71,9 @@ pub fn report_now(engine: &Engine) -> MemberReport {
 /// have to be woken first.
 pub fn report_each_batch(engine: &Arc<Engine>) {
     let weak = Arc::downgrade(engine);
-    engine.applied.listen(Box::new(move || {
+    engine.applied.set_listener(Box::new(move || {
         if let Some(engine) = weak.upgrade().filter(|engine| !engine.stop.is_cancelled()) {
-            engine.cluster.report(|| report_now(&engine));
+            engine.cluster.send_report(|| current_report(&engine));
         }
     }));
 }
@@ -82,10 +83,10 @@ pub fn report_each_batch(engine: &Arc<Engine>) {
 pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<ToRaft>) {
     loop {
         if engine.role.borrow().leads {
-            let histories = engine.cluster.histories(report_now(&engine));
+            let histories = engine.cluster.durable_ranges(current_report(&engine));
             engine.cluster.broadcast_durable_ranges(&histories);
             // The raft thread has gone only if the node stops.
-            let _ = raft.send(ToRaft::Held(histories.0));
+            let _ = raft.send(ToRaft::DurableRanges(histories.0));
         }
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -96,7 +97,7 @@ pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<ToRaft>)
 
 /// Counts as a job that waits while entries are applied, so that what may be done later is done
 /// later on every member, and not only where the calls arrive.
-pub async fn note_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
+pub async fn track_apply_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
     let mut applied = engine.applied.follow_applied();
     loop {
         tokio::select! {
@@ -120,7 +121,7 @@ pub async fn note_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
 pub async fn catch_up(engine: Arc<Engine>) {
     while !engine.cluster.is_caught_up() {
         if let Ok(index) = engine.proposer.read_index().await {
-            engine.applied.applied(index).await;
+            engine.applied.wait_for_index(index).await;
             engine.cluster.note_caught_up();
             tracing::info!(index, "caught up with what was committed at the start");
             return;
@@ -133,84 +134,87 @@ pub async fn catch_up(engine: Arc<Engine>) {
 }
 
 /// A slow membership task, which runs beside the loop.
-struct Duty {
+struct MembershipTask {
     /// Whether there is something to do.
     is_due: fn(&Engine) -> bool,
     /// Runs the task once. After a failure it is due again at the next poll.
-    act: fn(Arc<Engine>) -> BoxFuture<'static, ()>,
+    run: fn(Arc<Engine>) -> BoxFuture<'static, ()>,
 }
 
 /// Each goes on by itself, one of a kind at a time: a member that does not answer holds up nothing
 /// else.
-const DUTIES: [Duty; 5] = [
-    Duty { is_due: lacks_authority, act: |engine| Box::pin(fetch_authority(engine)) },
-    Duty { is_due: is_step_due, act: |engine| Box::pin(take_step(engine)) },
-    Duty {
+const TASKS: [MembershipTask; 5] = [
+    MembershipTask { is_due: lacks_ca_key, run: |engine| Box::pin(fetch_ca_key(engine)) },
+    MembershipTask { is_due: is_step_due, run: |engine| Box::pin(advance_membership(engine)) },
+    MembershipTask {
         is_due: key_rotation::lacks_key,
-        act: |engine| Box::pin(key_rotation::fetch_key(engine)),
+        run: |engine| Box::pin(key_rotation::fetch_key(engine)),
     },
-    Duty {
-        is_due: key_rotation::lacks_earlier,
-        act: |engine| Box::pin(key_rotation::fetch_earlier(engine)),
+    MembershipTask {
+        is_due: key_rotation::lacks_earlier_key,
+        run: |engine| Box::pin(key_rotation::fetch_earlier_key(engine)),
     },
-    Duty { is_due: key_rotation::is_key_due, act: |engine| Box::pin(key_rotation::lead(engine)) },
+    MembershipTask {
+        is_due: key_rotation::is_rotation_due,
+        run: |engine| Box::pin(key_rotation::drive_rotation(engine)),
+    },
 ];
 
-struct Reconciler {
+struct MembershipReconciler {
     engine: Arc<Engine>,
     raft: Sender<ToRaft>,
     /// The members that the connections are made for.
     members: Vec<(u32, Member)>,
     /// The last change of the section `nodes` that they are made for.
-    nodes: Option<u64>,
+    nodes_revision: Option<u64>,
     candidacy: Candidacy,
-    preference: AffinityBalancer,
+    balancer: AffinityBalancer,
 }
 
 /// Runs the membership loop until the node stops.
 pub async fn run(engine: Arc<Engine>, raft: Sender<ToRaft>) {
     let mut changes = engine.applied.follow_cluster();
-    let (mut role, mut published) = (engine.role.clone(), engine.published.follow());
-    let mut reconciler = Reconciler {
+    let (mut role, mut published) = (engine.role.clone(), engine.published.subscribe());
+    let mut reconciler = MembershipReconciler {
         // The first look tells everything.
         members: Vec::new(),
-        nodes: None,
+        nodes_revision: None,
         candidacy: Candidacy::new(),
-        preference: AffinityBalancer::new(engine.cluster.election_timeout()),
+        balancer: AffinityBalancer::new(engine.cluster.election_timeout()),
         engine: engine.clone(),
         raft,
     };
-    let mut doing: [Option<JoinHandle<()>>; DUTIES.len()] = Default::default();
+    let mut handles: [Option<JoinHandle<()>>; TASKS.len()] = Default::default();
     loop {
-        reconciler.look();
-        for (duty, doing) in DUTIES.iter().zip(&mut doing) {
-            let is_free = doing.as_ref().is_none_or(JoinHandle::is_finished);
-            if is_free && (duty.is_due)(&engine) {
-                *doing = Some(tokio::spawn((duty.act)(engine.clone())));
+        reconciler.reconcile();
+        for (task, handle) in TASKS.iter().zip(&mut handles) {
+            let is_free = handle.as_ref().is_none_or(JoinHandle::is_finished);
+            if is_free && (task.is_due)(&engine) {
+                *handle = Some(tokio::spawn((task.run)(engine.clone())));
             }
         }
         tokio::select! {
             _ = changes.changed() => {}
             _ = role.changed() => {}
             _ = published.changed() => {}
-            () = engine.cluster.reported() => {}
+            () = engine.cluster.wait_for_report() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
             () = engine.stop.cancelled() => return,
         }
     }
 }
 
-impl Reconciler {
+impl MembershipReconciler {
     /// Does the steps that need no waiting.
-    fn look(&mut self) {
+    fn reconcile(&mut self) {
         let engine = &*self.engine;
         let state = engine.applied.state();
-        key_rotation::take_up(engine, &state.shared_key);
-        engine.cluster.note_key(u64::from(engine.keys.held(&state.shared_key)));
-        engine.cluster.report(|| report_now(engine));
-        engine.cluster.given.close_unused(snapshot_source::KEPT_FOR);
-        self.candidacy.look(engine, &state, &self.raft);
-        self.preference.step(engine, &state);
+        key_rotation::activate_key(engine, &state.shared_key);
+        engine.cluster.note_key(u64::from(engine.keys.held_key_number(&state.shared_key)));
+        engine.cluster.send_report(|| current_report(engine));
+        engine.cluster.open_snapshots.close_unused(snapshot_source::IDLE_TIMEOUT);
+        self.candidacy.update(engine, &state, &self.raft);
+        self.balancer.step(engine, &state);
         self.refresh_peers(&state);
     }
 
@@ -218,25 +222,25 @@ impl Reconciler {
     fn refresh_peers(&mut self, state: &State) {
         let nodes = state.config.revision_at(&nodes_path());
         let members = || state.members.iter().map(|(node, member)| (*node, member.clone()));
-        if (nodes != self.nodes || !members().eq(self.members.iter().cloned()))
+        if (nodes != self.nodes_revision || !members().eq(self.members.iter().cloned()))
             && let Some(peers) = self.engine.cluster.peers()
         {
             peers.refresh();
-            (self.members, self.nodes) = (members().collect(), nodes);
+            (self.members, self.nodes_revision) = (members().collect(), nodes);
         }
     }
 }
 
 /// Raft's priority for a node. The default affinity maps to 0, so that a member which does not know
 /// the affinities yet blocks no election.
-fn priority_of(state: &State, node: u32) -> u32 {
+fn raft_priority(state: &State, node: u32) -> u32 {
     u32::try_from(affinity(state, node).saturating_sub(1)).unwrap_or(0)
 }
 
 /// Whether a node may lead. A gap in its history forbids that, unless it is the only voter. Health
 /// and verification still report the gap then.
-fn is_electable(state: &State, node: u32, whole: bool) -> bool {
-    (whole || is_only_voter(state, node)) && may_lead(state, node)
+fn is_electable(state: &State, node: u32, is_complete: bool) -> bool {
+    (is_complete || is_only_voter(state, node)) && may_lead(state, node)
 }
 
 /// Finds a successor when a voter refuses this master. That voter was offline when this node
@@ -245,20 +249,20 @@ fn is_electable(state: &State, node: u32, whole: bool) -> bool {
 /// members.
 fn older_member(state: &State, own: u64, refusing: &[u32], answering: &[u64]) -> Option<u64> {
     let is_refused = state.voters().any(|(node, _)| refusing.contains(&node));
-    let elders: Vec<u64> = state.elders(own).collect();
-    let known = |next: &&u64| {
-        let node = state.member_of(**next).map(|(node, _)| node);
+    let elders: Vec<u64> = state.earlier_voters(own).collect();
+    let is_candidate = |next: &&u64| {
+        let node = state.member_by_raft_id(**next).map(|(node, _)| node);
         elders.contains(next) && node.is_some_and(|node| !refusing.contains(&node))
     };
-    answering.iter().find(known).copied().filter(|_| is_refused)
+    answering.iter().find(is_candidate).copied().filter(|_| is_refused)
 }
 
 /// The member to transfer leadership to: an older one if a voter refuses this node, or the next
 /// best if this node may not lead or has a full disk. The successor must be able to lead.
-fn successor(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
-    let mut next = successors(&engine.cluster, state);
-    next.retain(|one| could_lead(&engine.cluster, state, *one));
-    let refusing = engine.cluster.peers().map(|peers| peers.deniers()).unwrap_or_default();
+fn transfer_target(engine: &Engine, state: &State, electable: bool) -> Option<u64> {
+    let mut next = ranked_successors(&engine.cluster, state);
+    next.retain(|one| is_eligible_leader(&engine.cluster, state, *one));
+    let refusing = engine.cluster.peers().map(|peers| peers.denying_nodes()).unwrap_or_default();
     let older_member = older_member(state, engine.cluster.raft_id, &refusing, &next);
     older_member.or(next.first().copied().filter(|_| !electable))
 }
@@ -268,34 +272,39 @@ struct Candidacy {
     electable: bool,
     priority: u32,
     /// When there was a master last.
-    led: Instant,
+    master_seen_at: Instant,
     /// The time of the last attempt to transfer leadership.
-    tried: Option<Instant>,
+    last_transfer: Option<Instant>,
 }
 
 impl Candidacy {
     /// As raft begins.
     fn new() -> Candidacy {
-        Candidacy { electable: true, priority: 0, led: Instant::now(), tried: None }
+        Candidacy {
+            electable: true,
+            priority: 0,
+            master_seen_at: Instant::now(),
+            last_transfer: None,
+        }
     }
 
     /// A node with a gap in its history must not lead, nor one with affinity 0; one with a higher
     /// affinity than others is preferred in elections. One that a voter does not know leads only if
     /// there is nobody older. One without its hot index could not answer for the newest jobs: it
     /// leads only if otherwise there is no master.
-    fn look(&mut self, engine: &Engine, state: &State, raft: &Sender<ToRaft>) {
+    fn update(&mut self, engine: &Engine, state: &State, raft: &Sender<ToRaft>) {
         let (timeout, own) = (engine.cluster.election_timeout(), engine.identity.node_id);
         if engine.role.borrow().leader.is_some() {
-            self.led = Instant::now();
+            self.master_seen_at = Instant::now();
         }
-        let whole = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
+        let is_complete = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let indexed = !engine.history_thread.metrics().index_out_of_use.load(Relaxed);
-        let is_needed = self.led.elapsed() > timeout * MASTERLESS_TIMEOUTS;
-        let able = is_electable(state, own, whole && (indexed || is_needed));
-        let wanted = priority_of(state, own);
-        if wanted != self.priority {
-            self.priority = wanted;
-            let _ = raft.send(ToRaft::Priority(wanted));
+        let is_needed = self.master_seen_at.elapsed() > timeout * MASTERLESS_TIMEOUTS;
+        let able = is_electable(state, own, is_complete && (indexed || is_needed));
+        let priority = raft_priority(state, own);
+        if priority != self.priority {
+            self.priority = priority;
+            let _ = raft.send(ToRaft::Priority(priority));
         }
         if able != self.electable {
             self.electable = able;
@@ -306,30 +315,31 @@ impl Candidacy {
         // A transfer blocks all changes, so a successor that does not take over is not asked
         // continually.
         if engine.cluster.is_master()
-            && self.tried.is_none_or(|at| at.elapsed() > timeout * TRY_TIMEOUTS)
-            && let Some(next) = successor(engine, state, able && engine.space.is_enough())
+            && self.last_transfer.is_none_or(|at| at.elapsed() > timeout * TRANSFER_TIMEOUTS)
+            && let Some(next) =
+                transfer_target(engine, state, able && engine.space.has_enough_space())
         {
-            self.tried = Some(Instant::now());
-            engine.proposer.transfer(Some(next));
+            self.last_transfer = Some(Instant::now());
+            engine.proposer.transfer_leadership(Some(next));
         }
     }
 }
 
-fn lacks_authority(engine: &Engine) -> bool {
+fn lacks_ca_key(engine: &Engine) -> bool {
     let own = engine.identity.node_id;
     let is_voter = engine.applied.state().members.get(&own).is_some_and(|member| member.voter);
-    is_voter && engine.keys.authority_key().is_none()
+    is_voter && engine.keys.ca_private_key().is_none()
 }
 
 /// Keeps the key that a member gave, if it is the one of the authority's certificate.
-fn keep_authority(engine: &Engine, key: &[u8]) {
+fn store_ca_key(engine: &Engine, key: &[u8]) {
     let key = crate::local::secret::Secret::new(String::from_utf8_lossy(key).into_owned());
     let certificate = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).unwrap_or_default();
-    if !ca::is_key_of(&key, &certificate) {
+    if !ca::key_matches_cert(&key, &certificate) {
         tracing::warn!("a member gave a key that is not the authority's");
         return;
     }
-    match engine.keys.keep_authority(&engine.data, key) {
+    match engine.keys.store_ca_key(&engine.data, key) {
         Ok(()) => tracing::info!("this voter has the authority's key"),
         Err(error) => {
             let why = tiebeam_proto::report::chain(&error);
@@ -339,9 +349,9 @@ fn keep_authority(engine: &Engine, key: &[u8]) {
 }
 
 /// A voter fetches the key of the cluster's authority if it has none.
-async fn fetch_authority(engine: Arc<Engine>) {
-    match ca_key(&engine.cluster).await {
-        Ok(key) => keep_authority(&engine, &key),
+async fn fetch_ca_key(engine: Arc<Engine>) {
+    match request_ca_key(&engine.cluster).await {
+        Ok(key) => store_ca_key(&engine, &key),
         Err(error) => tracing::debug!(why = tiebeam_proto::report::chain(&error), "no key yet"),
     }
 }
@@ -353,24 +363,24 @@ fn is_step_due(engine: &Engine) -> bool {
 }
 
 /// Does the master's next step for its members.
-async fn take_step(engine: Arc<Engine>) {
+async fn advance_membership(engine: Arc<Engine>) {
     let state = engine.applied.state();
     if let Some(step) = next_step(&engine.cluster, &state) {
         propose_step(&engine, step).await;
     } else if let Some(level) = state.next_level() {
-        raise(&engine, level).await;
+        raise_feature_level(&engine, level).await;
     }
 }
 
 async fn propose_step(engine: &Engine, step: MemberStep) {
     let body = Body::Member(step.clone());
-    let answer = match &step {
+    let result = match &step {
         MemberStep::Joined { .. } | MemberStep::Supports { .. } => {
             engine.proposer.propose(body).await
         }
         MemberStep::Seated { change } => engine.proposer.propose_member(change, body).await,
     };
-    match answer {
+    match result {
         Ok(ApplyResult::Stale) => tracing::debug!(?step, "the members have changed meanwhile"),
         Ok(_) => tracing::info!(?step, "membership"),
         Err(error) => tracing::debug!(?step, %error, "to be tried again"),
@@ -378,7 +388,7 @@ async fn propose_step(engine: &Engine, step: MemberStep) {
 }
 
 /// Raises the cluster to a feature level that every member supports.
-async fn raise(engine: &Engine, level: u32) {
+async fn raise_feature_level(engine: &Engine, level: u32) {
     match engine.proposer.propose(Body::Raise(RaiseLevel { level })).await {
         Ok(_) => tracing::info!(level, "every member supports it: the feature level is raised"),
         Err(error) => tracing::debug!(level, %error, "to be tried again"),
@@ -386,14 +396,14 @@ async fn raise(engine: &Engine, level: u32) {
 }
 
 /// A member that answers and supports another feature level than State knows of it.
-fn other_level(cluster: &Cluster, state: &State) -> Option<MemberStep> {
+fn feature_level_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
     state.members.iter().find_map(|(node, member)| {
-        let level = match *node == cluster.own() {
+        let level = match *node == cluster.node_id() {
             true => FEATURE_LEVEL,
             false => u32::try_from(cluster.newest_report(member.raft_id)?.feature_level).ok()?,
         };
         let raft_id = member.raft_id;
-        (level != state.supported_by(raft_id)).then_some(MemberStep::Supports { raft_id, level })
+        (level != state.supported_level(raft_id)).then_some(MemberStep::Supports { raft_id, level })
     })
 }
 
@@ -408,42 +418,42 @@ fn next_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
     // Only one that answers: a voter that is gone makes a majority larger and is no part of it.
     let due = |(node, member): &(&u32, &Member)| {
         let report = cluster.newest_report(member.raft_id);
-        report.is_some_and(|report| is_to_be_seated(state, **node, member, &report))
+        report.is_some_and(|report| is_promotable(state, **node, member, &report))
     };
     let Some((node, member)) = state.members.iter().find(due) else {
-        return other_level(cluster, state);
+        return feature_level_step(cluster, state);
     };
     let change = MemberChange::Promote { node: *node, raft_id: member.raft_id };
     Some(MemberStep::Seated { change })
 }
 
 /// Whether a learner that is to be a voter lacks nothing that matters.
-fn is_to_be_seated(state: &State, node: u32, member: &Member, report: &MemberReport) -> bool {
+fn is_promotable(state: &State, node: u32, member: &Member, report: &MemberReport) -> bool {
     let role = state.config.value(&State::node_path(node).child("role"));
     let wanted = role.as_ref().and_then(Value::as_str) == Some("voter");
-    wanted && !member.voter && !member.joining && lacks_little(state, report)
+    wanted && !member.voter && !member.joining && has_small_lag(state, report)
 }
 
 /// Polls the other members' facts. Every node runs this.
 pub async fn poll_member_facts(engine: Arc<Engine>) {
     loop {
         let mut facts = BTreeMap::new();
-        for member in engine.cluster.others() {
+        for member in engine.cluster.other_members() {
             let node = RaftId(member).node();
             if engine.cluster.is_online(member)
-                && let Ok(found) = facts_of(&engine.cluster, member).await
+                && let Ok(found) = request_facts(&engine.cluster, member).await
             {
                 if let Some(theirs_us) = found["wall_us"].as_i64() {
-                    engine.cluster.clocks.note(node, theirs_us);
+                    engine.cluster.clocks.record_reading(node, theirs_us);
                 }
                 facts.insert(node, found);
             }
         }
         engine.members_facts.store(Arc::new(facts));
-        engine.cluster.clocks.tell(&engine.applied.state());
-        crate::background::notices::clock(&engine).await;
+        engine.cluster.clocks.log_changes(&engine.applied.state());
+        crate::background::node_notices::report_clock_status(&engine).await;
         tokio::select! {
-            () = until_facts_are_old(&engine) => {}
+            () = wait_for_next_poll(&engine) => {}
             () = engine.stop.cancelled() => return,
         }
     }
@@ -451,32 +461,32 @@ pub async fn poll_member_facts(engine: Arc<Engine>) {
 
 /// Ends when members are to be asked again: after a while, or soon if one is online that has said
 /// nothing of itself.
-async fn until_facts_are_old(engine: &Engine) {
-    let asked = tokio::time::Instant::now();
+async fn wait_for_next_poll(engine: &Engine) {
+    let started = tokio::time::Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let facts = engine.members_facts.load();
         let is_new = |member: u64| {
             !facts.contains_key(&RaftId(member).node()) && engine.cluster.is_online(member)
         };
-        let has_come = engine.cluster.others().into_iter().any(is_new);
-        if has_come || asked.elapsed() >= FACTS_EVERY {
+        let has_new_member = engine.cluster.other_members().into_iter().any(is_new);
+        if has_new_member || started.elapsed() >= FACTS_EVERY {
             return;
         }
     }
 }
 
 /// Requests a member's facts.
-pub(crate) async fn facts_of(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
+pub(crate) async fn request_facts(cluster: &Cluster, member: u64) -> Result<Value, RemoteError> {
     let body =
-        cluster.request_peer(member, rpc::get("/facts".to_owned()), rpc::ANSWER_WAIT).await?;
+        cluster.request_peer(member, rpc::get("/facts".to_owned()), rpc::RESPONSE_TIMEOUT).await?;
     Ok(serde_json::from_slice(&body).unwrap_or_default())
 }
 
 /// The key of the cluster's authority, which only a voter is given, from whoever has it: a voter
 /// may lead before it has the key itself.
-async fn ca_key(cluster: &Cluster) -> Result<Bytes, RemoteError> {
-    cluster.request_any_peer("/ca-key".to_owned(), rpc::ANSWER_WAIT).await
+async fn request_ca_key(cluster: &Cluster) -> Result<Bytes, RemoteError> {
+    cluster.request_any_peer("/ca-key".to_owned(), rpc::RESPONSE_TIMEOUT).await
 }
 
 #[cfg(test)]
@@ -494,17 +504,20 @@ mod tests {
             joining: false,
             since: 0,
         };
-        let of = |second: bool| {
+        let state_with = |second: bool| {
             let members = [(11_u32, member(11, true)), (12, member(12, second))];
             State { members: members.into_iter().collect(), ..State::default() }
         };
-        assert!(!is_electable(&of(true), 11, false) && is_electable(&of(true), 11, true));
-        assert!(is_electable(&of(false), 11, false), "12 is a learner");
-        assert!(!is_only_voter(&of(false), 12) && !is_only_voter(&State::default(), 11));
+        assert!(
+            !is_electable(&state_with(true), 11, false)
+                && is_electable(&state_with(true), 11, true)
+        );
+        assert!(is_electable(&state_with(false), 11, false), "12 is a learner");
+        assert!(!is_only_voter(&state_with(false), 12) && !is_only_voter(&State::default(), 11));
     }
 
     #[test]
-    fn a_master_that_a_voter_refuses_leaves_to_an_older_member() {
+    fn a_master_that_a_voter_refuses_transfers_to_an_older_member() {
         let member = |node: u64, since| Member {
             raft_id: node << 16 | 1,
             key_hash: String::new(),
@@ -524,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_seated_when_it_lacks_nothing() {
+    fn a_learner_is_promoted_once_it_has_caught_up() {
         let at = State::node_path(12);
         let config = Tree::new().set(&at, &json!({"role": "voter"}), 1).expect("a small tree");
         let mut state = State { config, applied: 5_000, ..State::default() };
@@ -536,21 +549,21 @@ mod tests {
             joining: false,
             since: 3,
         };
-        let whole = MemberReport {
+        let caught_up = MemberReport {
             applied: 4_500,
             history_from: 10,
             history_to: 3_990,
             ..Default::default()
         };
-        assert!(is_to_be_seated(&state, 12, &member, &whole));
+        assert!(is_promotable(&state, 12, &member, &caught_up));
         for lacks in [
-            MemberReport { applied: 3_000, ..whole },
-            MemberReport { history_from: 11, ..whole },
-            MemberReport { history_to: 100, ..whole },
+            MemberReport { applied: 3_000, ..caught_up },
+            MemberReport { history_from: 11, ..caught_up },
+            MemberReport { history_to: 100, ..caught_up },
         ] {
-            assert!(!is_to_be_seated(&state, 12, &member, &lacks), "{lacks:?}");
+            assert!(!is_promotable(&state, 12, &member, &lacks), "{lacks:?}");
         }
         let joining = Member { joining: true, ..member };
-        assert!(!is_to_be_seated(&state, 12, &joining, &whole));
+        assert!(!is_promotable(&state, 12, &joining, &caught_up));
     }
 }

@@ -25,22 +25,22 @@ use tokio::time::Instant;
 /// Members that hold a blob, with the one that ran the command.
 pub(super) const HOLDERS: usize = 3;
 /// Longest time that the end of a command waits for its copies.
-const SPREAD_WAIT: Duration = Duration::from_secs(8);
+const REPLICATION_WAIT: Duration = Duration::from_secs(8);
 /// The shorter replication timeout for a job that is being stopped. Together with the command's own
 /// stop time it must stay below the job's grace period.
-const SPREAD_WAIT_STOPPED: Duration = Duration::from_millis(500);
+const REPLICATION_WAIT_STOPPING: Duration = Duration::from_millis(500);
 /// After this time further members are asked beside those that have not answered.
 const SLOW_AFTER: Duration = Duration::from_secs(4);
 /// Longest time that a blob is being fetched, whether anybody still waits for it or not.
 const FETCH_WAIT: Duration = Duration::from_secs(600);
 /// Bytes of one output that are answered at once.
-const ANSWER_BYTES_MAX: u64 = 16 << 20;
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
-pub enum FetchError {
+pub enum BlobFetchError {
     /// There is too little room on the disk.
     #[error("there is too little room on the disk")]
-    NoRoom,
+    DiskFull,
     /// The member did not give it.
     #[error("the member does not give it")]
     Remote(#[source] RemoteError),
@@ -49,7 +49,7 @@ pub enum FetchError {
     Blob(#[source] BlobError),
     /// It took too long, or this node stops.
     #[error("it was given up")]
-    GivenUp,
+    Aborted,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -58,13 +58,13 @@ pub enum OutputError {
     #[error("the whole output is missing: no member that answers has it ({0})")]
     Missing(String),
     /// It is too long for one answer.
-    #[error("the whole output is longer than the {ANSWER_BYTES_MAX} bytes of an answer")]
+    #[error("the whole output is longer than the {RESPONSE_BYTES_MAX} bytes of an answer")]
     TooLong,
 }
 
 /// Members in the order in which they are to hold this blob: another one for each blob, and the
 /// same wherever it is asked.
-pub(super) fn ranked(digest: &str, mut members: Vec<u64>) -> Vec<u64> {
+pub(super) fn rank_holders(digest: &str, mut members: Vec<u64>) -> Vec<u64> {
     let rank = |raft_id: &u64| {
         let mut hash = Sha256::new();
         hash.update(digest);
@@ -76,30 +76,35 @@ pub(super) fn ranked(digest: &str, mut members: Vec<u64>) -> Vec<u64> {
 }
 
 /// Members that answer, without this node.
-pub(super) fn online(engine: &Engine) -> Vec<u64> {
-    let mut others = engine.cluster.others();
+pub(super) fn online_peers(engine: &Engine) -> Vec<u64> {
+    let mut others = engine.cluster.other_members();
     others.retain(|member| engine.cluster.is_online(*member));
     others
 }
 
 /// Longest time that the end of a command waits for its copies.
-pub const fn wait(is_to_stop: bool) -> Duration {
-    if is_to_stop { SPREAD_WAIT_STOPPED } else { SPREAD_WAIT }
+pub const fn replication_timeout(is_stopping: bool) -> Duration {
+    if is_stopping { REPLICATION_WAIT_STOPPING } else { REPLICATION_WAIT }
 }
 
 /// Copies the output of a command that ended here to two further members; gives who holds it,
 /// node ids in order. What is not done within `longest` is done later.
-pub async fn hold(engine: &Engine, job: &str, digest: &str, longest: Duration) -> Vec<u32> {
-    let marks = BlobRefs::of(job);
-    let noted = engine.host.blobs().add_refs(digest, &marks);
-    if let Err(error) = noted.and_then(|all| shorten(engine, digest, &all)) {
+pub async fn replicate_output(
+    engine: &Engine,
+    job: &str,
+    digest: &str,
+    timeout: Duration,
+) -> Vec<u32> {
+    let refs = BlobRefs::for_job(job);
+    let added = engine.host.blobs().add_refs(digest, &refs);
+    if let Err(error) = added.and_then(|all| fold_refs(engine, digest, &all)) {
         tracing::warn!(digest, why = report::chain(&error), "a blob has no job's mark");
     }
-    let others = ranked(digest, online(engine));
+    let others = rank_holders(digest, online_peers(engine));
     let now = Instant::now();
-    let pace = ReplicationTimeouts { slow: now + SLOW_AFTER, until: now + longest };
-    let ask = |member| request_replica(engine, member, digest, &marks, pace.until);
-    let mut holders = keepers(&others, HOLDERS - 1, pace, ask).await;
+    let timeouts = ReplicationTimeouts { slow: now + SLOW_AFTER, until: now + timeout };
+    let request = |member| request_replica(engine, member, digest, &refs, timeouts.until);
+    let mut holders = place_replicas(&others, HOLDERS - 1, timeouts, request).await;
     holders.push(engine.identity.raft_id());
     if holders.len() < HOLDERS.min(engine.applied.state().members.len()) {
         tracing::warn!(job, digest, ?holders, "an output has fewer copies than it should");
@@ -120,27 +125,27 @@ pub(super) struct ReplicationTimeouts {
 
 /// Asks as many members at once as are wanted, and in place of each that refuses the next; gives
 /// those that keep a copy.
-pub(super) async fn keepers<F: Future<Output = bool>>(
+pub(super) async fn place_replicas<F: Future<Output = bool>>(
     members: &[u64],
     wanted: usize,
-    pace: ReplicationTimeouts,
+    timeouts: ReplicationTimeouts,
     ask: impl Fn(u64) -> F,
 ) -> Vec<u64> {
     let ask = &ask;
     let mut next = members.iter().map(|member| async move { (*member, ask(*member).await) });
-    let mut asked: FuturesUnordered<_> = next.by_ref().take(wanted).collect();
+    let mut pending: FuturesUnordered<_> = next.by_ref().take(wanted).collect();
     let (mut holders, mut in_time) = (Vec::new(), true);
-    while holders.len() < wanted && !asked.is_empty() {
+    while holders.len() < wanted && !pending.is_empty() {
         tokio::select! {
             biased;
-            Some((member, kept)) = asked.next() => match kept {
+            Some((member, stored)) = pending.next() => match stored {
                 true => holders.push(member),
-                false => asked.extend(next.next()),
+                false => pending.extend(next.next()),
             },
-            () = tokio::time::sleep_until(pace.until) => break,
-            () = tokio::time::sleep_until(pace.slow), if in_time => {
+            () = tokio::time::sleep_until(timeouts.until) => break,
+            () = tokio::time::sleep_until(timeouts.slow), if in_time => {
                 in_time = false;
-                asked.extend(next.by_ref().take(wanted - holders.len()));
+                pending.extend(next.by_ref().take(wanted - holders.len()));
             }
         }
     }
@@ -152,26 +157,26 @@ pub(super) async fn request_replica(
     engine: &Engine,
     member: u64,
     digest: &str,
-    marks: &BlobRefs,
+    refs: &BlobRefs,
     until: Instant,
 ) -> bool {
     let limit = until.saturating_duration_since(Instant::now());
-    let asked = keep_blob(&engine.cluster, member, digest, marks, limit).await;
-    if let Err(error) = &asked {
+    let result = send_store_request(&engine.cluster, member, digest, refs, limit).await;
+    if let Err(error) = &result {
         let (node, why) = (RaftId(member).node(), report::chain(error));
         tracing::warn!(digest, node, why, "a member does not keep a copy");
     }
-    asked.is_ok()
+    result.is_ok()
 }
 
 /// Shortens a blob's references by summarising its archived jobs in one line.
-fn shorten(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobError> {
+fn fold_refs(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobError> {
     if all.jobs().len() <= NAMED_MAX {
         return Ok(());
     }
     // State's chain covers everything archived, even if this node's history lags.
     let state = engine.applied.state();
-    engine.host.blobs().fold(digest, |job| is_past(&state, job), state.chain.index)
+    engine.host.blobs().compact_refs(digest, |job| has_left_state(&state, job), state.chain.index)
 }
 
 /// Fetches a blob from the member that asked this node to keep it. The fetch continues after that
@@ -179,55 +184,55 @@ fn shorten(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobErro
 ///
 /// # Errors
 /// It is not here now.
-pub async fn fetch(
+pub async fn fetch_blob(
     engine: &Arc<Engine>,
     from: u64,
     digest: &str,
-    marks: BlobRefs,
-) -> Result<(), FetchError> {
+    refs: BlobRefs,
+) -> Result<(), BlobFetchError> {
     let blobs = engine.host.blobs();
-    if let Some(all) = blobs.claim(digest, &marks).map_err(FetchError::Blob)? {
-        return shorten(engine, digest, &all).map_err(FetchError::Blob);
+    if let Some(all) = blobs.add_refs_if_present(digest, &refs).map_err(BlobFetchError::Blob)? {
+        return fold_refs(engine, digest, &all).map_err(BlobFetchError::Blob);
     }
-    let turn = blobs.turn(digest).await;
+    let permit = blobs.acquire_fetch_permit(digest).await;
     // The previous holder of the permit may have fetched the blob already.
-    if blobs.claim(digest, &marks).map_err(FetchError::Blob)?.is_some() {
+    if blobs.add_refs_if_present(digest, &refs).map_err(BlobFetchError::Blob)?.is_some() {
         return Ok(());
     }
     let (engine, digest) = (engine.clone(), digest.to_owned());
     let fetching = tokio::spawn(async move {
-        let _turn = turn;
+        let _permit = permit;
         tokio::select! {
-            fetched = receive(&engine, from, &digest, &marks) => fetched,
-            () = tokio::time::sleep(FETCH_WAIT) => Err(FetchError::GivenUp),
-            () = engine.stop.cancelled() => Err(FetchError::GivenUp),
+            fetched = download_blob(&engine, from, &digest, &refs) => fetched,
+            () = tokio::time::sleep(FETCH_WAIT) => Err(BlobFetchError::Aborted),
+            () = engine.stop.cancelled() => Err(BlobFetchError::Aborted),
         }
     });
-    fetching.await.unwrap_or(Err(FetchError::GivenUp))
+    fetching.await.unwrap_or(Err(BlobFetchError::Aborted))
 }
 
-async fn receive(
+async fn download_blob(
     engine: &Engine,
     from: u64,
     digest: &str,
-    marks: &BlobRefs,
-) -> Result<(), FetchError> {
-    let mut incoming = engine.host.blobs().receive(digest).map_err(FetchError::Blob)?;
+    refs: &BlobRefs,
+) -> Result<(), BlobFetchError> {
+    let mut incoming = engine.host.blobs().receive(digest).map_err(BlobFetchError::Blob)?;
     loop {
         // Other writers may have used the free space since the start.
-        if !engine.space.is_enough() {
-            return Err(FetchError::NoRoom);
+        if !engine.space.has_enough_space() {
+            return Err(BlobFetchError::DiskFull);
         }
-        let piece = blob_piece(&engine.cluster, from, digest, incoming.bytes()).await;
-        let piece = piece.map_err(FetchError::Remote)?;
-        incoming.push(&piece).map_err(FetchError::Blob)?;
+        let piece = request_blob_piece(&engine.cluster, from, digest, incoming.bytes()).await;
+        let piece = piece.map_err(BlobFetchError::Remote)?;
+        incoming.push(&piece).map_err(BlobFetchError::Blob)?;
         if piece.len() < PIECE_BYTES {
             break;
         }
     }
-    let marks = marks.clone();
-    let finished = tokio::task::spawn_blocking(move || incoming.finish(&marks)).await;
-    finished.unwrap_or(Err(BlobError::Name)).map_err(FetchError::Blob)
+    let refs = refs.clone();
+    let finished = tokio::task::spawn_blocking(move || incoming.finish(&refs)).await;
+    finished.unwrap_or(Err(BlobError::InvalidDigest)).map_err(BlobFetchError::Blob)
 }
 
 /// The whole output of a command: from the record if that has it, else from whichever member holds
@@ -243,12 +248,12 @@ pub async fn full_output(
     let Some(digest) = digest.filter(|_| command.truncated) else {
         return Ok(command.output.clone());
     };
-    for member in having(engine, command) {
-        if let Some(bytes) = gather(engine, member, digest).await? {
+    for member in candidate_sources(engine, command) {
+        if let Some(bytes) = read_blob(engine, member, digest).await? {
             return Ok(String::from_utf8_lossy(&bytes).into_owned());
         }
     }
-    Err(nobody(command))
+    Err(missing_output_error(command))
 }
 
 /// Up to [`PIECE_BYTES`] of what a command printed, from a byte on, and whether nothing follows.
@@ -256,7 +261,7 @@ pub async fn full_output(
 ///
 /// # Errors
 /// Nobody that answers has it.
-pub async fn piece_of(
+pub async fn output_piece(
     engine: &Arc<Engine>,
     command: &CommandRecord,
     from: u64,
@@ -265,9 +270,9 @@ pub async fn piece_of(
     let digest = command.output_sha256.as_deref().filter(|digest| is_digest(digest));
     let Some(digest) = digest.filter(|_| !is_exact) else {
         // A truncated output without a digest was not stored.
-        let kept = if is_exact { command.output.as_bytes() } else { &[] };
-        let from = usize::try_from(from).unwrap_or(usize::MAX).min(kept.len());
-        let rest = kept.get(from..).unwrap_or_default();
+        let inline = if is_exact { command.output.as_bytes() } else { &[] };
+        let from = usize::try_from(from).unwrap_or(usize::MAX).min(inline.len());
+        let rest = inline.get(from..).unwrap_or_default();
         let piece = rest.get(..PIECE_BYTES).unwrap_or(rest);
         return Ok((piece.to_vec(), piece.len() == rest.len()));
     };
@@ -275,23 +280,23 @@ pub async fn piece_of(
         // Pieces are not verified one by one: a corrupt copy must be gone before the first.
         drop_corrupt(engine, digest).await;
     }
-    for member in having(engine, command) {
-        if let Some(piece) = piece(engine, member, digest, from).await {
+    for member in candidate_sources(engine, command) {
+        if let Some(piece) = read_piece(engine, member, digest, from).await {
             let is_last = piece.len() < PIECE_BYTES;
             return Ok((piece, is_last));
         }
     }
-    Err(nobody(command))
+    Err(missing_output_error(command))
 }
 
 /// This node, then the members that had the output when the command ended, then the others.
-fn having(engine: &Engine, command: &CommandRecord) -> Vec<u64> {
-    let mut others = engine.cluster.others();
+fn candidate_sources(engine: &Engine, command: &CommandRecord) -> Vec<u64> {
+    let mut others = engine.cluster.other_members();
     others.sort_by_key(|member| !command.holders.contains(&RaftId(*member).node()));
     std::iter::once(engine.identity.raft_id()).chain(others).collect()
 }
 
-fn nobody(command: &CommandRecord) -> OutputError {
+fn missing_output_error(command: &CommandRecord) -> OutputError {
     OutputError::Missing(match command.holders.as_slice() {
         [] => "no copies were made".to_owned(),
         nodes => format!("it was on nodes {nodes:?}"),
@@ -299,83 +304,83 @@ fn nobody(command: &CommandRecord) -> OutputError {
 }
 
 /// A piece of a blob as a member has it.
-async fn piece(engine: &Arc<Engine>, member: u64, digest: &str, at: u64) -> Option<Vec<u8>> {
+async fn read_piece(engine: &Arc<Engine>, member: u64, digest: &str, at: u64) -> Option<Vec<u8>> {
     if member == engine.identity.raft_id() {
-        return engine.host.blobs().piece(digest, at).ok();
+        return engine.host.blobs().read_chunk(digest, at).ok();
     }
-    let piece = blob_piece(&engine.cluster, member, digest, at).await;
+    let piece = request_blob_piece(&engine.cluster, member, digest, at).await;
     piece.ok().map(|piece| piece.to_vec())
 }
 
 /// A blob as this member has it, whole; `None` if a piece is missing or it is another one.
-async fn gather(
+async fn read_blob(
     engine: &Arc<Engine>,
     member: u64,
     digest: &str,
 ) -> Result<Option<Vec<u8>>, OutputError> {
-    let mut whole = Vec::new();
+    let mut content = Vec::new();
     loop {
-        let piece = piece(engine, member, digest, whole.len() as u64).await;
+        let piece = read_piece(engine, member, digest, content.len() as u64).await;
         let Some(piece) = piece else { return Ok(None) };
-        whole.extend_from_slice(&piece);
-        if whole.len() as u64 > ANSWER_BYTES_MAX {
+        content.extend_from_slice(&piece);
+        if content.len() as u64 > RESPONSE_BYTES_MAX {
             return Err(OutputError::TooLong);
         }
         if piece.len() < PIECE_BYTES {
             break;
         }
     }
-    let sound = canonical::hex(&Sha256::digest(&whole)) == digest;
-    if !sound && member == engine.identity.raft_id() {
+    let is_intact = canonical::hex(&Sha256::digest(&content)) == digest;
+    if !is_intact && member == engine.identity.raft_id() {
         drop_corrupt(engine, digest).await;
     }
-    Ok(sound.then_some(whole))
+    Ok(is_intact.then_some(content))
 }
 
 /// Deletes this node's copy if it is corrupt. A holder of a good copy replaces it.
 pub(super) async fn drop_corrupt(engine: &Engine, digest: &str) {
     let (blobs, digest) = (engine.host.blobs().clone(), digest.to_owned());
-    let looked = tokio::task::spawn_blocking(move || blobs.remove_corrupt(&digest)).await;
-    if let Ok(Err(error)) = looked {
+    let removed = tokio::task::spawn_blocking(move || blobs.remove_if_corrupt(&digest)).await;
+    if let Ok(Err(error)) = removed {
         tracing::warn!(why = report::chain(&error), "an output cannot be read here");
     }
 }
 
 /// Whether the job has left this node's State: one that it has not heard of yet is to come.
-pub fn is_past(state: &State, job: &str) -> bool {
+pub fn has_left_state(state: &State, job: &str) -> bool {
     let Some((_, sequence)) = parse_job_id(job) else { return true };
     let is_known = sequence <= state.last_job;
     is_known && !state.jobs.contains_key(&sequence) && !state.doubts.contains_key(&sequence)
 }
 
 /// Whether a State has given all these ids and places in the chain.
-pub fn knows(state: &State, marks: &BlobRefs) -> bool {
-    let is_given =
+pub fn are_refs_known(state: &State, refs: &BlobRefs) -> bool {
+    let is_assigned =
         |job: &String| parse_job_id(job).is_none_or(|(_, sequence)| sequence <= state.last_job);
-    marks.records() <= state.chain.index && marks.jobs().iter().all(is_given)
+    refs.archived_up_to() <= state.chain.index && refs.jobs().iter().all(is_assigned)
 }
 
 /// A piece of a blob from byte `at` on, from this member; shorter than a whole one at the end.
-async fn blob_piece(
+async fn request_blob_piece(
     cluster: &Cluster,
     member: u64,
     digest: &str,
     at: u64,
 ) -> Result<Bytes, RemoteError> {
-    let wanted = rpc::get(format!("/blob/{digest}/{at}"));
-    cluster.request_peer_limited(member, wanted, rpc::ANSWER_WAIT, PIECE_BYTES).await
+    let request = rpc::get(format!("/blob/{digest}/{at}"));
+    cluster.request_peer_limited(member, request, rpc::RESPONSE_TIMEOUT, PIECE_BYTES).await
 }
 
 /// Asks a member to keep a blob of this node, for these jobs; it fetches and verifies it.
-async fn keep_blob(
+async fn send_store_request(
     cluster: &Cluster,
     member: u64,
     digest: &str,
-    marks: &BlobRefs,
+    refs: &BlobRefs,
     limit: Duration,
 ) -> Result<(), RemoteError> {
-    let sent = rpc::post(format!("/blob/{digest}"), marks.text());
-    cluster.request_peer(member, sent, limit).await.map(drop)
+    let request = rpc::post(format!("/blob/{digest}"), refs.to_text());
+    cluster.request_peer(member, request, limit).await.map(drop)
 }
 
 #[cfg(test)]
@@ -384,7 +389,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[tokio::test]
-    async fn a_slow_member_is_made_up_for_by_others() {
+    async fn other_members_replace_a_slow_one() {
         // 1 never answers, 2 refuses, the others keep a copy.
         let ask = |member: u64| async move {
             match member {
@@ -396,38 +401,38 @@ mod tests {
         let far = Instant::now() + Duration::from_secs(3_600);
         let far_off = ReplicationTimeouts { slow: far, until: far };
         let soon = ReplicationTimeouts { slow: Instant::now(), until: far };
-        let of = |members: &'static [u64], pace| keepers(members, 2, pace, ask);
-        assert_eq!(of(&[3, 4, 5], far_off).await, [3, 4]);
-        assert_eq!(of(&[2, 3, 4], far_off).await, [3, 4], "the next one does");
-        assert_eq!(of(&[1, 3, 4], soon).await, [3, 4], "the slow one holds nobody up");
-        assert_eq!(of(&[2, 5], far_off).await, [5], "nobody is left");
+        let replicate = |members: &'static [u64], pace| place_replicas(members, 2, pace, ask);
+        assert_eq!(replicate(&[3, 4, 5], far_off).await, [3, 4]);
+        assert_eq!(replicate(&[2, 3, 4], far_off).await, [3, 4], "the next one does");
+        assert_eq!(replicate(&[1, 3, 4], soon).await, [3, 4], "the slow one holds nobody up");
+        assert_eq!(replicate(&[2, 5], far_off).await, [5], "nobody is left");
         let over = ReplicationTimeouts { slow: far, until: Instant::now() };
-        assert_eq!(of(&[1, 1, 3], over).await, Vec::<u64>::new(), "the time is over");
+        assert_eq!(replicate(&[1, 1, 3], over).await, Vec::<u64>::new(), "the time is over");
     }
 
     #[test]
-    fn a_job_that_is_to_stop_hears_how_its_commands_ended() {
-        let stops = Duration::from_micros(tiebeamd_host::STOP_GRACE_US) + wait(true);
-        let given = Duration::from_micros(tiebeam_executor::run::STOP_GRACE_US);
+    fn replication_ends_within_the_grace_period_of_a_stopping_job() {
+        let stops = Duration::from_micros(tiebeamd_host::STOP_GRACE_US) + replication_timeout(true);
+        let given = Duration::from_micros(tiebeam_executor::job_runner::STOP_GRACE_US);
         assert!(stops < given, "{stops:?} of {given:?}");
     }
 
     #[test]
-    fn blobs_are_spread_over_all_members_and_each_finds_its_own_again() {
+    fn the_ranking_spreads_blobs_and_is_deterministic() {
         let members: Vec<u64> = (1..=7).collect();
         let firsts: BTreeSet<u64> =
-            (0..100).map(|n| ranked(&format!("{n}"), members.clone())[0]).collect();
+            (0..100).map(|n| rank_holders(&format!("{n}"), members.clone())[0]).collect();
         assert_eq!(firsts.len(), 7);
         let reversed = members.iter().rev().copied().collect();
-        assert_eq!(ranked("a", members), ranked("a", reversed));
+        assert_eq!(rank_holders("a", members), rank_holders("a", reversed));
     }
 
     #[test]
-    fn a_job_that_is_to_come_is_not_past() {
+    fn a_future_job_has_not_left_state() {
         let state = State { last_job: 9, ..State::default() };
-        assert!(is_past(&state, "11.9") && !is_past(&state, "11.10"));
-        assert!(is_past(&state, "no job"));
-        let known = |text| knows(&state, &BlobRefs::parse(text));
+        assert!(has_left_state(&state, "11.9") && !has_left_state(&state, "11.10"));
+        assert!(has_left_state(&state, "no job"));
+        let known = |text| are_refs_known(&state, &BlobRefs::parse(text));
         assert!(known("11.9\n") && known("") && !known("11.9\n11.10\n") && !known("records 1"));
     }
 }

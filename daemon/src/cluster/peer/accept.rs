@@ -4,11 +4,11 @@
 //! clients keeps no member out. Whoever is refused gets a TLS alert or a close; the log gets the
 //! reason. The front calls it.
 
+use super::io_thread::MovableSocket;
 use super::link::Link;
-use super::socket::Socket;
-use super::verify::{Refusal, Verifier};
-use super::wire::{self, Greeting, GreetingError, Purpose};
-use super::{Shared, dial, requests, stream};
+use super::verify::{PeerCertVerifier, PeerRefusal};
+use super::wire::{self, ConnectionPurpose, Greeting, GreetingError};
+use super::{PeersInner, dial, requests, stream};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +21,10 @@ use tokio_rustls::StartHandshake;
 use tokio_rustls::server::TlsStream;
 
 /// Timeout from a peer's ClientHello to its greeting.
-const ENTRY: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
-enum EntryError {
+enum PeerAcceptError {
     #[error("there are too many at the door")]
     Full,
     #[error("it took too long")]
@@ -34,7 +34,7 @@ enum EntryError {
     #[error("the TLS handshake failed")]
     Tls(#[source] std::io::Error),
     #[error("it may not come in")]
-    Refused(#[source] Arc<Refusal>),
+    Refused(#[source] Arc<PeerRefusal>),
     #[error("node {0} is no longer a member")]
     Gone(u32),
     #[error("the connection broke at the greeting")]
@@ -49,7 +49,7 @@ enum EntryError {
 
 /// The entry for peers of one node.
 pub struct Acceptor {
-    shared: Arc<Shared>,
+    shared: Arc<PeersInner>,
     admission: Arc<ConnectionLimits>,
 }
 
@@ -60,95 +60,97 @@ impl std::fmt::Debug for Acceptor {
 }
 
 /// A peer that came in.
-struct Entered {
-    stream: TlsStream<Socket>,
+struct AcceptedPeer {
+    stream: TlsStream<MovableSocket>,
     link: Arc<Link>,
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
 }
 
 impl PeerAcceptor for Acceptor {
-    fn enter(&self, hello: StartHandshake<TcpStream>, address: SocketAddr) {
+    fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr) {
         // Refuse instead of waiting, because a waiting socket is under no limit. A member dials
         // again soon.
-        let Some(turn) = self.admission.handshake_now(address.ip()) else {
-            return note(&self.shared, address, &EntryError::Full);
+        let Some(permit) = self.admission.try_acquire_handshake(address.ip()) else {
+            return log_refusal(&self.shared, address, &PeerAcceptError::Full);
         };
         let (shared, stop) = (Arc::clone(&self.shared), self.shared.stop.clone());
         self.shared.runtime.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => {}
-                () = admit(shared, turn, hello, address) => {}
+                () = handle_connection(shared, permit, hello, address) => {}
             }
         });
     }
 }
 
 impl Acceptor {
-    pub(super) fn new(shared: Arc<Shared>) -> Acceptor {
+    pub(super) fn new(shared: Arc<PeersInner>) -> Acceptor {
         Acceptor { shared, admission: ConnectionLimits::new() }
     }
 }
 
-async fn admit(
-    shared: Arc<Shared>,
-    turn: HandshakePermit,
+async fn handle_connection(
+    shared: Arc<PeersInner>,
+    permit: HandshakePermit,
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
 ) {
-    dial::prepare(&hello.io);
-    let entered = tokio::time::timeout(ENTRY, enter(&shared, hello)).await;
-    drop(turn);
-    match entered.unwrap_or(Err(EntryError::Slow)) {
+    dial::set_socket_options(&hello.io);
+    let entered = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(&shared, hello)).await;
+    drop(permit);
+    match entered.unwrap_or(Err(PeerAcceptError::Slow)) {
         Ok(entered) => serve(shared, entered).await,
-        Err(error) => note(&shared, address, &error),
+        Err(error) => log_refusal(&shared, address, &error),
     }
 }
 
-fn note(shared: &Shared, address: SocketAddr, error: &EntryError) {
+fn log_refusal(shared: &PeersInner, address: SocketAddr, error: &PeerAcceptError) {
     shared.note_refusal(address.ip(), &report::chain(error));
 }
 
-async fn enter(
-    shared: &Arc<Shared>,
+async fn handshake(
+    shared: &Arc<PeersInner>,
     hello: StartHandshake<TcpStream>,
-) -> Result<Entered, EntryError> {
+) -> Result<AcceptedPeer, PeerAcceptError> {
     let material = shared.tls.current();
-    let verifier = Verifier::new(shared, material.clone(), None);
-    let config = material.acceptor(verifier.clone()).map_err(EntryError::Config)?;
+    let verifier = PeerCertVerifier::new(shared, material.clone(), None);
+    let config = material.server_config(verifier.clone()).map_err(PeerAcceptError::Config)?;
     let StartHandshake { accepted, io, .. } = hello;
-    let hello = StartHandshake::from_parts(accepted, Socket::Bound(io));
+    let hello = StartHandshake::from_parts(accepted, MovableSocket::Bound(io));
     let accepted = hello.into_stream(config).await;
     let (mut stream, verified) = match (accepted, verifier.verdict()) {
         (Ok(stream), Some(Ok(verified))) => (stream, verified),
-        (_, Some(Err(refusal))) => return Err(EntryError::Refused(refusal)),
-        (Err(error), _) => return Err(EntryError::Tls(error)),
-        (Ok(_), None) => return Err(EntryError::Tls(std::io::ErrorKind::PermissionDenied.into())),
+        (_, Some(Err(refusal))) => return Err(PeerAcceptError::Refused(refusal)),
+        (Err(error), _) => return Err(PeerAcceptError::Tls(error)),
+        (Ok(_), None) => {
+            return Err(PeerAcceptError::Tls(std::io::ErrorKind::PermissionDenied.into()));
+        }
     };
-    let node = super::PeerId::of(verified.raft_id).node;
-    let link = shared.link(verified.raft_id).ok_or(EntryError::Gone(node))?;
-    if let Some(found) = &verified.dates_wrong {
-        shared.warn_of_dates(&link, found);
+    let node = super::PeerId::from_raft_id(verified.raft_id).node;
+    let link = shared.link(verified.raft_id).ok_or(PeerAcceptError::Gone(node))?;
+    if let Some(found) = &verified.validity_problem {
+        shared.warn_cert_validity(&link, found);
     }
     let mut greeting = [0; Greeting::BYTES];
-    stream.read_exact(&mut greeting).await.map_err(EntryError::Greet)?;
-    let theirs =
-        Greeting::from_bytes(greeting).map_err(|source| EntryError::Greeting { node, source })?;
+    stream.read_exact(&mut greeting).await.map_err(PeerAcceptError::Greet)?;
+    let theirs = Greeting::from_bytes(greeting)
+        .map_err(|source| PeerAcceptError::Greeting { node, source })?;
     let mine = Greeting { format: wire::FORMAT, ..theirs };
-    stream.write_all(&mine.to_bytes()).await.map_err(EntryError::Greet)?;
-    stream.flush().await.map_err(EntryError::Greet)?;
-    link.speaks(theirs.format);
+    stream.write_all(&mine.to_bytes()).await.map_err(PeerAcceptError::Greet)?;
+    stream.flush().await.map_err(PeerAcceptError::Greet)?;
+    link.set_format(theirs.format);
     link.record_contact();
-    Ok(Entered { stream, link, purpose: theirs.purpose })
+    Ok(AcceptedPeer { stream, link, purpose: theirs.purpose })
 }
 
 /// Serves a peer that came in, until its slot is closed.
-async fn serve(shared: Arc<Shared>, entered: Entered) {
-    let Entered { mut stream, link, purpose } = entered;
+async fn serve(shared: Arc<PeersInner>, entered: AcceptedPeer) {
+    let AcceptedPeer { mut stream, link, purpose } = entered;
     let slot = link.take_slot(purpose);
     match purpose {
-        Purpose::Stream => {
+        ConnectionPurpose::Stream => {
             if !link.outbox.is_open() {
-                link.hurry.notify_one();
+                link.redial.notify_one();
             }
             if let Err(error) = stream.get_mut().0.unbind() {
                 tracing::warn!(%error, "a peer's stream cannot be moved to its thread");
@@ -158,14 +160,14 @@ async fn serve(shared: Arc<Shared>, entered: Entered) {
             streams.spawn(async move {
                 let ended = tokio::select! {
                     () = slot.close.cancelled() => None,
-                    ended = read(&shared, &link, stream) => Some(ended),
+                    ended = receive_frames(&shared, &link, stream) => Some(ended),
                 };
                 slot.close.cancel();
                 let why = ended.map(|error| error.to_string());
                 tracing::info!(node = link.id.node, why, "a peer's stream ended");
             });
         }
-        Purpose::Requests => {
+        ConnectionPurpose::Requests => {
             let ended = tokio::select! {
                 () = slot.close.cancelled() => Ok(()),
                 ended = requests::serve(&shared, &link, stream) => ended,
@@ -176,7 +178,11 @@ async fn serve(shared: Arc<Shared>, entered: Entered) {
     }
 }
 
-async fn read(shared: &Shared, link: &Link, mut stream: TlsStream<Socket>) -> std::io::Error {
+async fn receive_frames(
+    shared: &PeersInner,
+    link: &Link,
+    mut stream: TlsStream<MovableSocket>,
+) -> std::io::Error {
     match stream.get_mut().0.bind() {
         Ok(()) => stream::receive(shared, link, stream).await,
         Err(error) => error,

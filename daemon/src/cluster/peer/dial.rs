@@ -3,10 +3,10 @@
 //! Each step has its time limit. The address of the directory is tried first, then the last that
 //! worked. `stream` and `requests` dial; each keeps its own connections.
 
-use super::Shared;
+use super::PeersInner;
 use super::link::Link;
-use super::verify::Verifier;
-use super::wire::{self, Greeting, GreetingError, Purpose};
+use super::verify::PeerCertVerifier;
+use super::wire::{self, ConnectionPurpose, Greeting, GreetingError};
 use rustls::AlertDescription;
 use rustls::pki_types::ServerName;
 use std::io;
@@ -17,11 +17,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Timeout for the TCP connection.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for TLS and the greeting.
-const GREET: Duration = Duration::from_secs(3);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 /// rustls wants a name to connect to; it is neither sent nor compared.
-const NAME: &str = "peer.tiebeam.invalid";
+const SERVER_NAME: &str = "peer.tiebeam.invalid";
 
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
@@ -34,7 +34,7 @@ pub enum DialError {
     },
     /// It took too long.
     #[error("{address} takes too long")]
-    Slow { address: String },
+    Timeout { address: String },
     /// TLS failed, or what answers is not the member that was meant.
     #[error("no TLS with {address}")]
     Tls {
@@ -73,16 +73,16 @@ impl DialError {
 
 /// Connects to the member of a link; the error is that of its first address.
 pub async fn connect(
-    shared: &Shared,
+    shared: &PeersInner,
     link: &Link,
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let (mut first, mut denied) = (None, false);
     for address in link.addresses() {
         match connect_to(shared, link, purpose, &address).await {
             Ok(stream) => {
                 link.note_denied(false);
-                link.address_worked(&address);
+                link.record_good_address(&address);
                 link.record_contact();
                 return Ok(stream);
             }
@@ -98,44 +98,44 @@ pub async fn connect(
 }
 
 async fn connect_to(
-    shared: &Shared,
+    shared: &PeersInner,
     link: &Link,
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     address: &str,
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let owned = || address.to_owned();
-    let slow = || DialError::Slow { address: owned() };
+    let slow = || DialError::Timeout { address: owned() };
     let failed = |source| DialError::Connect { address: owned(), source };
-    let found = link.names.find(address).await.map_err(failed)?;
-    let tcp = tokio::time::timeout(CONNECT, TcpStream::connect(found.as_slice()));
+    let found = link.resolver.resolve(address).await.map_err(failed)?;
+    let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(found.as_slice()));
     let tcp = tcp.await.map_err(|_late| slow())?.map_err(failed)?;
-    let number = tcp.peer_addr().map_err(failed)?;
-    prepare(&tcp);
-    let greeted = tokio::time::timeout(GREET, async {
-        let mut stream = secure(shared, link, tcp, address).await?;
-        greet(link, &mut stream, purpose, address).await?;
-        link.names.worked(address, number);
+    let socket_addr = tcp.peer_addr().map_err(failed)?;
+    set_socket_options(&tcp);
+    let greeted = tokio::time::timeout(GREETING_TIMEOUT, async {
+        let mut stream = tls_handshake(shared, link, tcp, address).await?;
+        exchange_greetings(link, &mut stream, purpose, address).await?;
+        link.resolver.record_success(address, socket_addr);
         Ok(stream)
     });
     greeted.await.map_err(|_late| slow())?
 }
 
-async fn secure(
-    shared: &Shared,
+async fn tls_handshake(
+    shared: &PeersInner,
     link: &Link,
     tcp: TcpStream,
     address: &str,
 ) -> Result<TlsStream<TcpStream>, DialError> {
     let material = shared.tls.current();
-    let verifier = Verifier::new(shared, material.clone(), Some(link.id.raft_id));
+    let verifier = PeerCertVerifier::new(shared, material.clone(), Some(link.id.raft_id));
     let failed = |source| DialError::Tls { address: address.to_owned(), source };
-    let config = material.dialer(verifier.clone()).map_err(|error| failed(error.into()))?;
-    let name = ServerName::try_from(NAME).map_err(|error| failed(error.into()))?;
+    let config = material.client_config(verifier.clone()).map_err(|error| failed(error.into()))?;
+    let name = ServerName::try_from(SERVER_NAME).map_err(|error| failed(error.into()))?;
     let connected = TlsConnector::from(config).connect(name, tcp).await;
     match (connected, verifier.verdict()) {
         (Ok(stream), Some(Ok(verified))) => {
-            if let Some(found) = &verified.dates_wrong {
-                shared.warn_of_dates(link, found);
+            if let Some(found) = &verified.validity_problem {
+                shared.warn_cert_validity(link, found);
             }
             Ok(stream)
         }
@@ -146,10 +146,10 @@ async fn secure(
     }
 }
 
-async fn greet(
+async fn exchange_greetings(
     link: &Link,
     stream: &mut TlsStream<TcpStream>,
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     address: &str,
 ) -> Result<(), DialError> {
     let refused = |source| DialError::Refused { address: address.to_owned(), source };
@@ -160,13 +160,13 @@ async fn greet(
     stream.read_exact(&mut answer).await.map_err(refused)?;
     let theirs = Greeting::from_bytes(answer)
         .map_err(|source| DialError::Greeting { address: address.to_owned(), source })?;
-    link.speaks(theirs.format);
+    link.set_format(theirs.format);
     Ok(())
 }
 
 /// Frames are small and wanted at once; bytes that nobody acknowledges end the connection.
-pub fn prepare(stream: &TcpStream) {
-    let stalled = u32::try_from(wire::STALLED.as_millis()).unwrap_or(u32::MAX);
+pub fn set_socket_options(stream: &TcpStream) {
+    let stalled = u32::try_from(wire::WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     let set = stream
         .set_nodelay(true)
         .and_then(|()| Ok(rustix::net::sockopt::set_tcp_user_timeout(stream, stalled)?));

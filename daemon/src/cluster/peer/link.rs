@@ -6,7 +6,7 @@
 use super::outbox::Outbox;
 use super::requests::Client;
 use super::resolver::Resolver;
-use super::wire::Purpose;
+use super::wire::ConnectionPurpose;
 use super::{PeerAddress, PeerId};
 use arc_swap::ArcSwap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -29,19 +29,19 @@ pub struct Link {
     /// Its end, or that of all.
     pub gone: CancellationToken,
     /// Triggers a dial at once, because the peer has just connected to this node.
-    pub hurry: Notify,
+    pub redial: Notify,
     /// The connection for requests to it.
     pub client: tokio::sync::Mutex<Client>,
     /// Held by the reader of the peer's stream, so that a new stream starts only after the former
     /// has ended.
     pub reading: tokio::sync::Mutex<()>,
-    pub names: Resolver,
+    pub resolver: Resolver,
     key_hash: String,
     address: ArcSwap<String>,
-    worked: Mutex<Vec<String>>,
-    made: Instant,
+    good_addresses: Mutex<Vec<String>>,
+    created: Instant,
     /// Microseconds from `made` to when it was last heard, plus one; 0 if it never was.
-    heard: AtomicU64,
+    last_contact_us: AtomicU64,
     /// The peer's wire format number plus one; 0 if it is not known.
     format: AtomicU32,
     outage_reported: AtomicBool,
@@ -55,7 +55,7 @@ pub struct Link {
 /// The place of one incoming connection.
 #[derive(Clone, Debug)]
 pub struct ConnectionSlot {
-    purpose: Purpose,
+    purpose: ConnectionPurpose,
     /// Its end: a newer connection took its place, or the member is gone.
     pub close: CancellationToken,
 }
@@ -70,18 +70,18 @@ impl Link {
     /// A link that was never up.
     pub fn new(member: &PeerAddress, stop: &CancellationToken) -> Link {
         Link {
-            id: PeerId::of(member.raft_id),
+            id: PeerId::from_raft_id(member.raft_id),
             outbox: Outbox::default(),
             gone: stop.child_token(),
-            hurry: Notify::new(),
+            redial: Notify::new(),
             client: tokio::sync::Mutex::default(),
             reading: tokio::sync::Mutex::default(),
-            names: Resolver::default(),
+            resolver: Resolver::default(),
             key_hash: member.key_hash.clone(),
             address: ArcSwap::from_pointee(member.address.clone()),
-            worked: Mutex::default(),
-            made: Instant::now(),
-            heard: AtomicU64::new(0),
+            good_addresses: Mutex::default(),
+            created: Instant::now(),
+            last_contact_us: AtomicU64::new(0),
             format: AtomicU32::new(0),
             outage_reported: AtomicBool::new(false),
             left: AtomicBool::new(false),
@@ -91,29 +91,29 @@ impl Link {
     }
 
     /// Whether this is the link of that member with that key.
-    pub fn is_of(&self, member: &PeerAddress) -> bool {
+    pub fn belongs_to(&self, member: &PeerAddress) -> bool {
         self.id.raft_id == member.raft_id && is_same_key(&self.key_hash, &member.key_hash)
     }
 
     /// Takes the address that the directory now has. Connections that are open stay.
-    pub fn move_to(&self, address: String) {
+    pub fn set_address(&self, address: String) {
         if **self.address.load() != address {
             self.address.store(Arc::new(address));
-            self.hurry.notify_one();
+            self.redial.notify_one();
         }
     }
 
     /// The addresses to dial: the configured one, then the last that worked.
     pub fn addresses(&self) -> Vec<String> {
         let current = self.address.load_full();
-        let worked = self.worked.lock().unwrap_or_else(PoisonError::into_inner);
+        let worked = self.good_addresses.lock().unwrap_or_else(PoisonError::into_inner);
         let former = worked.iter().rev().filter(|address| **address != *current);
         std::iter::once((*current).clone()).chain(former.take(FORMER_MAX).cloned()).collect()
     }
 
     /// This address worked.
-    pub fn address_worked(&self, address: &str) {
-        let mut worked = self.worked.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn record_good_address(&self, address: &str) {
+        let mut worked = self.good_addresses.lock().unwrap_or_else(PoisonError::into_inner);
         worked.retain(|former| former != address);
         worked.push(address.to_owned());
         // One more than is dialled: the newest is usually the directory's.
@@ -127,20 +127,20 @@ impl Link {
     }
 
     /// Whether the peer last denied that this node is a member.
-    pub fn denies(&self) -> bool {
+    pub fn denies_membership(&self) -> bool {
         self.denies.load(Ordering::Relaxed)
     }
 
     /// Something came from it.
     pub fn record_contact(&self) {
-        let micros = u64::try_from(self.made.elapsed().as_micros()).unwrap_or(u64::MAX - 1);
-        self.heard.store(micros + 1, Ordering::Relaxed);
+        let micros = u64::try_from(self.created.elapsed().as_micros()).unwrap_or(u64::MAX - 1);
+        self.last_contact_us.store(micros + 1, Ordering::Relaxed);
     }
 
     /// When something last came from it.
     pub fn last_contact(&self) -> Option<Instant> {
-        let micros = self.heard.load(Ordering::Relaxed).checked_sub(1)?;
-        Some(self.made + Duration::from_micros(micros))
+        let micros = self.last_contact_us.load(Ordering::Relaxed).checked_sub(1)?;
+        Some(self.created + Duration::from_micros(micros))
     }
 
     /// Records that the peer announced its stop, or with `false` that it is back.
@@ -154,7 +154,7 @@ impl Link {
     }
 
     /// It said which format it speaks.
-    pub fn speaks(&self, format: u16) {
+    pub fn set_format(&self, format: u16) {
         self.format.store(u32::from(format) + 1, Ordering::Relaxed);
     }
 
@@ -165,28 +165,28 @@ impl Link {
     }
 
     /// Marks the peer as unreachable. Returns false if that was already reported.
-    pub fn outage_begins(&self) -> bool {
+    pub fn mark_unreachable(&self) -> bool {
         !self.outage_reported.swap(true, Ordering::AcqRel)
     }
 
     /// The stream is up: the next outage is a new one.
-    pub fn outage_ends(&self) {
+    pub fn mark_reachable(&self) {
         self.outage_reported.store(false, Ordering::Release);
     }
 
     /// A place for an incoming connection. The newest wins: when a member connects again, it has
     /// given the older connection up, whether that is known here or not.
-    pub fn take_slot(&self, purpose: Purpose) -> ConnectionSlot {
+    pub fn take_slot(&self, purpose: ConnectionPurpose) -> ConnectionSlot {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|slot| !slot.close.is_cancelled());
-        let places = match purpose {
-            Purpose::Stream => 1,
-            Purpose::Requests => REQUESTS_MAX,
+        let capacity = match purpose {
+            ConnectionPurpose::Stream => 1,
+            ConnectionPurpose::Requests => REQUESTS_MAX,
         };
         let same: Vec<usize> = (0..slots.len())
             .filter(|at| slots.get(*at).is_some_and(|slot| slot.purpose == purpose))
             .collect();
-        let surplus = (same.len() + 1).saturating_sub(places);
+        let surplus = (same.len() + 1).saturating_sub(capacity);
         for at in same.into_iter().take(surplus).rev() {
             slots.remove(at).close.cancel();
         }
@@ -214,30 +214,30 @@ mod tests {
             address: "a:1".to_owned(),
         };
         let link = Link::new(&member, &CancellationToken::new());
-        assert!(link.is_of(&PeerAddress { key_hash: "ab".to_owned(), ..member.clone() }));
-        assert!(!link.is_of(&PeerAddress { key_hash: "ac".to_owned(), ..member.clone() }));
-        assert!(!link.is_of(&PeerAddress { raft_id: 12 << 16 | 4, ..member }));
+        assert!(link.belongs_to(&PeerAddress { key_hash: "ab".to_owned(), ..member.clone() }));
+        assert!(!link.belongs_to(&PeerAddress { key_hash: "ac".to_owned(), ..member.clone() }));
+        assert!(!link.belongs_to(&PeerAddress { raft_id: 12 << 16 | 4, ..member }));
         link
     }
 
     #[test]
-    fn the_directory_s_address_comes_first_and_then_the_last_three_that_worked() {
+    fn directory_address_precedes_the_last_three_good_ones() {
         let link = link();
         assert_eq!(link.id.node, 12);
         for worked in ["a:1", "b:1", "c:1", "d:1", "e:1", "d:1"] {
-            link.address_worked(worked);
+            link.record_good_address(worked);
         }
         assert_eq!(link.addresses(), ["a:1", "d:1", "e:1", "c:1"]);
-        link.move_to("d:1".to_owned());
+        link.set_address("d:1".to_owned());
         assert_eq!(link.addresses(), ["d:1", "e:1", "c:1", "b:1"]);
     }
 
     #[test]
-    fn the_newest_connections_have_the_seats() {
+    fn new_connections_evict_the_oldest() {
         let link = link();
-        let [old, new] = [Purpose::Stream; 2].map(|purpose| link.take_slot(purpose));
+        let [old, new] = [ConnectionPurpose::Stream; 2].map(|purpose| link.take_slot(purpose));
         assert!(old.close.is_cancelled() && !new.close.is_cancelled());
-        let four = [Purpose::Requests; 4].map(|purpose| link.take_slot(purpose));
+        let four = [ConnectionPurpose::Requests; 4].map(|purpose| link.take_slot(purpose));
         let closed: Vec<bool> = four.iter().map(|slot| slot.close.is_cancelled()).collect();
         assert_eq!(closed, [true, false, false, false]);
         assert_eq!((new.close.is_cancelled(), link.slots_taken()), (false, 4));
@@ -246,12 +246,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_heard_and_what_it_speaks_are_unknown_at_first() {
+    fn last_contact_and_format_are_initially_unknown() {
         let link = link();
         assert_eq!((link.last_contact(), link.format()), (None, None));
         let before = Instant::now();
         link.record_contact();
-        link.speaks(0);
+        link.set_format(0);
         let heard = link.last_contact().expect("heard");
         assert!(heard <= Instant::now() && heard + Duration::from_micros(1) >= before);
         assert_eq!(link.format(), Some(0));

@@ -13,34 +13,34 @@ const KEYS_MAX: usize = 1_000;
 /// When each key was last let through.
 #[derive(Debug)]
 pub struct LogThrottle<K> {
-    pause: Duration,
-    seen: Mutex<HashMap<K, Instant>>,
+    interval: Duration,
+    last_logged: Mutex<HashMap<K, Instant>>,
 }
 
 impl<K: Eq + Hash> LogThrottle<K> {
     /// Lets each key through once per `pause`.
-    pub fn new(pause: Duration) -> LogThrottle<K> {
-        LogThrottle { pause, seen: Mutex::new(HashMap::new()) }
+    pub fn new(interval: Duration) -> LogThrottle<K> {
+        LogThrottle { interval, last_logged: Mutex::new(HashMap::new()) }
     }
 
     /// Whether this key may be logged now.
     pub fn allow(&self, key: K) -> bool {
-        self.may_at(key, Instant::now())
+        self.allow_at(key, Instant::now())
     }
 
-    fn may_at(&self, key: K, now: Instant) -> bool {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let recent = |at: &Instant| now.saturating_duration_since(*at) < self.pause;
-        if seen.get(&key).is_some_and(recent) {
+    fn allow_at(&self, key: K, now: Instant) -> bool {
+        let mut last_logged = self.last_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = |at: &Instant| now.saturating_duration_since(*at) < self.interval;
+        if last_logged.get(&key).is_some_and(recent) {
             return false;
         }
-        if seen.len() >= KEYS_MAX {
-            seen.retain(|_, at| recent(at));
+        if last_logged.len() >= KEYS_MAX {
+            last_logged.retain(|_, at| recent(at));
         }
-        if seen.len() >= KEYS_MAX {
+        if last_logged.len() >= KEYS_MAX {
             return false;
         }
-        seen.insert(key, now);
+        last_logged.insert(key, now);
         true
     }
 }
@@ -51,14 +51,14 @@ mod tests {
 
     #[test]
     fn a_key_passes_once_per_pause_and_a_flood_of_keys_is_bounded() {
-        let quiet = LogThrottle::new(Duration::from_secs(10));
+        let throttle = LogThrottle::new(Duration::from_secs(10));
         let start = Instant::now();
-        assert!(quiet.may_at(0, start));
-        assert!(!quiet.may_at(0, start + Duration::from_secs(9)));
-        assert!(quiet.may_at(1, start + Duration::from_secs(9)));
-        assert!(quiet.may_at(0, start + Duration::from_secs(10)));
-        let passed = (2..5_000).filter(|key| quiet.may_at(*key, start)).count();
+        assert!(throttle.allow_at(0, start));
+        assert!(!throttle.allow_at(0, start + Duration::from_secs(9)));
+        assert!(throttle.allow_at(1, start + Duration::from_secs(9)));
+        assert!(throttle.allow_at(0, start + Duration::from_secs(10)));
+        let passed = (2..5_000).filter(|key| throttle.allow_at(*key, start)).count();
         assert_eq!(passed, KEYS_MAX - 2);
-        assert!(quiet.may_at(9_999, start + Duration::from_secs(60)));
+        assert!(throttle.allow_at(9_999, start + Duration::from_secs(60)));
     }
 }

@@ -6,20 +6,20 @@
 //! everything that asks and waits (`requests`). Every node dials both to every other member
 //! (`dial`), so a pair has two streams and each direction has its own order. `accept` takes what
 //! the front accepted; `link` is all that is kept of one member; `log_throttle` keeps a stranger
-//! who tries again from filling the log. Streams run on a thread of their own (`socket`),
+//! who tries again from filling the log. Streams run on a thread of their own (`io_thread`),
 //! everything else on the daemon's runtime.
 //!
-//! This module knows who is a member only by its [`Directory`] and what arrived only as bytes: it
+//! This module knows who is a member only by its [`PeerDirectory`] and what arrived only as bytes: it
 //! reads no State, no file, and never panics on what a peer sends. The daemon starts it once.
 
 mod accept;
 mod dial;
+mod io_thread;
 mod link;
 mod log_throttle;
 mod outbox;
 mod requests;
 mod resolver;
-mod socket;
 mod stream;
 mod tls;
 mod verify;
@@ -42,7 +42,7 @@ use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
 use link::Link;
 use log_throttle::LogThrottle;
-use outbox::{Outbox, Put};
+use outbox::{EnqueueResult, Outbox};
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
@@ -80,14 +80,14 @@ pub struct PeerId {
 
 impl PeerId {
     /// The member with this raft id.
-    pub fn of(raft_id: u64) -> PeerId {
+    pub fn from_raft_id(raft_id: u64) -> PeerId {
         PeerId { raft_id, node: RaftId(raft_id).node() }
     }
 }
 
 /// The current members, as this node knows them. Handshakes and [`Peers::refresh`] call it, so it
 /// must not block. A peer that it does not list is refused.
-pub trait Directory: Send + Sync + 'static {
+pub trait PeerDirectory: Send + Sync + 'static {
     /// The cluster's id.
     fn cluster_id(&self) -> String;
     /// All members but this node.
@@ -98,12 +98,12 @@ pub trait Directory: Send + Sync + 'static {
 pub trait PeerService: Send + Sync + 'static {
     /// A frame of a member; the frames of one member come in the order in which it sent them, on
     /// one connection. Must return quickly: it runs where the sockets of all members are read.
-    fn frame(&self, from: u64, kind: u8, frame: Bytes);
+    fn on_frame(&self, from: u64, kind: u8, frame: Bytes);
     /// Frames to this member are dropped from now on: its stream is down, or its outbox full. Said
     /// once for each outage, possibly inside [`Peers::send`], so it must neither block nor send.
-    fn unreachable(&self, peer: u64);
+    fn on_unreachable(&self, peer: u64);
     /// A request of a member.
-    fn request(
+    fn on_request(
         &self,
         from: PeerId,
         request: http::Request<Incoming>,
@@ -131,9 +131,9 @@ pub struct Counters {
     pub bytes_received: AtomicU64,
 }
 
-struct Shared {
+struct PeersInner {
     tls: Arc<PeerTls>,
-    directory: Arc<dyn Directory>,
+    directory: Arc<dyn PeerDirectory>,
     service: Arc<dyn PeerService>,
     stop: CancellationToken,
     /// The daemon's runtime, for handshakes and requests.
@@ -149,7 +149,7 @@ struct Shared {
 }
 
 /// The connections to all other members.
-pub struct Peers(Arc<Shared>);
+pub struct Peers(Arc<PeersInner>);
 
 impl std::fmt::Debug for Peers {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -163,16 +163,16 @@ impl Peers {
     /// comes through [`Peers::acceptor`].
     pub fn start(
         tls: Arc<PeerTls>,
-        directory: Arc<dyn Directory>,
+        directory: Arc<dyn PeerDirectory>,
         service: Arc<dyn PeerService>,
         stop: CancellationToken,
     ) -> Arc<Peers> {
         let runtime = Handle::current();
-        let streams = socket::spawn_thread(stop.clone()).unwrap_or_else(|error| {
+        let streams = io_thread::spawn_thread(stop.clone()).unwrap_or_else(|error| {
             tracing::warn!(%error, "no thread for peers: their frames share the workers");
             runtime.clone()
         });
-        let peers = Arc::new(Peers(Arc::new(Shared {
+        let peers = Arc::new(Peers(Arc::new(PeersInner {
             tls,
             directory,
             service,
@@ -195,38 +195,44 @@ impl Peers {
     /// full, or the frame is over [`FRAME_BYTES_MAX`]. True means that it is on its way, not that
     /// it arrives.
     pub fn send(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
-        self.put(to, kind, frame, Outbox::put)
+        self.enqueue(to, kind, frame, Outbox::put)
     }
 
     /// As [`Peers::send`], for a frame that may leave with the one that was announced.
-    pub fn send_along(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
-        self.put(to, kind, frame, Outbox::put_along)
+    pub fn send_batched(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
+        self.enqueue(to, kind, frame, Outbox::put_batched)
     }
 
     /// Announces that this member will soon be sent a frame.
-    pub fn announce(&self, to: u64) {
+    pub fn announce_frame(&self, to: u64) {
         if let Some(link) = self.0.links.load().get(&to) {
             link.outbox.announce();
         }
     }
 
-    fn put(&self, to: u64, kind: u8, frame: Vec<u8>, put: fn(&Outbox, u8, Vec<u8>) -> Put) -> bool {
+    fn enqueue(
+        &self,
+        to: u64,
+        kind: u8,
+        frame: Vec<u8>,
+        put: fn(&Outbox, u8, Vec<u8>) -> EnqueueResult,
+    ) -> bool {
         if frame.len() > FRAME_BYTES_MAX {
             tracing::error!(bytes = frame.len(), kind, "a frame is too large for any peer");
         }
         let links = self.0.links.load();
         let put = match links.get(&to) {
-            Some(_) if kind == KEEPALIVE => Put::Refused,
+            Some(_) if kind == KEEPALIVE => EnqueueResult::Refused,
             Some(link) => put(&link.outbox, kind, frame),
-            None => Put::Refused,
+            None => EnqueueResult::Refused,
         };
-        if put == Put::Taken {
+        if put == EnqueueResult::Queued {
             return true;
         }
         self.0.counters.frames_dropped.fetch_add(1, Ordering::Relaxed);
         match (put, links.get(&to)) {
-            (Put::Down, Some(link)) => self.0.link_is_down(link),
-            (Put::FullNow, _) => self.0.service.unreachable(to),
+            (EnqueueResult::Down, Some(link)) => self.0.report_outage(link),
+            (EnqueueResult::BecameFull, _) => self.0.service.on_unreachable(to),
             _ => {}
         }
         false
@@ -276,10 +282,13 @@ impl Peers {
     }
 
     /// Members that last refused this node as one that is no member, by node id.
-    pub fn deniers(&self) -> Vec<u32> {
+    pub fn denying_nodes(&self) -> Vec<u32> {
         let links = self.0.links.load();
-        let mut deniers: Vec<u32> =
-            links.values().filter(|link| link.denies()).map(|link| link.id.node).collect();
+        let mut deniers: Vec<u32> = links
+            .values()
+            .filter(|link| link.denies_membership())
+            .map(|link| link.id.node)
+            .collect();
         deniers.sort_unstable();
         deniers
     }
@@ -299,17 +308,17 @@ impl Peers {
     }
 }
 
-impl Shared {
+impl PeersInner {
     fn refresh(self: &Arc<Self>) {
-        let _one = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.links.load_full();
         let mut links = HashMap::new();
         let mut new = Vec::new();
         for member in self.directory.members() {
             let id = member.raft_id;
-            let link = match before.get(&id).filter(|link| link.is_of(&member)) {
+            let link = match before.get(&id).filter(|link| link.belongs_to(&member)) {
                 Some(link) => {
-                    link.move_to(member.address);
+                    link.set_address(member.address);
                     Arc::clone(link)
                 }
                 None => {
@@ -323,13 +332,13 @@ impl Shared {
         let links = Arc::new(links);
         self.links.store(Arc::clone(&links));
         for (id, link) in before.iter() {
-            if !links.get(id).is_some_and(|kept| Arc::ptr_eq(kept, link)) {
+            if !links.get(id).is_some_and(|current| Arc::ptr_eq(current, link)) {
                 tracing::info!(node = link.id.node, raft_id = id, "no longer a peer");
                 link.gone.cancel();
             }
         }
         for link in new {
-            let task = stream::maintain(Arc::clone(self), link);
+            let task = stream::maintain_stream(Arc::clone(self), link);
             self.streams.spawn(crate::state::supervisor::stop_on_panic("peer-stream", task));
         }
     }
@@ -344,14 +353,14 @@ impl Shared {
     }
 
     /// Says once for each outage that a member cannot be reached.
-    fn link_is_down(&self, link: &Link) {
-        if link.outage_begins() {
-            self.service.unreachable(link.id.raft_id);
+    fn report_outage(&self, link: &Link) {
+        if link.mark_unreachable() {
+            self.service.on_unreachable(link.id.raft_id);
         }
     }
 
     /// Notes that the dates of a member's certificate are not of today.
-    fn warn_of_dates(&self, link: &Link, found: &str) {
+    fn warn_cert_validity(&self, link: &Link, found: &str) {
         self.counters.dates_wrong.fetch_add(1, Ordering::Relaxed);
         if self.dates.allow(link.id.raft_id) {
             let node = link.id.node;

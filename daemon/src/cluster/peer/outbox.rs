@@ -24,13 +24,13 @@ pub struct Frame {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Put {
+pub enum EnqueueResult {
     /// It will be written.
-    Taken,
+    Queued,
     /// The stream is down.
     Down,
     /// The outbox is full, since this frame.
-    FullNow,
+    BecameFull,
     /// The outbox is still full.
     Full,
     /// It can never be sent.
@@ -38,7 +38,7 @@ pub enum Put {
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct FrameQueue {
     open: bool,
     full: bool,
     /// Whether a frame that is not here yet will come soon.
@@ -53,22 +53,22 @@ struct Waiting {
 /// The outbox of one member.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<FrameQueue>,
     filled: Notify,
 }
 
 impl Outbox {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, FrameQueue> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a frame.
-    pub fn put(&self, kind: u8, bytes: Vec<u8>) -> Put {
+    pub fn put(&self, kind: u8, bytes: Vec<u8>) -> EnqueueResult {
         self.add(kind, bytes, true)
     }
 
     /// Adds a frame that may leave with the one that was announced.
-    pub fn put_along(&self, kind: u8, bytes: Vec<u8>) -> Put {
+    pub fn put_batched(&self, kind: u8, bytes: Vec<u8>) -> EnqueueResult {
         self.add(kind, bytes, false)
     }
 
@@ -77,19 +77,19 @@ impl Outbox {
         self.lock().announced = true;
     }
 
-    fn add(&self, kind: u8, bytes: Vec<u8>, at_once: bool) -> Put {
+    fn add(&self, kind: u8, bytes: Vec<u8>, at_once: bool) -> EnqueueResult {
         if bytes.len() > FRAME_BYTES_MAX {
-            return Put::Refused;
+            return EnqueueResult::Refused;
         }
         let wakes = {
             let mut waiting = self.lock();
             let charge = bytes.len() + FRAME_CHARGE;
             if !waiting.open {
-                return Put::Down;
+                return EnqueueResult::Down;
             }
             if waiting.bytes + charge > BYTES_MAX {
-                let told = std::mem::replace(&mut waiting.full, true);
-                return if told { Put::Full } else { Put::FullNow };
+                let was_full = std::mem::replace(&mut waiting.full, true);
+                return if was_full { EnqueueResult::Full } else { EnqueueResult::BecameFull };
             }
             waiting.bytes += charge;
             waiting.frames.push(Frame { kind, bytes });
@@ -99,14 +99,14 @@ impl Outbox {
         if wakes {
             self.filled.notify_one();
         }
-        Put::Taken
+        EnqueueResult::Queued
     }
 
     /// Waits until frames are there and moves all of them into `batch`, which must be empty. What
-    /// it gives back goes into [`Outbox::written`]. Safe to drop while it waits.
+    /// it gives back goes into [`Outbox::release`]. Safe to drop while it waits.
     pub async fn take(&self, batch: &mut Vec<Frame>) -> usize {
         loop {
-            let taken = self.take_now(batch);
+            let taken = self.try_take(batch);
             if taken > 0 {
                 return taken;
             }
@@ -115,7 +115,7 @@ impl Outbox {
     }
 
     /// As [`Outbox::take`], but 0 if there are none.
-    pub fn take_now(&self, batch: &mut Vec<Frame>) -> usize {
+    pub fn try_take(&self, batch: &mut Vec<Frame>) -> usize {
         let mut waiting = self.lock();
         std::mem::swap(&mut waiting.frames, batch);
         waiting.woken = false;
@@ -124,7 +124,7 @@ impl Outbox {
     }
 
     /// Gives back the room of frames that were taken.
-    pub fn written(&self, bytes: usize) {
+    pub fn release(&self, bytes: usize) {
         let mut waiting = self.lock();
         waiting.bytes = waiting.bytes.saturating_sub(bytes);
         if waiting.bytes < BYTES_MAX / 2 {
@@ -134,7 +134,7 @@ impl Outbox {
 
     /// The stream is up.
     pub fn open(&self) {
-        *self.lock() = Waiting { open: true, ..Waiting::default() };
+        *self.lock() = FrameQueue { open: true, ..FrameQueue::default() };
     }
 
     /// Drops the queued frames because the stream is down, and returns their number.
@@ -154,47 +154,51 @@ mod tests {
     use futures_util::FutureExt as _;
 
     #[test]
-    fn an_outbox_is_bounded_and_says_so_once() {
+    fn outbox_is_bounded_and_reports_overflow_once() {
         let outbox = Outbox::default();
-        assert_eq!(outbox.put(1, vec![1]), Put::Down);
+        assert_eq!(outbox.put(1, vec![1]), EnqueueResult::Down);
         outbox.open();
-        assert_eq!(outbox.put(1, vec![0; FRAME_BYTES_MAX + 1]), Put::Refused);
-        assert_eq!(outbox.put(1, vec![0; FRAME_BYTES_MAX]), Put::Taken);
-        assert_eq!(outbox.put(2, vec![0; FRAME_BYTES_MAX]), Put::FullNow);
-        assert_eq!(outbox.put(2, vec![0; FRAME_BYTES_MAX]), Put::Full);
-        assert_eq!(outbox.put(2, vec![7]), Put::Taken);
+        assert_eq!(outbox.put(1, vec![0; FRAME_BYTES_MAX + 1]), EnqueueResult::Refused);
+        assert_eq!(outbox.put(1, vec![0; FRAME_BYTES_MAX]), EnqueueResult::Queued);
+        assert_eq!(outbox.put(2, vec![0; FRAME_BYTES_MAX]), EnqueueResult::BecameFull);
+        assert_eq!(outbox.put(2, vec![0; FRAME_BYTES_MAX]), EnqueueResult::Full);
+        assert_eq!(outbox.put(2, vec![7]), EnqueueResult::Queued);
         let mut batch = Vec::new();
-        let taken = outbox.take_now(&mut batch);
+        let taken = outbox.try_take(&mut batch);
         assert_eq!(batch.iter().map(|frame| frame.kind).collect::<Vec<_>>(), [1, 2]);
-        assert_eq!(outbox.put(3, vec![0; FRAME_BYTES_MAX]), Put::Full, "taken is not written");
-        outbox.written(taken);
-        assert_eq!(outbox.put(3, vec![0; FRAME_BYTES_MAX]), Put::Taken);
+        assert_eq!(
+            outbox.put(3, vec![0; FRAME_BYTES_MAX]),
+            EnqueueResult::Full,
+            "taken is not written"
+        );
+        outbox.release(taken);
+        assert_eq!(outbox.put(3, vec![0; FRAME_BYTES_MAX]), EnqueueResult::Queued);
         assert_eq!(outbox.close(), 1);
-        assert_eq!(outbox.put(4, Vec::new()), Put::Down);
+        assert_eq!(outbox.put(4, Vec::new()), EnqueueResult::Down);
         outbox.open();
         batch.clear();
-        assert_eq!(outbox.take_now(&mut batch), 0);
+        assert_eq!(outbox.try_take(&mut batch), 0);
     }
 
     #[test]
-    fn a_frame_in_no_hurry_leaves_with_the_one_that_was_announced() {
+    fn batched_frame_waits_for_the_announced_frame() {
         let outbox = Outbox::default();
         outbox.open();
         let is_woken = || outbox.filled.notified().now_or_never().is_some();
         let mut batch = Vec::new();
-        assert_eq!(outbox.put_along(1, Vec::new()), Put::Taken);
+        assert_eq!(outbox.put_batched(1, Vec::new()), EnqueueResult::Queued);
         assert!(is_woken(), "nothing was announced");
-        outbox.take_now(&mut batch);
+        outbox.try_take(&mut batch);
         batch.clear();
         outbox.announce();
-        assert_eq!(outbox.put_along(2, Vec::new()), Put::Taken);
+        assert_eq!(outbox.put_batched(2, Vec::new()), EnqueueResult::Queued);
         assert!(!is_woken());
-        assert_eq!(outbox.put(3, Vec::new()), Put::Taken);
+        assert_eq!(outbox.put(3, Vec::new()), EnqueueResult::Queued);
         assert!(is_woken());
-        assert_eq!(outbox.put_along(4, Vec::new()), Put::Taken);
-        outbox.take_now(&mut batch);
+        assert_eq!(outbox.put_batched(4, Vec::new()), EnqueueResult::Queued);
+        outbox.try_take(&mut batch);
         assert!(batch.iter().map(|frame| frame.kind).eq([2, 3, 4]));
-        assert_eq!(outbox.put_along(5, Vec::new()), Put::Taken);
+        assert_eq!(outbox.put_batched(5, Vec::new()), EnqueueResult::Queued);
         assert!(is_woken(), "the frame that was announced has left");
     }
 
@@ -207,13 +211,13 @@ mod tests {
             let (mut all, mut batch) = (Vec::new(), Vec::new());
             while all.len() < 1_000 {
                 let taken = writer.take(&mut batch).await;
-                writer.written(taken);
+                writer.release(taken);
                 all.append(&mut batch);
             }
             all
         });
         for n in 0..1_000_u32 {
-            assert_eq!(outbox.put(1, n.to_be_bytes().to_vec()), Put::Taken);
+            assert_eq!(outbox.put(1, n.to_be_bytes().to_vec()), EnqueueResult::Queued);
             if n % 100 == 0 {
                 tokio::task::yield_now().await;
             }

@@ -7,8 +7,8 @@
 
 use super::dial::{self, DialError};
 use super::link::Link;
-use super::wire::Purpose;
-use super::{PeerId, PeerService, Shared};
+use super::wire::ConnectionPurpose;
+use super::{PeerId, PeerService, PeersInner};
 use bytes::Bytes;
 use http::Uri;
 use http::uri::{Authority, Scheme};
@@ -41,7 +41,7 @@ const HOST: Authority = Authority::from_static("peer.tiebeam.invalid");
 #[derive(Debug, thiserror::Error)]
 pub enum PeerError {
     /// There is no such member.
-    #[error("{} is no member", PeerId::of(*.0).node)]
+    #[error("{} is no member", PeerId::from_raft_id(*.0).node)]
     NoMember(u64),
     /// It cannot be reached.
     #[error("node {node} cannot be reached")]
@@ -54,7 +54,7 @@ pub enum PeerError {
     },
     /// HTTP/2 could not begin.
     #[error("node {node} does not speak HTTP/2")]
-    Begin {
+    Handshake {
         /// Its node id.
         node: u32,
         #[source]
@@ -95,15 +95,15 @@ pub struct Client {
 
 /// Sends a request and awaits the head of its response.
 pub async fn send(
-    shared: &Arc<Shared>,
+    shared: &Arc<PeersInner>,
     link: &Arc<Link>,
     mut request: http::Request<Full<Bytes>>,
 ) -> Result<http::Response<Incoming>, PeerError> {
     let node = link.id.node;
-    complete(request.uri_mut());
-    let mut again = true;
+    complete_uri(request.uri_mut());
+    let mut can_retry = true;
     loop {
-        let mut sender = connected(shared, link).await?;
+        let mut sender = get_or_connect(shared, link).await?;
         let mut failed = match sender.try_send_request(request).await {
             Ok(response) => {
                 link.record_contact();
@@ -114,10 +114,10 @@ pub async fn send(
         let unsent = failed.take_message();
         let source = failed.into_error();
         match unsent {
-            Some(whole) if std::mem::take(&mut again) => {
+            Some(returned) if std::mem::take(&mut can_retry) => {
                 // hyper gave the request back: its connection was closing.
-                request = whole;
-                forget(link, &sender).await;
+                request = returned;
+                discard_connection(link, &sender).await;
             }
             Some(_) => return Err(PeerError::Unsent { node, source }),
             None => return Err(PeerError::Lost { node, source }),
@@ -126,7 +126,7 @@ pub async fn send(
 }
 
 /// HTTP/2 wants a scheme and a host.
-fn complete(uri: &mut Uri) {
+fn complete_uri(uri: &mut Uri) {
     let mut parts = std::mem::take(uri).into_parts();
     parts.scheme = Some(Scheme::HTTPS);
     parts.authority = Some(HOST);
@@ -136,7 +136,7 @@ fn complete(uri: &mut Uri) {
 }
 
 /// Drops the connection, unless somebody else has replaced it.
-async fn forget(link: &Link, used: &SendRequest<Full<Bytes>>) {
+async fn discard_connection(link: &Link, used: &SendRequest<Full<Bytes>>) {
     let mut client = link.client.lock().await;
     if used.is_closed() || !used.is_ready() {
         client.sender = None;
@@ -144,21 +144,21 @@ async fn forget(link: &Link, used: &SendRequest<Full<Bytes>>) {
 }
 
 /// The connection that is there, or a new one. Those who wait here share one attempt.
-async fn connected(
-    shared: &Arc<Shared>,
+async fn get_or_connect(
+    shared: &Arc<PeersInner>,
     link: &Arc<Link>,
 ) -> Result<SendRequest<Full<Bytes>>, PeerError> {
     let node = link.id.node;
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     let mut client = link.client.lock().await;
     if let Some(sender) = client.sender.as_ref().filter(|sender| !sender.is_closed()) {
         return Ok(sender.clone());
     }
-    if let Some((_, source)) = client.failed.as_ref().filter(|(at, _)| *at >= asked) {
+    if let Some((_, source)) = client.failed.as_ref().filter(|(at, _)| *at >= requested_at) {
         return Err(PeerError::Dial { node, source: Arc::clone(source) });
     }
     client.sender = None;
-    let stream = match dial::connect(shared, link, Purpose::Requests).await {
+    let stream = match dial::connect(shared, link, ConnectionPurpose::Requests).await {
         Ok(stream) => stream,
         Err(error) => {
             let source = Arc::new(error);
@@ -176,7 +176,7 @@ async fn connected(
         .max_frame_size(FRAME_BYTES)
         .handshake(TokioIo::new(stream))
         .await
-        .map_err(|source| PeerError::Begin { node, source })?;
+        .map_err(|source| PeerError::Handshake { node, source })?;
     let gone = link.gone.clone();
     shared.runtime.spawn(async move {
         tokio::select! {
@@ -191,15 +191,15 @@ async fn connected(
 }
 
 /// Serves the requests of a member until the connection ends.
-pub async fn serve<S>(shared: &Shared, link: &Arc<Link>, stream: S) -> Result<(), hyper::Error>
+pub async fn serve<S>(shared: &PeersInner, link: &Arc<Link>, stream: S) -> Result<(), hyper::Error>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (service, from): (Arc<dyn PeerService>, PeerId) = (Arc::clone(&shared.service), link.id);
-    let heard = Arc::clone(link);
+    let peer_link = Arc::clone(link);
     let answer = service_fn(move |request| {
-        heard.record_contact();
-        let answer = service.request(from, request);
+        peer_link.record_contact();
+        let answer = service.on_request(from, request);
         async move { Ok::<_, Infallible>(answer.await) }
     });
     hyper::server::conn::http2::Builder::new(TokioExecutor::new())

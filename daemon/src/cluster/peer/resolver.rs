@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// The timeout of a lookup. It allows for two dead nameservers.
-const LOOK_UP: Duration = Duration::from_secs(15);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The shorter timeout of a lookup, when an earlier result can serve instead.
-const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
+const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A look-up, and for which address.
 type PendingLookup = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
@@ -22,8 +22,8 @@ type PendingLookup = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
 /// The names of one member.
 #[derive(Debug, Default)]
 pub struct Resolver {
-    asked: tokio::sync::Mutex<Option<PendingLookup>>,
-    worked: std::sync::Mutex<Option<(String, SocketAddr)>>,
+    pending: tokio::sync::Mutex<Option<PendingLookup>>,
+    last_good: std::sync::Mutex<Option<(String, SocketAddr)>>,
 }
 
 impl Resolver {
@@ -31,12 +31,12 @@ impl Resolver {
     ///
     /// # Errors
     /// There is no such name, or nobody says so in time.
-    pub async fn find(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        if let Ok(number) = address.parse() {
-            return Ok(vec![number]);
+    pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(literal) = address.parse() {
+            return Ok(vec![literal]);
         }
-        let known = self.known(address);
-        let limit = if known.is_some() { LOOK_UP_AGAIN } else { LOOK_UP };
+        let known = self.cached(address);
+        let limit = if known.is_some() { CACHED_TIMEOUT } else { LOOKUP_TIMEOUT };
         match (self.look_up(address, limit).await, known) {
             (Ok(found), _) => Ok(found),
             (Err(_), Some(known)) => Ok(vec![known]),
@@ -45,20 +45,20 @@ impl Resolver {
     }
 
     /// `address` led to this number, and somebody was there.
-    pub fn worked(&self, address: &str, number: SocketAddr) {
-        let mut worked = self.worked.lock().unwrap_or_else(PoisonError::into_inner);
-        *worked = Some((address.to_owned(), number));
+    pub fn record_success(&self, address: &str, resolved: SocketAddr) {
+        let mut worked = self.last_good.lock().unwrap_or_else(PoisonError::into_inner);
+        *worked = Some((address.to_owned(), resolved));
     }
 
-    fn known(&self, address: &str) -> Option<SocketAddr> {
-        let worked = self.worked.lock().unwrap_or_else(PoisonError::into_inner);
+    fn cached(&self, address: &str) -> Option<SocketAddr> {
+        let worked = self.last_good.lock().unwrap_or_else(PoisonError::into_inner);
         worked.as_ref().filter(|(name, _)| name == address).map(|(_, number)| *number)
     }
 
     /// Asks, or goes on waiting for what was asked before.
     async fn look_up(&self, address: &str, limit: Duration) -> io::Result<Vec<SocketAddr>> {
-        let mut asked = self.asked.lock().await;
-        let (_, task) = match &mut *asked {
+        let mut pending = self.pending.lock().await;
+        let (_, task) = match &mut *pending {
             Some(one) if one.0 == address => one,
             none_or_other => {
                 let name = address.to_owned();
@@ -72,7 +72,7 @@ impl Resolver {
             let text = format!("no nameserver answered in {limit:?}");
             return Err(io::Error::new(io::ErrorKind::TimedOut, text));
         };
-        *asked = None;
+        *pending = None;
         found.unwrap_or_else(|error| Err(io::Error::other(error)))
     }
 }
@@ -82,15 +82,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn where_a_name_led_last_is_used_when_nobody_knows_the_name() {
+    async fn cached_address_is_used_when_the_lookup_fails() {
         let names = Resolver::default();
         let number: SocketAddr = "127.0.0.9:7".parse().unwrap();
-        assert_eq!(names.find("127.0.0.9:7").await.unwrap(), [number], "a number is no name");
+        assert_eq!(names.resolve("127.0.0.9:7").await.unwrap(), [number], "a number is no name");
         let name = "no-such-member.invalid:7";
-        assert!(names.find(name).await.is_err());
-        names.worked(name, number);
-        assert_eq!(names.find(name).await.unwrap(), [number]);
-        assert!(names.find("another.invalid:7").await.is_err(), "it is of another name");
-        assert!(names.find("localhost:7").await.unwrap().iter().all(|one| one.port() == 7));
+        assert!(names.resolve(name).await.is_err());
+        names.record_success(name, number);
+        assert_eq!(names.resolve(name).await.unwrap(), [number]);
+        assert!(names.resolve("another.invalid:7").await.is_err(), "it is of another name");
+        assert!(names.resolve("localhost:7").await.unwrap().iter().all(|one| one.port() == 7));
     }
 }

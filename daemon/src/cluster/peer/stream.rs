@@ -5,13 +5,13 @@
 //! getting one out, end the stream, and the writer dials again with a growing, jittered pause. A
 //! member that comes to us is alive: that ends the pause at once.
 
-use super::Shared;
+use super::PeersInner;
 use super::dial::{self, DialError};
 use super::link::Link;
 use super::outbox::Frame;
 use super::wire::{
-    FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, KEEPALIVE_EVERY, Purpose, SILENT_MAX, STALLED, head,
-    read_head,
+    ConnectionPurpose, FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, KEEPALIVE_EVERY, SILENT_MAX,
+    WRITE_TIMEOUT, decode_header, encode_header,
 };
 use bytes::{Buf, BytesMut};
 use std::hash::{BuildHasher, RandomState};
@@ -27,9 +27,9 @@ use tokio::time::{Interval, MissedTickBehavior, timeout};
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A stream that lived for so long was a good one: the next pause is the shortest again.
-const GOOD: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// An unreachable member is logged once in this interval.
-const AWAY_EVERY: Duration = Duration::from_secs(60);
+const OUTAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Frames of one write; more would only make its list longer.
 const FRAMES_PER_WRITE: usize = 64;
 /// Room for reading: four TLS records.
@@ -38,43 +38,43 @@ const READ_BYTES: usize = 64 << 10;
 const READ_BYTES_MIN: usize = 16 << 10;
 
 /// Keeps a stream to a member until the link is gone.
-pub async fn maintain(shared: Arc<Shared>, link: Arc<Link>) {
+pub async fn maintain_stream(shared: Arc<PeersInner>, link: Arc<Link>) {
     tokio::select! {
         () = link.gone.cancelled() => {}
-        () = dial_again(&shared, &link) => {}
+        () = reconnect_loop(&shared, &link) => {}
     }
     link.outbox.close();
 }
 
-async fn dial_again(shared: &Shared, link: &Link) {
+async fn reconnect_loop(shared: &PeersInner, link: &Link) {
     let mut pause = PAUSE_MIN;
     let mut logged: Option<Instant> = None;
     loop {
-        match dial::connect(shared, link, Purpose::Stream).await {
+        match dial::connect(shared, link, ConnectionPurpose::Stream).await {
             Ok(stream) => {
                 logged = None;
                 let begin = Instant::now();
                 let ended = run(shared, link, stream).await;
                 tracing::info!(node = link.id.node, %ended, "the stream to a peer ended");
-                if begin.elapsed() >= GOOD {
+                if begin.elapsed() >= STABLE_AFTER {
                     pause = PAUSE_MIN;
                 }
             }
             Err(error) => {
-                shared.link_is_down(link);
-                note_away(link, &error, &mut logged);
+                shared.report_outage(link);
+                log_unreachable(link, &error, &mut logged);
             }
         }
         tokio::select! {
             () = tokio::time::sleep(jittered(pause)) => {}
-            () = link.hurry.notified() => {}
+            () = link.redial.notified() => {}
         }
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
-fn note_away(link: &Link, error: &DialError, logged: &mut Option<Instant>) {
-    if logged.is_none_or(|at| at.elapsed() >= AWAY_EVERY) {
+fn log_unreachable(link: &Link, error: &DialError, logged: &mut Option<Instant>) {
+    if logged.is_none_or(|at| at.elapsed() >= OUTAGE_LOG_INTERVAL) {
         *logged = Some(Instant::now());
         let error = report::chain(error);
         tracing::warn!(node = link.id.node, error, "a peer is not reached");
@@ -88,18 +88,18 @@ fn jittered(pause: Duration) -> Duration {
 }
 
 /// Opens the outbox, writes it out until the stream fails, and closes it.
-async fn run<S>(shared: &Shared, link: &Link, stream: S) -> io::Error
+async fn run<S>(shared: &PeersInner, link: &Link, stream: S) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     tracing::info!(node = link.id.node, "the stream to a peer is up");
     shared.counters.streams_dialled.fetch_add(1, Ordering::Relaxed);
-    link.outage_ends();
+    link.mark_reachable();
     link.outbox.open();
     let ended = write(shared, link, stream).await;
     let dropped = u64::try_from(link.outbox.close()).unwrap_or(u64::MAX);
     shared.counters.frames_dropped.fetch_add(dropped, Ordering::Relaxed);
-    shared.link_is_down(link);
+    shared.report_outage(link);
     match ended {
         Ok(never) => match never {},
         Err(error) => error,
@@ -107,32 +107,32 @@ where
 }
 
 async fn write<S>(
-    shared: &Shared,
+    shared: &PeersInner,
     link: &Link,
     mut stream: S,
 ) -> io::Result<std::convert::Infallible>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut ticks = ticks();
-    let (mut silent, mut spoke) = (0, false);
+    let mut ticks = keepalive_timer();
+    let (mut silent, mut sent_frames) = (0, false);
     let mut batch = Vec::new();
-    let mut scrap = [0; 64];
+    let mut discard = [0; 64];
     loop {
         // In this order, so that a stream that always has frames to write ticks and listens too.
         tokio::select! {
             biased;
             _ = ticks.tick() => {
                 count_silence(&mut silent)?;
-                if !std::mem::take(&mut spoke) {
-                    say_alive(&mut stream).await?;
+                if !std::mem::take(&mut sent_frames) {
+                    send_keepalive(&mut stream).await?;
                 }
             }
-            read = stream.read(&mut scrap) => {
+            read = stream.read(&mut discard) => {
                 note_read(read?, &mut silent, link)?;
             }
             taken = link.outbox.take(&mut batch) => {
-                spoke = true;
+                sent_frames = true;
                 write_batches(shared, link, &mut stream, &mut batch, taken).await?;
             }
         }
@@ -141,7 +141,7 @@ where
 
 /// Writes what was taken and what came meanwhile, and flushes.
 async fn write_batches<S>(
-    shared: &Shared,
+    shared: &PeersInner,
     link: &Link,
     stream: &mut S,
     batch: &mut Vec<Frame>,
@@ -160,10 +160,10 @@ where
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         shared.counters.bytes_sent.fetch_add(bytes, Ordering::Relaxed);
         batch.clear();
-        link.outbox.written(taken);
-        taken = link.outbox.take_now(batch);
+        link.outbox.release(taken);
+        taken = link.outbox.try_take(batch);
     }
-    timeout(STALLED, stream.flush()).await?
+    timeout(WRITE_TIMEOUT, stream.flush()).await?
 }
 
 /// Writes some frames without copying them together. The time limit is on progress, not on all:
@@ -173,13 +173,13 @@ where
     S: AsyncWrite + Unpin,
 {
     let heads: Vec<[u8; HEAD_BYTES]> =
-        frames.iter().map(|frame| head(frame.kind, frame.bytes.len())).collect();
+        frames.iter().map(|frame| encode_header(frame.kind, frame.bytes.len())).collect();
     let parts = heads.iter().zip(frames);
     let mut parts: Vec<IoSlice<'_>> =
         parts.flat_map(|(head, frame)| [IoSlice::new(head), IoSlice::new(&frame.bytes)]).collect();
     let mut left = parts.as_mut_slice();
     while !left.is_empty() {
-        let written = timeout(STALLED, stream.write_vectored(left)).await??;
+        let written = timeout(WRITE_TIMEOUT, stream.write_vectored(left)).await??;
         if written == 0 && left.iter().any(|part| !part.is_empty()) {
             return Err(io::ErrorKind::WriteZero.into());
         }
@@ -189,21 +189,21 @@ where
 }
 
 /// Reads the frames of a member and hands them over in order, until the stream ends.
-pub async fn receive<S>(shared: &Shared, link: &Link, mut stream: S) -> io::Error
+pub async fn receive<S>(shared: &PeersInner, link: &Link, mut stream: S) -> io::Error
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let _reading = link.reading.lock().await;
     // The stop notice of the peer's previous process does not apply to this one.
     link.note_left(false);
-    let mut ticks = ticks();
+    let mut ticks = keepalive_timer();
     let mut silent = 0;
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
     loop {
         let step = tokio::select! {
             biased;
             _ = ticks.tick() => match count_silence(&mut silent) {
-                Ok(()) => say_alive(&mut stream).await,
+                Ok(()) => send_keepalive(&mut stream).await,
                 dead => dead,
             },
             read = stream.read_buf(&mut buffer) => read
@@ -217,10 +217,10 @@ where
 }
 
 /// Hands over the whole frames at the front of the buffer and makes room for what comes next.
-fn deliver(shared: &Shared, link: &Link, buffer: &mut BytesMut) -> io::Result<()> {
+fn deliver(shared: &PeersInner, link: &Link, buffer: &mut BytesMut) -> io::Result<()> {
     let (mut frames, mut bytes) = (0, 0);
     let mut wanted = READ_BYTES_MIN;
-    while let Some((length, kind)) = read_head(buffer) {
+    while let Some((length, kind)) = decode_header(buffer) {
         if length > FRAME_BYTES_MAX {
             let text = format!("a frame of {length} bytes: at most {FRAME_BYTES_MAX} are taken");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
@@ -233,7 +233,7 @@ fn deliver(shared: &Shared, link: &Link, buffer: &mut BytesMut) -> io::Result<()
         let frame = buffer.split_to(length);
         if kind != KEEPALIVE {
             (frames, bytes) = (frames + 1, bytes + length);
-            shared.service.frame(link.id.raft_id, kind, frame.freeze());
+            shared.service.on_frame(link.id.raft_id, kind, frame.freeze());
         }
     }
     if buffer.capacity() - buffer.len() < wanted {
@@ -247,7 +247,7 @@ fn deliver(shared: &Shared, link: &Link, buffer: &mut BytesMut) -> io::Result<()
 
 /// A clock that does not hurry after a pause of the whole process: it would count silence that was
 /// our own.
-fn ticks() -> Interval {
+fn keepalive_timer() -> Interval {
     let mut ticks = tokio::time::interval(KEEPALIVE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
@@ -270,10 +270,10 @@ fn note_read(read: usize, silent: &mut u32, link: &Link) -> io::Result<()> {
     Ok(())
 }
 
-async fn say_alive<S>(stream: &mut S) -> io::Result<()>
+async fn send_keepalive<S>(stream: &mut S) -> io::Result<()>
 where
     S: AsyncWrite + Unpin,
 {
-    timeout(STALLED, stream.write_all(&head(KEEPALIVE, 0))).await??;
-    timeout(STALLED, stream.flush()).await?
+    timeout(WRITE_TIMEOUT, stream.write_all(&encode_header(KEEPALIVE, 0))).await??;
+    timeout(WRITE_TIMEOUT, stream.flush()).await?
 }

@@ -4,7 +4,7 @@
 //! both ends are of this program. Sessions are never resumed: a resumed one would not be verified
 //! again, and a removed member could come back with it. Reads no file.
 
-use super::verify::Verifier;
+use super::verify::PeerCertVerifier;
 use crate::local::certificate::{self, CertError};
 use crate::local::secret::Secret;
 use arc_swap::ArcSwap;
@@ -32,11 +32,11 @@ pub enum PeerTlsError {
 
 /// Node certificate, key and CA in force for new connections to and from peers.
 #[derive(Debug)]
-pub struct PeerTls(ArcSwap<Material>);
+pub struct PeerTls(ArcSwap<PeerTlsMaterial>);
 
 /// One consistent set of them.
 #[derive(Debug)]
-pub struct Material {
+pub struct PeerTlsMaterial {
     key: Arc<SingleCertAndKey>,
     /// The cluster's CA.
     pub roots: RootCertStore,
@@ -54,7 +54,7 @@ impl PeerTls {
         key: &Secret<String>,
         authority: &str,
     ) -> Result<PeerTls, PeerTlsError> {
-        Ok(PeerTls(ArcSwap::from_pointee(Material::new(certificate, key, authority)?)))
+        Ok(PeerTls(ArcSwap::from_pointee(PeerTlsMaterial::new(certificate, key, authority)?)))
     }
 
     /// Replaces all of it for connections from now on, for example after a renewal.
@@ -67,22 +67,22 @@ impl PeerTls {
         key: &Secret<String>,
         authority: &str,
     ) -> Result<(), PeerTlsError> {
-        self.0.store(Arc::new(Material::new(certificate, key, authority)?));
+        self.0.store(Arc::new(PeerTlsMaterial::new(certificate, key, authority)?));
         Ok(())
     }
 
     /// The TLS material for the next connection.
-    pub(super) fn current(&self) -> Arc<Material> {
+    pub(super) fn current(&self) -> Arc<PeerTlsMaterial> {
         self.0.load_full()
     }
 }
 
-impl Material {
+impl PeerTlsMaterial {
     fn new(
         certificate: &str,
         key: &Secret<String>,
         authority: &str,
-    ) -> Result<Material, PeerTlsError> {
+    ) -> Result<PeerTlsMaterial, PeerTlsError> {
         let chain = certificate::chain_from_pem(certificate, "cert");
         let chain = chain.map_err(PeerTlsError::Certificate)?;
         let key = certificate::certified_key(key, chain).map_err(PeerTlsError::Certificate)?;
@@ -91,21 +91,24 @@ impl Material {
         for certificate in authority.map_err(PeerTlsError::Authority)? {
             roots.add(certificate).map_err(PeerTlsError::Trust)?;
         }
-        let mut provider = certificate::provider();
+        let mut provider = certificate::crypto_provider();
         // The cheapest cipher of the machines that this runs on first; its strength is enough.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,
             cipher_suite::TLS13_AES_256_GCM_SHA384,
             cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ];
-        Ok(Material { key: Arc::new(key.into()), roots, provider: Arc::new(provider) })
+        Ok(PeerTlsMaterial { key: Arc::new(key.into()), roots, provider: Arc::new(provider) })
     }
 
     /// For one connection that this node dials, verified by `verifier`.
     ///
     /// # Errors
     /// Never with the provider that is used.
-    pub fn dialer(&self, verifier: Arc<Verifier>) -> Result<Arc<ClientConfig>, rustls::Error> {
+    pub fn client_config(
+        &self,
+        verifier: Arc<PeerCertVerifier>,
+    ) -> Result<Arc<ClientConfig>, rustls::Error> {
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
@@ -122,7 +125,10 @@ impl Material {
     ///
     /// # Errors
     /// Never with the provider that is used.
-    pub fn acceptor(&self, verifier: Arc<Verifier>) -> Result<Arc<ServerConfig>, rustls::Error> {
+    pub fn server_config(
+        &self,
+        verifier: Arc<PeerCertVerifier>,
+    ) -> Result<Arc<ServerConfig>, rustls::Error> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(verifier)

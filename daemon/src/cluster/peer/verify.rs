@@ -7,10 +7,10 @@
 //! handshake and keeps its verdict for the log.
 
 use super::link::is_same_key;
-use super::tls::Material;
-use super::{Directory, Shared};
+use super::tls::PeerTlsMaterial;
+use super::{PeerDirectory, PeersInner};
 use crate::local::cert_chain;
-use crate::local::certificate::{CertError, Holder, Summary};
+use crate::local::certificate::{CertError, CertHolder, CertSummary};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -20,7 +20,7 @@ use tiebeam_core::member::RaftId;
 use tiebeam_proto::time::Time;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum PeerRefusal {
     /// It is no certificate.
     #[error("its certificate cannot be read")]
     Malformed(#[source] CertError),
@@ -46,13 +46,13 @@ pub enum Refusal {
     },
     /// The key is not the one that it joined with.
     #[error("node {node} has another key than the one it joined with")]
-    Key {
+    WrongKey {
         /// Its node id.
         node: u32,
     },
     /// Another member than the one that was dialled.
     #[error("node {found} answers where node {wanted} was dialled")]
-    Other {
+    WrongNode {
         /// The node that was meant.
         wanted: u32,
         /// The node that answered.
@@ -62,22 +62,22 @@ pub enum Refusal {
 
 /// A peer that was let in.
 #[derive(Clone, Debug)]
-pub struct Verified {
+pub struct VerifiedPeer {
     /// Its raft id.
     pub raft_id: u64,
-    pub dates_wrong: Option<String>,
+    pub validity_problem: Option<String>,
 }
 
 /// The check of one handshake.
-pub struct Verifier {
-    material: Arc<Material>,
-    directory: Arc<dyn Directory>,
+pub struct PeerCertVerifier {
+    material: Arc<PeerTlsMaterial>,
+    directory: Arc<dyn PeerDirectory>,
     /// The member that was dialled; `None` for who dials us.
     wanted: Option<u64>,
-    verdict: OnceLock<Result<Verified, Arc<Refusal>>>,
+    verdict: OnceLock<Result<VerifiedPeer, Arc<PeerRefusal>>>,
 }
 
-impl std::fmt::Debug for Verifier {
+impl std::fmt::Debug for PeerCertVerifier {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("Verifier")
             .field("wanted", &self.wanted)
@@ -86,15 +86,19 @@ impl std::fmt::Debug for Verifier {
     }
 }
 
-impl Verifier {
+impl PeerCertVerifier {
     /// For a handshake with `wanted`, or with any member.
-    pub fn new(shared: &Shared, material: Arc<Material>, wanted: Option<u64>) -> Arc<Verifier> {
+    pub fn new(
+        shared: &PeersInner,
+        material: Arc<PeerTlsMaterial>,
+        wanted: Option<u64>,
+    ) -> Arc<PeerCertVerifier> {
         let directory = Arc::clone(&shared.directory);
-        Arc::new(Verifier { material, directory, wanted, verdict: OnceLock::new() })
+        Arc::new(PeerCertVerifier { material, directory, wanted, verdict: OnceLock::new() })
     }
 
     /// The result of the check; `None` if the handshake did not get that far.
-    pub fn verdict(&self) -> Option<Result<Verified, Arc<Refusal>>> {
+    pub fn verdict(&self) -> Option<Result<VerifiedPeer, Arc<PeerRefusal>>> {
         self.verdict.get().cloned()
     }
 
@@ -102,22 +106,26 @@ impl Verifier {
         let found = self.identify(leaf, now);
         let answer = match &found {
             Ok(_) => Ok(()),
-            Err(Refusal::Malformed(_)) => Err(CertificateError::BadEncoding.into()),
-            Err(Refusal::Chain(error)) => Err(error.clone()),
+            Err(PeerRefusal::Malformed(_)) => Err(CertificateError::BadEncoding.into()),
+            Err(PeerRefusal::Chain(error)) => Err(error.clone()),
             // The other side gets the alert `access_denied`.
             Err(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
         };
         // A handshake has one certificate of the other side; a second one would change nothing.
-        let _kept = self.verdict.set(found.map_err(Arc::new));
+        let _ignored = self.verdict.set(found.map_err(Arc::new));
         answer
     }
 
-    fn identify(&self, leaf: &CertificateDer<'_>, now: UnixTime) -> Result<Verified, Refusal> {
-        let summary = Summary::of(leaf).map_err(Refusal::Malformed)?;
+    fn identify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        now: UnixTime,
+    ) -> Result<VerifiedPeer, PeerRefusal> {
+        let summary = CertSummary::from_der(leaf).map_err(PeerRefusal::Malformed)?;
         self.check_chain(leaf, &summary)?;
         let cluster = self.directory.cluster_id();
-        let Holder::Node { node_id, incarnation } = summary.holder(&cluster) else {
-            return Err(Refusal::Stranger { cluster, names: summary.sans.join(", ") });
+        let CertHolder::Node { node_id, incarnation } = summary.holder(&cluster) else {
+            return Err(PeerRefusal::Stranger { cluster, names: summary.sans.join(", ") });
         };
         let raft_id = raft_id(node_id, incarnation);
         let members = self.directory.members();
@@ -129,22 +137,29 @@ impl Verifier {
                 }
                 None => "there is no such node".to_owned(),
             };
-            return Err(Refusal::NoMember { node: node_id, incarnation, known });
+            return Err(PeerRefusal::NoMember { node: node_id, incarnation, known });
         };
         if !is_same_key(&member.key_hash, &summary.key_hash) {
-            return Err(Refusal::Key { node: node_id });
+            return Err(PeerRefusal::WrongKey { node: node_id });
         }
         if let Some(wanted) = self.wanted.filter(|wanted| *wanted != member.raft_id) {
-            let wanted = super::PeerId::of(wanted).node;
-            return Err(Refusal::Other { wanted, found: node_id });
+            let wanted = super::PeerId::from_raft_id(wanted).node;
+            return Err(PeerRefusal::WrongNode { wanted, found: node_id });
         }
-        Ok(Verified { raft_id: member.raft_id, dates_wrong: wrong_dates(&summary, now) })
+        Ok(VerifiedPeer {
+            raft_id: member.raft_id,
+            validity_problem: validity_problem(&summary, now),
+        })
     }
 
     /// Only node certificates allow server authentication, so this refuses a user's.
-    fn check_chain(&self, leaf: &CertificateDer<'_>, summary: &Summary) -> Result<(), Refusal> {
-        let Material { roots, provider, .. } = &*self.material;
-        cert_chain::check_chain(leaf, summary, roots, provider).map_err(Refusal::Chain)
+    fn check_chain(
+        &self,
+        leaf: &CertificateDer<'_>,
+        summary: &CertSummary,
+    ) -> Result<(), PeerRefusal> {
+        let PeerTlsMaterial { roots, provider, .. } = &*self.material;
+        cert_chain::check_chain(leaf, summary, roots, provider).map_err(PeerRefusal::Chain)
     }
 }
 
@@ -153,7 +168,7 @@ fn raft_id(node: u32, incarnation: u32) -> Option<u64> {
     u16::try_from(incarnation).ok().map(|incarnation| RaftId::new(node, incarnation).0)
 }
 
-fn wrong_dates(summary: &Summary, now: UnixTime) -> Option<String> {
+fn validity_problem(summary: &CertSummary, now: UnixTime) -> Option<String> {
     let now = Time(i64::try_from(now.as_secs()).unwrap_or(i64::MAX).saturating_mul(1_000_000));
     if now > summary.not_after {
         Some(format!("it ended at {}", summary.not_after))
@@ -164,7 +179,7 @@ fn wrong_dates(summary: &Summary, now: UnixTime) -> Option<String> {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for PeerCertVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -182,7 +197,7 @@ impl ServerCertVerifier for Verifier {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        cert_chain::refuse_old_tls()
+        cert_chain::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -195,11 +210,11 @@ impl ServerCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        cert_chain::schemes(&self.material.provider)
+        cert_chain::signature_schemes(&self.material.provider)
     }
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for PeerCertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // A peer has one certificate only: there is nothing to choose by.
         &[]
@@ -220,7 +235,7 @@ impl ClientCertVerifier for Verifier {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        cert_chain::refuse_old_tls()
+        cert_chain::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -233,6 +248,6 @@ impl ClientCertVerifier for Verifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        cert_chain::schemes(&self.material.provider)
+        cert_chain::signature_schemes(&self.material.provider)
     }
 }

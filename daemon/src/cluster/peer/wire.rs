@@ -25,28 +25,28 @@ pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 /// After this many pauses of [`KEEPALIVE_EVERY`] without a byte a stream is dead.
 pub const SILENT_MAX: u32 = 5;
 /// A connection is dropped if nothing can be written to it for so long.
-pub const STALLED: Duration = Duration::from_secs(5);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ConnectionPurpose {
     /// Frames from the dialer to the acceptor.
     Stream,
     /// HTTP/2, the dialer being the client.
     Requests,
 }
 
-impl Purpose {
+impl ConnectionPurpose {
     fn letter(self) -> u8 {
         match self {
-            Purpose::Stream => b'R',
-            Purpose::Requests => b'H',
+            ConnectionPurpose::Stream => b'R',
+            ConnectionPurpose::Requests => b'H',
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Greeting {
-    pub purpose: Purpose,
+    pub purpose: ConnectionPurpose,
     /// The format of the one who says it.
     pub format: u16,
 }
@@ -82,8 +82,8 @@ impl Greeting {
             return Err(GreetingError::Version(version));
         }
         let purpose = match letter {
-            b'R' => Purpose::Stream,
-            b'H' => Purpose::Requests,
+            b'R' => ConnectionPurpose::Stream,
+            b'H' => ConnectionPurpose::Requests,
             other => return Err(GreetingError::Purpose(other)),
         };
         Ok(Greeting { purpose, format: u16::from_be_bytes([high, low]) })
@@ -91,13 +91,13 @@ impl Greeting {
 }
 
 /// The head of a frame; the caller has checked the length against [`FRAME_BYTES_MAX`].
-pub fn head(kind: u8, length: usize) -> [u8; HEAD_BYTES] {
+pub fn encode_header(kind: u8, length: usize) -> [u8; HEAD_BYTES] {
     let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [a, b, c, d, kind]
 }
 
 /// Length and kind from a head; `None` if there are not enough bytes yet.
-pub fn read_head(bytes: &[u8]) -> Option<(usize, u8)> {
+pub fn decode_header(bytes: &[u8]) -> Option<(usize, u8)> {
     let [a, b, c, d, kind] = *bytes.first_chunk::<HEAD_BYTES>()?;
     Some((usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX), kind))
 }
@@ -107,16 +107,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn greetings_and_heads_are_read_as_they_were_written() {
-        for purpose in [Purpose::Stream, Purpose::Requests] {
+    fn greetings_and_headers_round_trip() {
+        for purpose in [ConnectionPurpose::Stream, ConnectionPurpose::Requests] {
             let greeting = Greeting { purpose, format: 0x1234 };
             assert_eq!(Greeting::from_bytes(greeting.to_bytes()), Ok(greeting));
         }
         assert_eq!(Greeting::from_bytes(*b"R\x01\x00\x07").map(|read| read.format), Ok(7));
         assert_eq!(Greeting::from_bytes(*b"X\x01\x00\x01"), Err(GreetingError::Purpose(b'X')));
         assert_eq!(Greeting::from_bytes(*b"X\x02\x00\x01"), Err(GreetingError::Version(2)));
-        assert_eq!(head(9, 258), [0, 0, 1, 2, 9]);
-        assert_eq!(read_head(&[0, 0, 1, 2, 9, 77]), Some((258, 9)));
-        assert_eq!(read_head(&[0, 0, 1, 2]), None);
+        assert_eq!(encode_header(9, 258), [0, 0, 1, 2, 9]);
+        assert_eq!(decode_header(&[0, 0, 1, 2, 9, 77]), Some((258, 9)));
+        assert_eq!(decode_header(&[0, 0, 1, 2]), None);
     }
 }

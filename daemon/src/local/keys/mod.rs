@@ -1,13 +1,13 @@
 //! `<data>/keys/`: the keys of this node, and the files that hold them.
 //!
 //! This module owns the folder: it makes the keys at `init`, reads them at start, and refuses a
-//! folder or file that others could read. What the cluster key is used for is in [`cluster`]. No
+//! folder or file that others could read. What the cluster key is used for is in [`cluster_key`]. No
 //! key ever leaves through this module but `cluster.key` on purpose, to a joining node. It is used
 //! at start and on the request path, so it reports and never panics.
 
-pub mod cluster;
+pub mod cluster_key;
 
-pub use cluster::{ClusterKeys, one_time_hash};
+pub use cluster_key::{ClusterKeys, one_time_hash};
 
 use crate::local::secret::Secret;
 use arc_swap::ArcSwapOption;
@@ -88,7 +88,7 @@ pub enum KeyError {
 }
 
 /// The keys of this node.
-pub struct Keys {
+pub struct NodeKeys {
     /// PKCS #8 PEM of the node's private key.
     pub node_key: Secret<String>,
     /// PKCS #8 PEM of the CA's private key, if this node was a voter at the start.
@@ -100,16 +100,16 @@ pub struct Keys {
     /// A key that members are given and nobody uses yet.
     next: ArcSwapOption<ClusterKeys>,
     /// Held while the files of cluster keys are changed.
-    changing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
-impl Keys {
+impl NodeKeys {
     /// Makes the keys of a new cluster's first node, in `<data>/keys/`.
     ///
     /// # Errors
     /// A key is there already, or one cannot be made or written.
-    pub fn create(data: &Path) -> Result<Keys, KeyError> {
-        Keys::adopt(data, ClusterKeys::generate()?, None)
+    pub fn create(data: &Path) -> Result<NodeKeys, KeyError> {
+        NodeKeys::create_with(data, ClusterKeys::generate()?, None)
     }
 
     fn write_new(&self, data: &Path) -> Result<(), KeyError> {
@@ -132,22 +132,22 @@ impl Keys {
     ///
     /// # Errors
     /// A key is there already, or one cannot be made or written.
-    pub fn adopt(
+    pub fn create_with(
         data: &Path,
         cluster: ClusterKeys,
         ca_key: Option<Secret<String>>,
-    ) -> Result<Keys, KeyError> {
+    ) -> Result<NodeKeys, KeyError> {
         let ca_key = match ca_key {
             Some(key) => key,
-            None => private_key()?,
+            None => generate_private_key()?,
         };
-        let keys = Keys {
-            node_key: private_key()?,
+        let keys = NodeKeys {
+            node_key: generate_private_key()?,
             ca_key: Some(ca_key),
             late_ca_key: OnceLock::new(),
             cluster: cluster.into(),
             next: ArcSwapOption::empty(),
-            changing: Mutex::default(),
+            write_lock: Mutex::default(),
         };
         keys.write_new(data)?;
         Ok(keys)
@@ -157,8 +157,8 @@ impl Keys {
     ///
     /// # Errors
     /// It cannot be made or written.
-    pub fn renew_authority(&mut self, data: &Path) -> Result<(), KeyError> {
-        let key = private_key()?;
+    pub fn regenerate_ca_key(&mut self, data: &Path) -> Result<(), KeyError> {
+        let key = generate_private_key()?;
         let path = data.join(FOLDER).join(CA_KEY);
         durable::replace(&path, key.expose().as_bytes(), 0o600).map_err(KeyError::Write)?;
         self.ca_key = Some(key);
@@ -183,14 +183,14 @@ impl Keys {
     ///
     /// # Errors
     /// It cannot be made, written or read.
-    pub fn joining(data: &Path) -> Result<Secret<String>, KeyError> {
+    pub fn ensure_node_key(data: &Path) -> Result<Secret<String>, KeyError> {
         let folder = data.join(FOLDER);
         durable::make_folder(&folder, 0o700).map_err(KeyError::Write)?;
         let path = folder.join(NODE_KEY);
         if path.exists() {
             return read_pem(&path, NODE_KEY);
         }
-        let key = private_key()?;
+        let key = generate_private_key()?;
         durable::write_new(&path, key.expose().as_bytes(), 0o600).map_err(KeyError::Write)?;
         Ok(key)
     }
@@ -199,7 +199,7 @@ impl Keys {
     ///
     /// # Errors
     /// They are none, or cannot be written.
-    pub fn keep_cluster(data: &Path, text: &Secret<String>) -> Result<(), KeyError> {
+    pub fn store_cluster_keys(data: &Path, text: &Secret<String>) -> Result<(), KeyError> {
         ClusterKeys::from_text(text)?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable::replace(&path, text.expose().as_bytes(), 0o600).map_err(KeyError::Write)
@@ -209,7 +209,7 @@ impl Keys {
     ///
     /// # Errors
     /// A key is missing (but for the CA's), damaged, or open to others.
-    pub fn load(data: &Path) -> Result<Keys, KeyError> {
+    pub fn load(data: &Path) -> Result<NodeKeys, KeyError> {
         let folder = data.join(FOLDER);
         check_mode(&folder, 0o700)?;
         let ca_path = folder.join(CA_KEY);
@@ -218,34 +218,34 @@ impl Keys {
             true => Some(Arc::new(ClusterKeys::from_text(&read_private(&next_path)?)?)),
             false => None,
         };
-        Ok(Keys {
+        Ok(NodeKeys {
             next: ArcSwapOption::new(next),
             node_key: read_pem(&folder.join(NODE_KEY), NODE_KEY)?,
             cluster: ClusterKeys::from_text(&read_private(&folder.join(CLUSTER_KEY))?)?.into(),
             ca_key: if ca_path.exists() { Some(read_pem(&ca_path, CA_KEY)?) } else { None },
             late_ca_key: OnceLock::new(),
-            changing: Mutex::default(),
+            write_lock: Mutex::default(),
         })
     }
 
-    fn changing(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_files(&self) -> MutexGuard<'_, ()> {
+        self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The number of the cluster key that State names, if that very key is here; else 0.
-    pub fn held(&self, named: &SharedKey) -> u32 {
-        let is_it = |keys: &ClusterKeys| {
+    pub fn held_key_number(&self, named: &SharedKey) -> u32 {
+        let has_key = |keys: &ClusterKeys| {
             keys.fingerprint(named.number).is_some_and(|print| print == named.print)
         };
-        let is_here = is_it(&self.cluster) || self.next.load().as_deref().is_some_and(is_it);
+        let is_here = has_key(&self.cluster) || self.next.load().as_deref().is_some_and(has_key);
         if is_here { named.number } else { 0 }
     }
 
     /// The key with this number, used or not, together with the earlier keys.
-    pub fn up_to(&self, number: u32) -> Option<ClusterKeys> {
+    pub fn cluster_keys_up_to(&self, number: u32) -> Option<ClusterKeys> {
         self.cluster.up_to(number).or_else(|| {
             let next = self.next.load_full()?.up_to(number)?;
-            self.cluster.with(&next).ok()
+            self.cluster.merged_with(&next).ok()
         })
     }
 
@@ -253,8 +253,8 @@ impl Keys {
     ///
     /// # Errors
     /// It cannot be written.
-    pub fn keep_next(&self, data: &Path, next: ClusterKeys) -> Result<(), KeyError> {
-        let _one = self.changing();
+    pub fn store_next_key(&self, data: &Path, next: ClusterKeys) -> Result<(), KeyError> {
+        let _guard = self.lock_files();
         let path = data.join(FOLDER).join(NEXT_CLUSTER_KEY);
         durable::replace(&path, next.to_text().expose().as_bytes(), 0o600)
             .map_err(KeyError::Write)?;
@@ -266,15 +266,15 @@ impl Keys {
     ///
     /// # Errors
     /// It cannot be written.
-    pub fn use_next(&self, data: &Path, named: &SharedKey) -> Result<bool, KeyError> {
-        let _one = self.changing();
+    pub fn activate_next_key(&self, data: &Path, named: &SharedKey) -> Result<bool, KeyError> {
+        let _guard = self.lock_files();
         let next = self.next.load_full();
         let Some(next) = next.filter(|next| {
             next.fingerprint(named.number).is_some_and(|print| print == named.print)
         }) else {
             return Ok(false);
         };
-        self.use_all(data, &self.cluster.with(&next)?)?;
+        self.write_and_activate(data, &self.cluster.merged_with(&next)?)?;
         self.next.store(None);
         // A copy of what is in the other file: the next rotation overwrites it at the latest.
         let _ = fs::remove_file(data.join(FOLDER).join(NEXT_CLUSTER_KEY));
@@ -285,21 +285,21 @@ impl Keys {
     ///
     /// # Errors
     /// They cannot be written.
-    pub fn keep_earlier(&self, data: &Path, earlier: &ClusterKeys) -> Result<(), KeyError> {
-        let _one = self.changing();
-        self.use_all(data, &earlier.with(&self.cluster)?)
+    pub fn store_earlier_keys(&self, data: &Path, earlier: &ClusterKeys) -> Result<(), KeyError> {
+        let _guard = self.lock_files();
+        self.write_and_activate(data, &earlier.merged_with(&self.cluster)?)
     }
 
-    fn use_all(&self, data: &Path, all: &ClusterKeys) -> Result<(), KeyError> {
+    fn write_and_activate(&self, data: &Path, all: &ClusterKeys) -> Result<(), KeyError> {
         let path = data.join(FOLDER).join(CLUSTER_KEY);
         durable::replace(&path, all.to_text().expose().as_bytes(), 0o600)
             .map_err(KeyError::Write)?;
-        self.cluster.put(all);
+        self.cluster.replace(all);
         Ok(())
     }
 
     /// The CA's private key, if this node has it.
-    pub fn authority_key(&self) -> Option<&Secret<String>> {
+    pub fn ca_private_key(&self) -> Option<&Secret<String>> {
         self.ca_key.as_ref().or_else(|| self.late_ca_key.get())
     }
 
@@ -307,7 +307,7 @@ impl Keys {
     ///
     /// # Errors
     /// It is no key, or cannot be written.
-    pub fn keep_authority(&self, data: &Path, key: Secret<String>) -> Result<(), KeyError> {
+    pub fn store_ca_key(&self, data: &Path, key: Secret<String>) -> Result<(), KeyError> {
         rcgen::KeyPair::from_pem(key.expose()).map_err(|_| KeyError::Malformed {
             file: CA_KEY,
             reason: "no private key in PKCS #8 PEM",
@@ -321,7 +321,7 @@ impl Keys {
 }
 
 /// A new private key (ECDSA P-256, PKCS #8, PEM).
-fn private_key() -> Result<Secret<String>, KeyError> {
+fn generate_private_key() -> Result<Secret<String>, KeyError> {
     let pair = rcgen::KeyPair::generate().map_err(KeyError::Generate)?;
     Ok(Secret::new(pair.serialize_pem()))
 }
@@ -358,7 +358,7 @@ fn check_mode(path: &Path, wanted: u32) -> Result<(), KeyError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     fn chmod(path: &Path, mode: u32) {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
@@ -366,14 +366,14 @@ mod tests {
 
     #[test]
     fn keys_are_made_once_and_read_back() {
-        let data = Folder::new();
-        let made = Keys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
-        let read = Keys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
+        let data = ScratchFolder::new();
+        let made = NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
+        let read = NodeKeys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(made.node_key.expose(), read.node_key.expose());
         assert_eq!(made.cluster.to_text().expose(), read.cluster.to_text().expose());
         assert_ne!(read.node_key.expose(), read.ca_key.expect("a CA key").expose());
-        let again = Keys::create(data.path()).err().expect("no second set of keys");
-        assert!(matches!(again, KeyError::Write(e) if e.is_already_there()));
+        let again = NodeKeys::create(data.path()).err().expect("no second set of keys");
+        assert!(matches!(again, KeyError::Write(e) if e.already_exists()));
     }
 
     #[test]
@@ -384,79 +384,83 @@ mod tests {
             (CA_KEY, 0o400, "0600"),
             ("", 0o750, "0700"),
         ] {
-            let data = Folder::new();
-            Keys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
+            let data = ScratchFolder::new();
+            NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
             let path = data.path().join(FOLDER).join(name);
             chmod(&path, mode);
-            let error = Keys::load(data.path()).err().expect("refused").to_string();
+            let error = NodeKeys::load(data.path()).err().expect("refused").to_string();
             assert!(error.contains(name) && error.contains(wanted), "{error}");
         }
     }
 
     #[test]
-    fn a_key_seals_nothing_before_state_says_so_and_lives_through_a_restart() {
-        let data = Folder::new();
-        let keys = Keys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
+    fn pending_key_survives_a_restart_and_is_unused_until_activated() {
+        let data = ScratchFolder::new();
+        let keys = NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
         let shared = keys.cluster.clone();
-        let next = keys.cluster.successor(0).unwrap_or_else(|e| panic!("{e}"));
+        let next = keys.cluster.generate_next(0).unwrap_or_else(|e| panic!("{e}"));
         let print = next.fingerprint(2).expect("its number is 2");
         let named = SharedKey { number: 2, print, used: true, due: false };
         let other = SharedKey { print: "another".into(), ..named.clone() };
-        assert_eq!(keys.held(&named), 0);
-        keys.keep_next(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!((keys.held(&named), keys.held(&other)), (2, 0));
+        assert_eq!(keys.held_key_number(&named), 0);
+        keys.store_next_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
+        assert_eq!((keys.held_key_number(&named), keys.held_key_number(&other)), (2, 0));
         drop(keys);
-        let keys = Keys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!((keys.held(&named), keys.cluster.newest()), (2, 1));
+        let keys = NodeKeys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
+        assert_eq!((keys.held_key_number(&named), keys.cluster.newest_number()), (2, 1));
         let numbers = |number| {
-            let given = keys.up_to(number)?;
+            let given = keys.cluster_keys_up_to(number)?;
             Some([1, 2].map(|number| given.fingerprint(number).is_some()))
         };
         assert_eq!(numbers(1), Some([true, false]));
         assert_eq!(numbers(2), Some([true, true]), "a member may have missed more than one");
         assert_eq!(numbers(3), None);
-        assert!(!keys.use_next(data.path(), &other).unwrap_or_else(|e| panic!("{e}")));
+        assert!(!keys.activate_next_key(data.path(), &other).unwrap_or_else(|e| panic!("{e}")));
         let sealed = shared.seal(b"before").unwrap_or_else(|e| panic!("{e}"));
         let in_use = keys.cluster.clone();
-        assert!(keys.use_next(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
-        assert_eq!((in_use.newest(), keys.held(&named)), (2, 2), "whoever holds them has it");
+        assert!(keys.activate_next_key(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
+        assert_eq!(
+            (in_use.newest_number(), keys.held_key_number(&named)),
+            (2, 2),
+            "whoever holds them has it"
+        );
         assert!(in_use.open(&sealed).is_ok());
         assert!(!data.path().join(FOLDER).join(NEXT_CLUSTER_KEY).exists());
-        assert_eq!(Keys::load(data.path()).map_or(0, |keys| keys.cluster.newest()), 2);
+        assert_eq!(NodeKeys::load(data.path()).map_or(0, |keys| keys.cluster.newest_number()), 2);
     }
 
     #[test]
-    fn an_earlier_key_that_was_missed_is_kept_beside_the_newest() {
-        let data = Folder::new();
-        let keys = Keys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
+    fn missed_earlier_key_is_stored_beside_the_newest() {
+        let data = ScratchFolder::new();
+        let keys = NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
         let others = keys.cluster.rotated().unwrap_or_else(|e| panic!("{e}"));
         let sealed = others.seal(b"x").unwrap_or_else(|e| panic!("{e}"));
-        let next = others.successor(0).unwrap_or_else(|e| panic!("{e}"));
+        let next = others.generate_next(0).unwrap_or_else(|e| panic!("{e}"));
         let print = next.fingerprint(3).expect("its number is 3");
-        keys.keep_next(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
+        keys.store_next_key(data.path(), next).unwrap_or_else(|e| panic!("{e}"));
         let named = SharedKey { number: 3, print, used: true, due: false };
-        assert!(keys.use_next(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
-        assert_eq!(keys.cluster.missed(), 0, "nobody needed it yet");
+        assert!(keys.activate_next_key(data.path(), &named).unwrap_or_else(|e| panic!("{e}")));
+        assert_eq!(keys.cluster.missing_number(), 0, "nobody needed it yet");
         assert!(matches!(keys.cluster.open(&sealed), Err(KeyError::UnknownKey(2))));
-        assert_eq!(keys.cluster.missed(), 2);
-        keys.keep_earlier(data.path(), &others).unwrap_or_else(|e| panic!("{e}"));
-        assert_eq!((keys.cluster.missed(), keys.cluster.newest()), (0, 3));
-        let keys = Keys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
+        assert_eq!(keys.cluster.missing_number(), 2);
+        keys.store_earlier_keys(data.path(), &others).unwrap_or_else(|e| panic!("{e}"));
+        assert_eq!((keys.cluster.missing_number(), keys.cluster.newest_number()), (0, 3));
+        let keys = NodeKeys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
         assert!(keys.cluster.open(&sealed).is_ok());
     }
 
     #[test]
     fn a_learner_has_no_ca_key_but_must_have_the_others() {
-        let data = Folder::new();
-        Keys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
+        let data = ScratchFolder::new();
+        NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
         let folder = data.path().join(FOLDER);
         fs::remove_file(folder.join(CA_KEY)).expect("removed");
-        assert!(Keys::load(data.path()).is_ok_and(|keys| keys.ca_key.is_none()));
+        assert!(NodeKeys::load(data.path()).is_ok_and(|keys| keys.ca_key.is_none()));
         fs::write(folder.join(NODE_KEY), "-----BEGIN PRIVATE KEY-----").expect("written");
-        let error = Keys::load(data.path()).err().expect("damaged");
+        let error = NodeKeys::load(data.path()).err().expect("damaged");
         assert!(matches!(error, KeyError::Malformed { file: NODE_KEY, .. }), "{error}");
         fs::remove_file(folder.join(NODE_KEY)).expect("removed");
-        let error = Keys::load(data.path()).err().expect("missing");
+        let error = NodeKeys::load(data.path()).err().expect("missing");
         assert!(matches!(error, KeyError::Read { .. }), "{error}");
     }
 }

@@ -6,7 +6,7 @@
 
 /// The syntax of a value in an environment variable or flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SettingKind {
     /// A string.
     Text,
     /// A string, where an empty one means "not set".
@@ -21,25 +21,30 @@ pub enum Kind {
 
 /// One key.
 #[derive(Clone, Copy, Debug)]
-pub struct Key {
+pub struct SettingKey {
     /// Section and name with a dot between them; some keys are in no section.
     pub path: &'static str,
-    pub kind: Kind,
+    pub kind: SettingKind,
     /// Whether SIGHUP can change it; else it takes a restart.
-    pub live: bool,
+    pub reloadable: bool,
     /// The help text, in lines of at most 85 characters.
     pub doc: &'static [&'static str],
 }
 
-const fn key(path: &'static str, kind: Kind, live: bool, doc: &'static [&'static str]) -> Key {
-    Key { path, kind, live, doc }
+const fn key(
+    path: &'static str,
+    kind: SettingKind,
+    reloadable: bool,
+    doc: &'static [&'static str],
+) -> SettingKey {
+    SettingKey { path, kind, reloadable, doc }
 }
 
 /// All keys, in the order of the file.
-pub const KEYS: &[Key] = &[
+pub const KEYS: &[SettingKey] = &[
     key(
         "listen",
-        Kind::Text,
+        SettingKind::Text,
         false,
         &[
             "ADDRESS:PORT where clients and peers connect: TLS, everything on one port.",
@@ -48,13 +53,13 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "advertise",
-        Kind::Optional,
+        SettingKind::Optional,
         false,
         &["HOST:PORT that clients and peers are told, if it is not what `listen` says."],
     ),
     key(
         "rpc.on_follower",
-        Kind::Text,
+        SettingKind::Text,
         true,
         &[
             "What this node does with a call while it is not the master: `redirect` answers 302",
@@ -63,7 +68,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "rpc.origins",
-        Kind::List,
+        SettingKind::List,
         true,
         &[
             "Origins (SCHEME://HOST[:PORT]) from which pages in a browser may call. None by",
@@ -72,56 +77,61 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "rpc.hosts",
-        Kind::List,
+        SettingKind::List,
         true,
         &["Names, without port, that `Host` may have beside the members' addresses and names."],
     ),
     key(
         "metrics.listen",
-        Kind::Optional,
+        SettingKind::Optional,
         false,
         &["ADDRESS:PORT of a plain HTTP listener for /metrics without login; loopback only."],
     ),
-    key("console.enabled", Kind::Bool, true, &["Whether this node serves /console/ to browsers."]),
+    key(
+        "console.enabled",
+        SettingKind::Bool,
+        true,
+        &["Whether this node serves /console/ to browsers."],
+    ),
     key(
         "console.idle_s",
-        Kind::Number,
+        SettingKind::Number,
         true,
         &["Seconds without a click or a key after which a session of the console ends."],
     ),
     key(
         "images.listen",
-        Kind::Optional,
+        SettingKind::Optional,
         false,
         &["ADDRESS:PORT of a plain HTTP listener from which BMCs fetch firmware images."],
     ),
     key(
         "images.advertise",
-        Kind::Optional,
+        SettingKind::Optional,
         true,
         &["IP:PORT that BMCs are told, if they reach that listener through NAT."],
     ),
     key(
         "images.folder",
-        Kind::Optional,
+        SettingKind::Optional,
         true,
         &["The only folder of this machine from which firmware_image_load reads."],
     ),
     key(
         "exec.enabled",
-        Kind::Bool,
+        SettingKind::Bool,
         true,
         &["Whether jobs may start programs on this node at all."],
     ),
     key(
         "exec.allow",
-        Kind::List,
+        SettingKind::List,
         true,
         &["The programs that may be started, as absolute paths. Nothing else is ever started."],
     ),
     key(
         "exec.users",
-        Kind::List,
+        SettingKind::List,
         true,
         &[
             "The operating system's users that they may run as. The first one is the default.",
@@ -130,31 +140,31 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "exec.output_bytes_max",
-        Kind::Text,
+        SettingKind::Text,
         true,
         &["Output that is kept of one command; what comes after it is dropped and counted."],
     ),
     key(
         "log.level",
-        Kind::Text,
+        SettingKind::Text,
         true,
         &["The least level of the daemon's own log: error, warn, info, debug or trace."],
     ),
     key(
         "log.format",
-        Kind::Text,
+        SettingKind::Text,
         false,
         &["The form of its lines on standard error: `text` or `json`."],
     ),
     key(
         "history.bytes_max",
-        Kind::Text,
+        SettingKind::Text,
         true,
         &["Bytes that the history may use; a warning at 80 %, beyond it the oldest records go."],
     ),
     key(
         "disk.free_bytes_min",
-        Kind::Text,
+        SettingKind::Text,
         true,
         &[
             "With less free space than this below the data folder, jobs that change something are",
@@ -163,13 +173,13 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "disk.free_percent_min",
-        Kind::Number,
+        SettingKind::Number,
         true,
         &["The same in percent of the file system. The larger of both holds."],
     ),
     key(
         "disk.reserve_bytes",
-        Kind::Text,
+        SettingKind::Text,
         true,
         &[
             "Room that the file `reserve` holds below the data folder. When less than half of",
@@ -178,25 +188,25 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "unix_socket.group",
-        Kind::Text,
+        SettingKind::Text,
         false,
         &["The operating system's group that may connect to tiebeam.sock."],
     ),
     key(
         "unix_socket.remote_root",
-        Kind::Bool,
+        SettingKind::Bool,
         true,
         &["Whether root at another member's socket counts as the cluster's `root` here."],
     ),
     key(
         "peer.listen",
-        Kind::Optional,
+        SettingKind::Optional,
         false,
         &["ADDRESS:PORT of a second port, for members only. (Not in this version.)"],
     ),
     key(
         "peer.addresses",
-        Kind::List,
+        SettingKind::List,
         false,
         &[
             "NODE=HOST:PORT of members that have moved, for when no master is left who could run",
@@ -205,27 +215,32 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "raft.tick_ms",
-        Kind::Number,
+        SettingKind::Number,
         false,
         &["One tick of the replicated log in milliseconds. The same on all members."],
     ),
     key(
         "raft.election_ticks",
-        Kind::Number,
+        SettingKind::Number,
         false,
         &["Ticks without a word of the master until a member campaigns; at least 3 heartbeats."],
     ),
-    key("raft.heartbeat_ticks", Kind::Number, false, &["Ticks between two words of the master."]),
+    key(
+        "raft.heartbeat_ticks",
+        SettingKind::Number,
+        false,
+        &["Ticks between two words of the master."],
+    ),
 ];
 
-impl Key {
+impl SettingKey {
     /// Its environment variable: `TIEBEAMD_<SECTION>_<KEY>`.
-    pub fn variable(&self) -> String {
+    pub fn env_var(&self) -> String {
         format!("{}{}", super::load::PREFIX, self.path.replace('.', "_").to_uppercase())
     }
 
     /// Its place in the settings as JSON (RFC 6901).
-    pub fn pointer(&self) -> String {
+    pub fn json_pointer(&self) -> String {
         format!("/{}", self.path.replace('.', "/"))
     }
 }
@@ -253,7 +268,7 @@ mod tests {
         let listed: BTreeSet<String> = KEYS.iter().map(|key| key.path.to_owned()).collect();
         assert_eq!(listed, expected);
         assert_eq!(KEYS.len(), expected.len(), "a key stands twice");
-        let variables: BTreeSet<String> = KEYS.iter().map(Key::variable).collect();
+        let variables: BTreeSet<String> = KEYS.iter().map(SettingKey::env_var).collect();
         assert_eq!(variables.len(), KEYS.len(), "two keys with one variable");
     }
 

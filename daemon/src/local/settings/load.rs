@@ -5,8 +5,8 @@
 //! says which programs may be started. It never panics.
 
 use super::{
-    Exec, FILE, Settings,
-    keys::{KEYS, Key, Kind},
+    ExecSettings, FILE, Settings,
+    keys::{KEYS, SettingKey, SettingKind},
 };
 use serde_json::Value;
 use std::{
@@ -38,7 +38,7 @@ pub enum SettingsError {
     },
     /// Others than the daemon's user and root can change the file.
     #[error("{} can be changed by others (uid {uid}, mode {mode:04o}): chmod 600", path.display())]
-    Open {
+    WritableByOthers {
         /// The file.
         path: PathBuf,
         /// Its owner.
@@ -105,34 +105,39 @@ impl Settings {
         for (name, value) in environment {
             if name == DEV {
                 if !has_section(&text, "exec") {
-                    settings.exec = Exec::of_dev();
+                    settings.exec = ExecSettings::dev_defaults();
                 }
                 continue;
             }
             let Some(name) = name.to_str().filter(|name| name.starts_with(PREFIX)) else {
                 continue;
             };
-            let key = KEYS.iter().find(|key| key.variable() == name);
+            let key = KEYS.iter().find(|key| key.env_var() == name);
             let key = key.ok_or_else(|| SettingsError::UnknownVariable(name.to_owned()))?;
-            let value = value.to_str().ok_or_else(|| not_text(name))?;
-            settings = settings.with(key, value, name)?;
+            let value = value.to_str().ok_or_else(|| not_utf8_error(name))?;
+            settings = settings.with_override(key, value, name)?;
         }
         for (path, value) in flags {
             let key = KEYS.iter().find(|key| key.path == *path);
             let key = key.ok_or_else(|| SettingsError::UnknownKey((*path).to_owned()))?;
-            settings = settings.with(key, value, path)?;
+            settings = settings.with_override(key, value, path)?;
         }
-        settings.check()?;
+        settings.validate()?;
         Ok(settings)
     }
 
     /// The same settings with one key set from a text; `from` is named in errors.
-    fn with(&self, key: &Key, text: &str, from: &str) -> Result<Settings, SettingsError> {
+    fn with_override(
+        &self,
+        key: &SettingKey,
+        text: &str,
+        from: &str,
+    ) -> Result<Settings, SettingsError> {
         let wrong = |reason: String| SettingsError::Override { from: from.to_owned(), reason };
         let mut json = serde_json::to_value(self).map_err(|e| wrong(e.to_string()))?;
-        let value = read_value(key.kind, text).map_err(|reason| wrong(reason.to_owned()))?;
-        if let Some(place) = json.pointer_mut(&key.pointer()) {
-            *place = value;
+        let value = parse_value(key.kind, text).map_err(|reason| wrong(reason.to_owned()))?;
+        if let Some(slot) = json.pointer_mut(&key.json_pointer()) {
+            *slot = value;
         }
         serde_json::from_value(json).map_err(|e| wrong(e.to_string()))
     }
@@ -146,31 +151,31 @@ fn has_section(text: &str, name: &str) -> bool {
     sections.iter().any(|(section, _)| section.text == name)
 }
 
-fn not_text(name: &str) -> SettingsError {
+fn not_utf8_error(name: &str) -> SettingsError {
     SettingsError::Override { from: name.to_owned(), reason: "it is not UTF-8".to_owned() }
 }
 
-fn read_value(kind: Kind, text: &str) -> Result<Value, &'static str> {
+fn parse_value(kind: SettingKind, text: &str) -> Result<Value, &'static str> {
     Ok(match kind {
-        Kind::Text => Value::from(text),
-        Kind::Optional if text.is_empty() => Value::Null,
-        Kind::Optional => Value::from(text),
-        Kind::Bool => {
+        SettingKind::Text => Value::from(text),
+        SettingKind::Optional if text.is_empty() => Value::Null,
+        SettingKind::Optional => Value::from(text),
+        SettingKind::Bool => {
             Value::from(text.parse::<bool>().map_err(|_| "it is neither true nor false")?)
         }
-        Kind::Number => Value::from(text.parse::<u64>().map_err(|_| "it is not a number")?),
-        Kind::List if text.is_empty() => Value::Array(Vec::new()),
-        Kind::List => text.split(',').map(|entry| Value::from(entry.trim())).collect(),
+        SettingKind::Number => Value::from(text.parse::<u64>().map_err(|_| "it is not a number")?),
+        SettingKind::List if text.is_empty() => Value::Array(Vec::new()),
+        SettingKind::List => text.split(',').map(|entry| Value::from(entry.trim())).collect(),
     })
 }
 
 fn read_file(path: &Path, mut file: File) -> Result<String, SettingsError> {
     let failed = |source| SettingsError::Read { path: path.to_owned(), source };
-    let facts = file.metadata().map_err(failed)?;
-    let (uid, mode) = (facts.uid(), facts.mode() & 0o7777);
+    let metadata = file.metadata().map_err(failed)?;
+    let (uid, mode) = (metadata.uid(), metadata.mode() & 0o7777);
     let ours = uid == 0 || uid == rustix::process::geteuid().as_raw();
     if !ours || mode & 0o022 != 0 {
-        return Err(SettingsError::Open { path: path.to_owned(), uid, mode });
+        return Err(SettingsError::WritableByOthers { path: path.to_owned(), uid, mode });
     }
     let mut text = String::new();
     let length =
@@ -194,15 +199,15 @@ pub fn parse(path: &Path, text: &str) -> Result<Settings, SettingsError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Size, *};
+    use super::{super::ByteSize, *};
     use std::os::unix::fs::PermissionsExt;
     use tiebeamd_store::durable;
-    use tiebeamd_store::durable::scratch::Folder;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
 
     type Pairs<'a> = &'a [(&'a str, &'a str)];
 
     fn load(file: &str, environment: Pairs, flags: Pairs) -> Result<Settings, String> {
-        let data = Folder::new();
+        let data = ScratchFolder::new();
         durable::write_new(&data.path().join(FILE), file.as_bytes(), 0o600).expect("written");
         let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
         let flags: Vec<_> = flags.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
@@ -211,14 +216,14 @@ mod tests {
 
     #[test]
     fn without_a_file_the_defaults_hold() {
-        let data = Folder::new();
+        let data = ScratchFolder::new();
         let settings = Settings::load(data.path(), [], &[]).expect("defaults");
         assert_eq!(settings, Settings::default());
         assert_eq!(load("# nothing\n", &[], &[]), Ok(Settings::default()));
     }
 
     #[test]
-    fn a_node_to_try_runs_what_is_harmless_unless_its_file_says_otherwise() {
+    fn dev_node_allows_harmless_programs_unless_exec_is_configured() {
         let dev = [(DEV, "1")];
         let tried = load("log: {level: warn}\n", &dev, &[]).expect("settings");
         assert!(tried.exec.enabled && tried.exec.allow.contains(&"/usr/bin/uptime".to_owned()));
@@ -243,7 +248,7 @@ mod tests {
 
     #[test]
     fn every_key_can_be_set_in_the_file_the_environment_and_by_flag() {
-        let values = |key: &Key| match key.path {
+        let values = |key: &SettingKey| match key.path {
             "listen" => ("127.0.0.2:1", "\"127.0.0.2:1\""),
             "advertise" => ("n.example:2", "\"n.example:2\""),
             "rpc.on_follower" => ("forward", "forward"),
@@ -264,7 +269,7 @@ mod tests {
             "unix_socket.remote_root" | "console.enabled" => ("false", "false"),
             "raft.heartbeat_ticks" => ("3", "3"),
             _ => match key.kind {
-                Kind::Number => ("47", "47"),
+                SettingKind::Number => ("47", "47"),
                 _ => ("128MiB", "128MiB"),
             },
         };
@@ -275,7 +280,7 @@ mod tests {
                 None => format!("{}: {yaml}\n", key.path),
             };
             let by_file = load(&file, &[], &[]).unwrap_or_else(|e| panic!("{}: {e}", key.path));
-            let by_environment = load("", &[(&key.variable(), text)], &[]);
+            let by_environment = load("", &[(&key.env_var(), text)], &[]);
             let by_flag = load("", &[], &[(key.path, text)]);
             assert_eq!(by_environment.as_ref(), Ok(&by_file), "{}", key.path);
             assert_eq!(by_flag.as_ref(), Ok(&by_file), "{}", key.path);
@@ -285,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_in_the_file_is_named_with_line_and_column() {
+    fn file_errors_report_line_and_column() {
         for (file, position, word) in [
             ("listen: \"127.0.0.1:1\"\nlisten2: 3\n", ":2:1: ", "listen2"),
             ("exec:\n  enabled: true\n  alow: []\n", ":3:3: ", "alow"),
@@ -303,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_outside_the_file_is_named_by_its_name() {
+    fn override_errors_name_the_variable_or_flag() {
         for (name, value, word) in [
             ("TIEBEAMD_LOG_LEVLE", "info", "TIEBEAMD_LOG_LEVLE"),
             ("TIEBEAMD_EXEC_ENABLED", "yes", "neither true nor false"),
@@ -320,7 +325,7 @@ mod tests {
 
     #[test]
     fn a_file_that_others_can_change_is_refused() {
-        let data = Folder::new();
+        let data = ScratchFolder::new();
         let path = data.path().join(FILE);
         durable::write_new(&path, b"exec: {enabled: true}\n", 0o600).expect("written");
         for (mode, fine) in [(0o600, true), (0o644, true), (0o620, false), (0o602, false)] {
@@ -332,6 +337,6 @@ mod tests {
     #[test]
     fn sizes_can_be_digits_or_have_a_unit() {
         let settings = load("disk: {free_bytes_min: 1048576}\n", &[], &[]).expect("digits");
-        assert_eq!(settings.disk.free_bytes_min, Size(1 << 20));
+        assert_eq!(settings.disk.free_bytes_min, ByteSize(1 << 20));
     }
 }

@@ -12,7 +12,7 @@ pub mod size;
 pub mod template;
 
 pub use load::SettingsError;
-pub use size::Size;
+pub use size::ByteSize;
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,33 +30,33 @@ pub struct Settings {
     /// The `HOST:PORT` for others, if it differs from `listen`.
     pub advertise: Option<String>,
     /// Calls and browsers.
-    pub rpc: Rpc,
+    pub rpc: RpcSettings,
     /// Metrics without login.
-    pub metrics: Metrics,
+    pub metrics: MetricsSettings,
     /// The pages for browsers.
-    pub console: Console,
+    pub console: ConsoleSettings,
     /// Firmware files on their way in and out.
-    pub images: Images,
+    pub images: ImageSettings,
     /// Commands on this node.
-    pub exec: Exec,
+    pub exec: ExecSettings,
     /// The daemon's own log.
-    pub log: Log,
+    pub log: LoggingSettings,
     /// The history on this node's disk.
-    pub history: History,
+    pub history: HistorySettings,
     /// When this node's disk counts as full.
-    pub disk: Disk,
+    pub disk: DiskSettings,
     /// The socket for local callers.
-    pub unix_socket: UnixSocket,
+    pub unix_socket: UnixSocketSettings,
     /// The connections among members.
-    pub peer: Peer,
+    pub peer: PeerSettings,
     /// Ticks of the replicated log.
-    pub raft: Raft,
+    pub raft: RaftSettings,
 }
 
 /// Section `rpc`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Rpc {
+pub struct RpcSettings {
     /// A follower's handling of calls for the master.
     pub on_follower: OnFollower,
     /// Origins from which a browser may call.
@@ -79,7 +79,7 @@ pub enum OnFollower {
 /// Section `metrics`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Metrics {
+pub struct MetricsSettings {
     /// A plain HTTP listener on loopback.
     pub listen: Option<SocketAddr>,
 }
@@ -87,7 +87,7 @@ pub struct Metrics {
 /// Section `exec`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Exec {
+pub struct ExecSettings {
     /// Whether jobs may start programs here at all.
     pub enabled: bool,
     /// Absolute paths of the programs that may be started.
@@ -95,23 +95,23 @@ pub struct Exec {
     /// Operating system users that they may run as.
     pub users: Vec<String>,
     /// Output that is kept of one command.
-    pub output_bytes_max: Size,
+    pub output_bytes_max: ByteSize,
 }
 
 /// Section `log`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Log {
+pub struct LoggingSettings {
     /// The least level that is written.
-    pub level: Level,
+    pub level: LogLevel,
     /// The form of a line.
-    pub format: Format,
+    pub format: LogFormat,
 }
 
 /// Value of `log.level`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum LogLevel {
     /// Failures of the daemon.
     Error,
     /// Conditions that need attention.
@@ -125,15 +125,15 @@ pub enum Level {
     Trace,
 }
 
-impl Level {
+impl LogLevel {
     /// The word in the file.
     pub const fn name(self) -> &'static str {
         match self {
-            Level::Error => "error",
-            Level::Warn => "warn",
-            Level::Info => "info",
-            Level::Debug => "debug",
-            Level::Trace => "trace",
+            LogLevel::Error => "error",
+            LogLevel::Warn => "warn",
+            LogLevel::Info => "info",
+            LogLevel::Debug => "debug",
+            LogLevel::Trace => "trace",
         }
     }
 }
@@ -141,7 +141,7 @@ impl Level {
 /// Value of `log.format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Format {
+pub enum LogFormat {
     /// For people.
     #[default]
     Text,
@@ -152,28 +152,28 @@ pub enum Format {
 /// Section `history`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct History {
+pub struct HistorySettings {
     /// Bytes that the history may use on this node.
-    pub bytes_max: Size,
+    pub bytes_max: ByteSize,
 }
 
 /// Section `disk`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Disk {
+pub struct DiskSettings {
     /// Free bytes below which no job is taken that changes something.
-    pub free_bytes_min: Size,
+    pub free_bytes_min: ByteSize,
     /// The minimum of free space in percent of the file system. The larger of the two minimums
     /// counts.
     pub free_percent_min: u8,
     /// Bytes of the reserve file; 0 for none.
-    pub reserve_bytes: Size,
+    pub reserve_bytes: ByteSize,
 }
 
 /// Section `unix_socket`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct UnixSocket {
+pub struct UnixSocketSettings {
     /// The group that may connect.
     pub group: String,
     /// Whether root on another member is root of the cluster here.
@@ -183,14 +183,14 @@ pub struct UnixSocket {
 /// Section `peer`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Peer {
+pub struct PeerSettings {
     /// A second port, for members only.
     pub listen: Option<SocketAddr>,
     /// `NODE=HOST:PORT` of members that are no longer where the configuration says.
     pub addresses: Vec<String>,
 }
 
-impl Peer {
+impl PeerSettings {
     /// `addresses` by node id; `None` if an entry is malformed.
     pub fn addresses_by_node(&self) -> Option<BTreeMap<u32, String>> {
         let read = |entry: &String| {
@@ -205,7 +205,7 @@ impl Peer {
 /// Section `raft`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Raft {
+pub struct RaftSettings {
     /// One tick, in milliseconds.
     pub tick_ms: u32,
     /// Ticks without a message from the master until a member campaigns.
@@ -217,7 +217,7 @@ pub struct Raft {
 /// The section `images`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Images {
+pub struct ImageSettings {
     /// The address at which BMCs fetch images.
     pub listen: Option<SocketAddr>,
     /// The address to give BMCs, if it differs.
@@ -229,16 +229,16 @@ pub struct Images {
 /// The section `console`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Console {
+pub struct ConsoleSettings {
     /// Whether this node serves the console.
     pub enabled: bool,
     /// Seconds after which a session ends in which nobody types or clicks.
     pub idle_s: u64,
 }
 
-impl Default for Console {
-    fn default() -> Console {
-        Console { enabled: true, idle_s: 3600 }
+impl Default for ConsoleSettings {
+    fn default() -> ConsoleSettings {
+        ConsoleSettings { enabled: true, idle_s: 3600 }
     }
 }
 
@@ -248,34 +248,34 @@ impl Default for Settings {
             // Loopback, so that a daemon which was started by mistake is not on the network.
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 20003)),
             advertise: None,
-            rpc: Rpc::default(),
-            metrics: Metrics::default(),
-            console: Console::default(),
-            images: Images::default(),
-            exec: Exec::default(),
-            log: Log::default(),
-            history: History::default(),
-            disk: Disk::default(),
-            unix_socket: UnixSocket::default(),
-            peer: Peer::default(),
-            raft: Raft::default(),
+            rpc: RpcSettings::default(),
+            metrics: MetricsSettings::default(),
+            console: ConsoleSettings::default(),
+            images: ImageSettings::default(),
+            exec: ExecSettings::default(),
+            log: LoggingSettings::default(),
+            history: HistorySettings::default(),
+            disk: DiskSettings::default(),
+            unix_socket: UnixSocketSettings::default(),
+            peer: PeerSettings::default(),
+            raft: RaftSettings::default(),
         }
     }
 }
 
-impl Default for Exec {
-    fn default() -> Exec {
-        Exec {
+impl Default for ExecSettings {
+    fn default() -> ExecSettings {
+        ExecSettings {
             enabled: false,
             allow: Vec::new(),
             users: vec!["nobody".to_owned()],
-            output_bytes_max: Size(16 << 20),
+            output_bytes_max: ByteSize(16 << 20),
         }
     }
 }
 
 /// Read-only programs, which a trial cluster allows.
-const HARMLESS: [&str; 10] = [
+const DEV_PROGRAMS: [&str; 10] = [
     "/bin/date",
     "/bin/echo",
     "/bin/hostname",
@@ -288,55 +288,59 @@ const HARMLESS: [&str; 10] = [
     "/usr/bin/uptime",
 ];
 
-impl Exec {
+impl ExecSettings {
     /// The defaults on the nodes of `tiebeamd dev`.
-    pub fn of_dev() -> Exec {
+    pub fn dev_defaults() -> ExecSettings {
         let uid = nix::unistd::geteuid();
         let own = nix::unistd::User::from_uid(uid).ok().flatten().filter(|_| !uid.is_root());
-        let exec = Exec::default();
-        Exec {
+        let exec = ExecSettings::default();
+        ExecSettings {
             enabled: true,
-            allow: HARMLESS.map(str::to_owned).into(),
+            allow: DEV_PROGRAMS.map(str::to_owned).into(),
             // Only root can run programs as somebody else.
             users: own.map_or(exec.users, |user| vec![user.name]),
-            ..Exec::default()
+            ..ExecSettings::default()
         }
     }
 }
 
-impl Default for History {
-    fn default() -> History {
-        History { bytes_max: Size(20 << 30) }
+impl Default for HistorySettings {
+    fn default() -> HistorySettings {
+        HistorySettings { bytes_max: ByteSize(20 << 30) }
     }
 }
 
-impl Default for Disk {
-    fn default() -> Disk {
-        Disk { free_bytes_min: Size(1 << 30), free_percent_min: 5, reserve_bytes: Size(64 << 20) }
+impl Default for DiskSettings {
+    fn default() -> DiskSettings {
+        DiskSettings {
+            free_bytes_min: ByteSize(1 << 30),
+            free_percent_min: 5,
+            reserve_bytes: ByteSize(64 << 20),
+        }
     }
 }
 
-impl Default for UnixSocket {
-    fn default() -> UnixSocket {
-        UnixSocket { group: "tiebeam".to_owned(), remote_root: true }
+impl Default for UnixSocketSettings {
+    fn default() -> UnixSocketSettings {
+        UnixSocketSettings { group: "tiebeam".to_owned(), remote_root: true }
     }
 }
 
-impl Default for Raft {
-    fn default() -> Raft {
-        Raft { tick_ms: 50, election_ticks: 20, heartbeat_ticks: 4 }
+impl Default for RaftSettings {
+    fn default() -> RaftSettings {
+        RaftSettings { tick_ms: 50, election_ticks: 20, heartbeat_ticks: 4 }
     }
 }
 
 impl Settings {
     /// The `HOST:PORT` that is advertised to clients and peers.
-    pub fn advertised(&self) -> String {
+    pub fn advertised_address(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
     }
 
     /// The hosts, without ports, that this node is reached by: for its certificate.
     pub fn hosts(&self) -> Vec<String> {
-        let advertised = self.advertised();
+        let advertised = self.advertised_address();
         let advertised = host_and_port(&advertised).map(|(host, _)| host.to_owned());
         let mut hosts = vec![self.listen.ip().to_string()];
         hosts.extend(advertised.filter(|host| *host != hosts[0]));
@@ -347,15 +351,16 @@ impl Settings {
     ///
     /// # Errors
     /// The first value that cannot work, by key, or that this version does not have.
-    pub fn check(&self) -> Result<(), SettingsError> {
+    pub fn validate(&self) -> Result<(), SettingsError> {
         if self.peer.listen.is_some() {
             return Err(SettingsError::NotInThisVersion("peer.listen"));
         }
-        self.wrong().map_or(Ok(()), |(key, reason)| Err(SettingsError::Value { key, reason }))
+        self.first_invalid()
+            .map_or(Ok(()), |(key, reason)| Err(SettingsError::Value { key, reason }))
     }
 
     /// The first key whose value cannot work, and why.
-    fn wrong(&self) -> Option<(&'static str, &'static str)> {
+    fn first_invalid(&self) -> Option<(&'static str, &'static str)> {
         let Settings { exec, raft, disk, .. } = self;
         let election_min = raft.heartbeat_ticks.saturating_mul(3);
         let absolute = |path: &String| path.starts_with('/') && !path.split('/').any(|p| p == "..");
@@ -444,16 +449,16 @@ mod tests {
     #[test]
     fn the_defaults_work_and_are_safe() {
         let settings = Settings::default();
-        settings.check().expect("defaults");
+        settings.validate().expect("defaults");
         assert!(!settings.exec.enabled && settings.exec.allow.is_empty());
         assert_eq!(settings.exec.users, ["nobody"]);
         assert!(settings.listen.ip().is_loopback());
-        assert_eq!(settings.advertised(), "127.0.0.1:20003");
+        assert_eq!(settings.advertised_address(), "127.0.0.1:20003");
         assert_eq!(settings.hosts(), ["127.0.0.1"]);
     }
 
     #[test]
-    fn values_that_cannot_work_are_refused_by_key() {
+    fn invalid_values_are_refused_by_key() {
         type Change = fn(&mut Settings);
         let table: [(&str, Change); 13] = [
             ("listen", |s| s.listen.set_port(0)),
@@ -465,7 +470,7 @@ mod tests {
             ("exec.allow", |s| s.exec.allow = vec!["ls".to_owned()]),
             ("exec.allow", |s| s.exec.allow = vec!["/bin/../x".to_owned()]),
             ("disk.free_percent_min", |s| s.disk.free_percent_min = 99),
-            ("disk.reserve_bytes", |s| s.disk.reserve_bytes = Size(1 << 40)),
+            ("disk.reserve_bytes", |s| s.disk.reserve_bytes = ByteSize(1 << 40)),
             ("raft.tick_ms", |s| s.raft.tick_ms = 1),
             ("raft.election_ticks", |s| s.raft.election_ticks = 3),
             ("peer.listen", |s| s.peer.listen = "127.0.0.1:9".parse().ok()),
@@ -473,7 +478,7 @@ mod tests {
         for (key, change) in table {
             let mut settings = Settings::default();
             change(&mut settings);
-            let error = settings.check().expect_err(key).to_string();
+            let error = settings.validate().expect_err(key).to_string();
             assert!(error.contains(key), "{key}: {error}");
         }
     }
@@ -483,15 +488,15 @@ mod tests {
         let mut settings = Settings::default();
         settings.rpc.hosts = vec!["2001:db8::5".to_owned()];
         settings.rpc.origins = vec!["https://[::1]".to_owned(), "https://[::1]:8443".to_owned()];
-        settings.check().expect("requests can have them");
+        settings.validate().expect("requests can have them");
         for origin in ["https://[::1", "https://::1", "https://[ui.example]"] {
             settings.rpc.origins = vec![origin.to_owned()];
-            assert!(settings.check().is_err(), "{origin}");
+            assert!(settings.validate().is_err(), "{origin}");
         }
     }
 
     #[test]
-    fn hosts_and_ports_are_told_apart() {
+    fn host_and_port_are_split() {
         for (text, expected) in [
             ("n11.example:20003", Some(("n11.example", 20003))),
             ("[::1]:1", Some(("::1", 1))),

@@ -7,7 +7,7 @@ use super::{Settings, keys::KEYS};
 
 /// The outcome of reading the settings again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reload {
+pub struct ReloadOutcome {
     /// The effective settings: the new values of reloadable keys, and the old values of all others.
     pub settings: Settings,
     /// Keys that changed and hold at once.
@@ -17,19 +17,19 @@ pub struct Reload {
 }
 
 /// Compares the settings in force with those that were just read.
-pub fn reload(old: &Settings, new: &Settings) -> Reload {
+pub fn reload(old: &Settings, new: &Settings) -> ReloadOutcome {
     let mut applied = Vec::new();
     let mut restart = Vec::new();
     // Settings are plain values of our own: they can always be written as JSON.
     let old_json = serde_json::to_value(old).unwrap_or_default();
     let mut json = serde_json::to_value(new).unwrap_or_default();
     for key in KEYS {
-        let (pointer, before) = (key.pointer(), old_json.pointer(&key.pointer()));
+        let (pointer, before) = (key.json_pointer(), old_json.pointer(&key.json_pointer()));
         let (Some(before), Some(now)) = (before, json.pointer_mut(&pointer)) else { continue };
         if before == now {
             continue;
         }
-        if key.live {
+        if key.reloadable {
             applied.push(key.path);
         } else {
             *now = before.clone();
@@ -37,13 +37,13 @@ pub fn reload(old: &Settings, new: &Settings) -> Reload {
         }
     }
     let settings = serde_json::from_value(json).unwrap_or_else(|_| old.clone());
-    Reload { settings, applied, restart }
+    ReloadOutcome { settings, applied, restart }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{Level, Log},
+        super::{LogLevel, LoggingSettings},
         *,
     };
 
@@ -51,14 +51,14 @@ mod tests {
     fn live_keys_change_and_the_others_are_named() {
         let old = Settings::default();
         let mut new = old.clone();
-        new.log.level = Level::Trace;
+        new.log.level = LogLevel::Trace;
         new.exec.enabled = true;
         new.raft.tick_ms = 20;
         new.advertise = Some("n11:1".to_owned());
         let result = reload(&old, &new);
         assert_eq!(result.applied, ["exec.enabled", "log.level"]);
         assert_eq!(result.restart, ["advertise", "raft.tick_ms"]);
-        let log = Log { level: Level::Trace, ..Log::default() };
+        let log = LoggingSettings { level: LogLevel::Trace, ..LoggingSettings::default() };
         let mut expected = Settings { log, ..old.clone() };
         expected.exec.enabled = true;
         assert_eq!(result.settings, expected);

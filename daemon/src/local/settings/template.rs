@@ -5,7 +5,7 @@
 
 use super::{
     Settings,
-    keys::{KEYS, Key},
+    keys::{KEYS, SettingKey},
 };
 use serde_json::Value;
 
@@ -19,12 +19,14 @@ const HEAD: &str = "\
 ";
 
 /// The commented file for these settings.
-pub fn file_text(settings: &Settings) -> String {
+pub fn render_file(settings: &Settings) -> String {
     // Settings are plain values of our own; if they could not be written, all keys are comments.
     let now = serde_json::to_value(settings).unwrap_or_default();
     let default = serde_json::to_value(Settings::default()).unwrap_or_default();
-    let value = |of: &Value, key: &Key| of.pointer(&key.pointer()).cloned().unwrap_or_default();
-    let is_set = |key: &Key| value(&now, key) != value(&default, key);
+    let value = |json: &Value, key: &SettingKey| {
+        json.pointer(&key.json_pointer()).cloned().unwrap_or_default()
+    };
+    let is_set = |key: &SettingKey| value(&now, key) != value(&default, key);
     let mut text = HEAD.to_owned();
     let mut section = "";
     for key in KEYS {
@@ -40,10 +42,10 @@ pub fn file_text(settings: &Settings) -> String {
         for line in key.doc {
             text.push_str(&format!("{indent}# {line}\n"));
         }
-        let when = if key.live { "changes live" } else { "needs a restart" };
-        text.push_str(&format!("{indent}# ({when}; {})\n", key.variable()));
-        let mark = if is_set(key) { "" } else { "#" };
-        text.push_str(&format!("{mark}{indent}{name}: {}\n", value(&now, key)));
+        let when = if key.reloadable { "changes live" } else { "needs a restart" };
+        text.push_str(&format!("{indent}# ({when}; {})\n", key.env_var()));
+        let comment = if is_set(key) { "" } else { "#" };
+        text.push_str(&format!("{comment}{indent}{name}: {}\n", value(&now, key)));
     }
     text
 }
@@ -61,7 +63,7 @@ mod tests {
     }
 
     /// Takes the `#` away in front of keys and sections, not of explanations.
-    fn without_marks(text: &str) -> String {
+    fn uncomment(text: &str) -> String {
         let line = |line: &str| match line.strip_prefix('#') {
             Some(rest) if !rest.starts_with("  ") && rest.starts_with([' ']) => String::new(),
             Some("") => String::new(),
@@ -74,7 +76,7 @@ mod tests {
     #[test]
     fn the_file_in_etc_is_the_generated_one() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../etc/tiebeamd.yaml");
-        let text = file_text(&Settings::default());
+        let text = render_file(&Settings::default());
         if std::env::var_os("TIEBEAM_WRITE").is_some() {
             std::fs::write(&path, &text).expect("written");
         }
@@ -83,30 +85,38 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_all_comments_and_hold_when_the_marks_are_taken_away() {
-        let text = file_text(&Settings::default());
+    fn defaults_are_commented_out_and_parse_when_uncommented() {
+        let text = render_file(&Settings::default());
         assert!(text.lines().all(|l| l.trim_start().starts_with('#') || l.is_empty()), "{text}");
         assert!(text.lines().all(|line| line.len() <= 100));
         assert_eq!(read(&text), Settings::default());
-        let bare = without_marks(&text);
+        let bare = uncomment(&text);
         assert!(bare.contains("\nexec:\n") && bare.contains("\n  enabled: false\n"), "{bare}");
         assert_eq!(read(&bare), Settings::default());
     }
 
     #[test]
-    fn what_was_changed_is_read_back() {
+    fn changed_settings_round_trip() {
         let settings = Settings {
             listen: "127.0.0.11:20003".parse().expect("address"),
             advertise: Some("n11.example:20003".to_owned()),
-            exec: Exec { enabled: true, allow: vec!["/bin/a b".to_owned()], ..Exec::default() },
-            disk: Disk { free_bytes_min: Size(5), free_percent_min: 7, ..Disk::default() },
-            raft: Raft { tick_ms: 20, ..Raft::default() },
+            exec: ExecSettings {
+                enabled: true,
+                allow: vec!["/bin/a b".to_owned()],
+                ..ExecSettings::default()
+            },
+            disk: DiskSettings {
+                free_bytes_min: ByteSize(5),
+                free_percent_min: 7,
+                ..DiskSettings::default()
+            },
+            raft: RaftSettings { tick_ms: 20, ..RaftSettings::default() },
             ..Settings::default()
         };
-        let text = file_text(&settings);
+        let text = render_file(&settings);
         assert!(text.contains("\nlisten: \"127.0.0.11:20003\"\n"), "{text}");
         assert!(text.contains("\n#log:\n"), "{text}");
         assert_eq!(read(&text), settings);
-        assert_eq!(read(&without_marks(&text)), settings);
+        assert_eq!(read(&uncomment(&text)), settings);
     }
 }

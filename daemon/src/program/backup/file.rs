@@ -45,7 +45,7 @@ pub struct ArchiveEntry {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Manifest {
+pub struct BackupManifest {
     /// The format number, [`FORMAT`] in new backups.
     pub format: u32,
     /// When it was made, by the wall clock of its node.
@@ -81,7 +81,7 @@ pub struct Manifest {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum FileError {
+pub enum BackupFileError {
     /// It is there already.
     #[error("{} is there already: a backup never overwrites anything", .0.display())]
     Exists(PathBuf),
@@ -124,15 +124,15 @@ pub enum FileError {
     Format(u32),
 }
 
-impl FileError {
+impl BackupFileError {
     /// An error without a code of the system is the tar reader's, and may quote the file's bytes.
-    fn of_reading(path: &Path, source: io::Error) -> FileError {
+    fn from_read_error(path: &Path, source: io::Error) -> BackupFileError {
         let path = path.to_owned();
         if source.raw_os_error().is_some() {
-            return FileError::Read { path, source };
+            return BackupFileError::Read { path, source };
         }
         let what = "it was cut off or changed, or it is no file of `tiebeamd backup`".to_owned();
-        FileError::Damaged { path, what }
+        BackupFileError::Damaged { path, what }
     }
 }
 
@@ -146,24 +146,24 @@ const COMPRESSED: [(&[u8], &str); 5] = [
 ];
 
 /// A reader that counts and digests what passes.
-struct Passing<R> {
+struct DigestingReader<R> {
     inner: R,
     bytes: u64,
     digest: digest::Context,
 }
 
-impl<R: Read> Passing<R> {
-    fn new(inner: R) -> Passing<R> {
-        Passing { inner, bytes: 0, digest: digest::Context::new(&digest::SHA256) }
+impl<R: Read> DigestingReader<R> {
+    fn new(inner: R) -> DigestingReader<R> {
+        DigestingReader { inner, bytes: 0, digest: digest::Context::new(&digest::SHA256) }
     }
 
-    fn part(self, name: &str) -> ArchiveEntry {
+    fn into_entry(self, name: &str) -> ArchiveEntry {
         let sha256 = format!("sha256:{}", hex(self.digest.finish().as_ref()));
         ArchiveEntry { name: name.to_owned(), bytes: self.bytes, sha256 }
     }
 }
 
-impl<R: Read> Read for Passing<R> {
+impl<R: Read> Read for DigestingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.inner.read(buffer)?;
         self.digest.update(buffer.get(..read).unwrap_or_default());
@@ -185,10 +185,10 @@ impl BackupWriter {
     /// Begins a backup, readable by its owner only.
     ///
     /// # Errors
-    /// [`FileError::Exists`], or what the system said.
-    pub fn create(path: &Path, made: Time) -> Result<BackupWriter, FileError> {
+    /// [`BackupFileError::Exists`], or what the system said.
+    pub fn create(path: &Path, made: Time) -> Result<BackupWriter, BackupFileError> {
         if path.symlink_metadata().is_ok() {
-            return Err(FileError::Exists(path.to_owned()));
+            return Err(BackupFileError::Exists(path.to_owned()));
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let temporary = path.with_file_name(format!(".{name}.{}.new", std::process::id()));
@@ -199,44 +199,49 @@ impl BackupWriter {
             .create_new(true)
             .mode(0o600)
             .open(&temporary)
-            .map_err(|source| FileError::Write { path: path.to_owned(), source })?;
+            .map_err(|source| BackupFileError::Write { path: path.to_owned(), source })?;
         let archive = tar::Builder::new(file);
         Ok(BackupWriter { path: path.to_owned(), temporary, archive, made, parts: Vec::new() })
     }
 
-    fn failed(&self, source: io::Error) -> FileError {
-        FileError::Write { path: self.path.clone(), source }
+    fn write_error(&self, source: io::Error) -> BackupFileError {
+        BackupFileError::Write { path: self.path.clone(), source }
     }
 
     /// Adds a part that is in memory.
     ///
     /// # Errors
     /// What the system said.
-    pub fn bytes(&mut self, name: &str, bytes: &[u8]) -> Result<(), FileError> {
-        self.read(name, bytes, bytes.len() as u64)
+    pub fn add_bytes(&mut self, name: &str, bytes: &[u8]) -> Result<(), BackupFileError> {
+        self.add_reader(name, bytes, bytes.len() as u64)
     }
 
     /// Adds the first `bytes` of what a reader gives.
     ///
     /// # Errors
-    /// [`FileError::Shrunk`], or what the system said.
-    pub fn read(&mut self, name: &str, from: impl Read, bytes: u64) -> Result<(), FileError> {
-        let mut passing = Passing::new(from.take(bytes));
-        self.append(name, &mut passing, bytes)?;
-        if passing.bytes != bytes {
-            return Err(FileError::Shrunk(name.to_owned()));
+    /// [`BackupFileError::Shrunk`], or what the system said.
+    pub fn add_reader(
+        &mut self,
+        name: &str,
+        from: impl Read,
+        bytes: u64,
+    ) -> Result<(), BackupFileError> {
+        let mut digesting = DigestingReader::new(from.take(bytes));
+        self.append(name, &mut digesting, bytes)?;
+        if digesting.bytes != bytes {
+            return Err(BackupFileError::Shrunk(name.to_owned()));
         }
-        self.parts.push(passing.part(name));
+        self.parts.push(digesting.into_entry(name));
         Ok(())
     }
 
-    fn append(&mut self, name: &str, from: impl Read, bytes: u64) -> Result<(), FileError> {
+    fn append(&mut self, name: &str, from: impl Read, bytes: u64) -> Result<(), BackupFileError> {
         let mut header = tar::Header::new_ustar();
         header.set_size(bytes);
         header.set_mode(0o600);
         header.set_mtime(u64::try_from(self.made.0 / 1_000_000).unwrap_or(0));
         let appended = self.archive.append_data(&mut header, name, from);
-        appended.map_err(|source| self.failed(source))
+        appended.map_err(|source| self.write_error(source))
     }
 
     /// Ends the backup with its manifest, makes it durable and gives it its name. Returns the
@@ -244,11 +249,14 @@ impl BackupWriter {
     ///
     /// # Errors
     /// What the system said; then there is no backup.
-    pub fn finish(mut self, manifest: Manifest) -> Result<(Manifest, String, u64), FileError> {
+    pub fn finish(
+        mut self,
+        manifest: BackupManifest,
+    ) -> Result<(BackupManifest, String, u64), BackupFileError> {
         let manifest =
-            Manifest { parts: std::mem::take(&mut self.parts), made: self.made, ..manifest };
+            BackupManifest { parts: std::mem::take(&mut self.parts), made: self.made, ..manifest };
         let text =
-            serde_json::to_vec_pretty(&manifest).map_err(|error| self.failed(error.into()))?;
+            serde_json::to_vec_pretty(&manifest).map_err(|error| self.write_error(error.into()))?;
         self.append(MANIFEST, text.as_slice(), text.len() as u64)?;
         let ended = (|| {
             self.archive.finish()?;
@@ -256,19 +264,19 @@ impl BackupWriter {
             file.flush()?;
             file.sync_all()?;
             let bytes = file.metadata()?.len();
-            name_it(&self.temporary, &self.path)?;
+            rename_no_replace(&self.temporary, &self.path)?;
             let folder = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
             File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?;
             Ok(bytes)
         })();
-        let bytes = ended.map_err(|source| self.failed(source))?;
+        let bytes = ended.map_err(|source| self.write_error(source))?;
         Ok((manifest, digest_of(&text), bytes))
     }
 }
 
 /// Renames the file without replacing one that appeared meanwhile. A hard link gives that guarantee
 /// where the file system has links.
-fn name_it(temporary: &Path, path: &Path) -> io::Result<()> {
+fn rename_no_replace(temporary: &Path, path: &Path) -> io::Result<()> {
     match std::fs::hard_link(temporary, path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
             std::fs::rename(temporary, path)
@@ -289,24 +297,24 @@ fn digest_of(bytes: &[u8]) -> String {
 }
 
 /// A backup that was read once, from end to end, and is what its manifest says.
-pub struct CheckedBackup {
+pub struct VerifiedBackup {
     path: PathBuf,
-    pub manifest: Manifest,
+    pub manifest: BackupManifest,
     /// Digest of the manifest, which stands for the whole backup.
     pub digest: String,
 }
 
-impl CheckedBackup {
+impl VerifiedBackup {
     /// Reads all of a backup and compares it with its manifest.
     ///
     /// # Errors
-    /// [`FileError::Damaged`], [`FileError::Format`], or what the system said.
-    pub fn open(path: &Path) -> Result<CheckedBackup, FileError> {
+    /// [`BackupFileError::Damaged`], [`BackupFileError::Format`], or what the system said.
+    pub fn open(path: &Path) -> Result<VerifiedBackup, BackupFileError> {
         let damaged =
-            |what: &str| FileError::Damaged { path: path.to_owned(), what: what.to_owned() };
-        let mut seen = Vec::new();
+            |what: &str| BackupFileError::Damaged { path: path.to_owned(), what: what.to_owned() };
+        let mut entries = Vec::new();
         let mut text = None;
-        each_member(path, &mut |name, reader| {
+        visit_entries(path, &mut |name, reader| {
             if text.is_some() {
                 return Err(damaged("there is something behind its manifest"));
             }
@@ -315,44 +323,45 @@ impl CheckedBackup {
                 reader
                     .take(MANIFEST_BYTES_MAX)
                     .read_to_end(&mut bytes)
-                    .map_err(|source| FileError::Read { path: path.to_owned(), source })?;
+                    .map_err(|source| BackupFileError::Read { path: path.to_owned(), source })?;
                 text = Some(bytes);
                 return Ok(());
             }
-            if !is_part(name) {
+            if !is_entry_name(name) {
                 return Err(damaged("there is something in it that no backup has"));
             }
-            let mut passing = Passing::new(reader);
-            io::copy(&mut passing, &mut io::sink())
-                .map_err(|source| FileError::Read { path: path.to_owned(), source })?;
-            seen.push(passing.part(name));
+            let mut digesting = DigestingReader::new(reader);
+            io::copy(&mut digesting, &mut io::sink())
+                .map_err(|source| BackupFileError::Read { path: path.to_owned(), source })?;
+            entries.push(digesting.into_entry(name));
             Ok(())
         })?;
         let text = text.ok_or_else(|| damaged("its manifest, which is its end, is missing"))?;
         let (format, manifest) = read_manifest(&text);
         if format.is_some_and(|format| format != FORMAT) {
-            return Err(FileError::Format(format.unwrap_or_default()));
+            return Err(BackupFileError::Format(format.unwrap_or_default()));
         }
         let manifest = manifest.ok_or_else(|| damaged("its manifest cannot be read"))?;
-        let differs = manifest.parts.iter().zip(&seen).find(|(says, is)| says != is);
-        if let Some((says, _)) = differs {
-            return Err(damaged(&format!("{} is not what was written", says.name)));
+        let differs =
+            manifest.parts.iter().zip(&entries).find(|(expected, actual)| expected != actual);
+        if let Some((expected, _)) = differs {
+            return Err(damaged(&format!("{} is not what was written", expected.name)));
         }
-        if manifest.parts.len() != seen.len() {
+        if manifest.parts.len() != entries.len() {
             return Err(damaged("parts are missing or doubled"));
         }
-        Ok(CheckedBackup { path: path.to_owned(), manifest, digest: digest_of(&text) })
+        Ok(VerifiedBackup { path: path.to_owned(), manifest, digest: digest_of(&text) })
     }
 
     /// Goes through the parts once more, in order.
     ///
     /// # Errors
     /// What the system or the visitor said.
-    pub fn each<E: From<FileError>>(
+    pub fn for_each_entry<E: From<BackupFileError>>(
         &self,
         visit: &mut dyn FnMut(&str, &mut dyn Read) -> Result<(), E>,
     ) -> Result<(), E> {
-        each_member(&self.path, &mut |name, reader| match name {
+        visit_entries(&self.path, &mut |name, reader| match name {
             MANIFEST => Ok(()),
             name => visit(name, reader),
         })
@@ -362,35 +371,35 @@ impl CheckedBackup {
     ///
     /// # Errors
     /// What the system said.
-    pub fn part(&self, wanted: &str) -> Result<Option<Vec<u8>>, FileError> {
+    pub fn read_entry(&self, wanted: &str) -> Result<Option<Vec<u8>>, BackupFileError> {
         if !self.manifest.parts.iter().any(|part| part.name == wanted) {
             return Ok(None);
         }
         let mut found = None;
-        self.each(&mut |name, reader| {
+        self.for_each_entry(&mut |name, reader| {
             if name == wanted {
                 let mut bytes = Vec::new();
                 let read = reader.read_to_end(&mut bytes);
-                read.map_err(|source| FileError::Read { path: self.path.clone(), source })?;
+                read.map_err(|source| BackupFileError::Read { path: self.path.clone(), source })?;
                 found = Some(bytes);
             }
-            Ok::<(), FileError>(())
+            Ok::<(), BackupFileError>(())
         })?;
         Ok(found)
     }
 }
 
-fn read_manifest(text: &[u8]) -> (Option<u32>, Option<Manifest>) {
+fn read_manifest(text: &[u8]) -> (Option<u32>, Option<BackupManifest>) {
     #[derive(Deserialize)]
-    struct OfAnyFormat {
+    struct FormatOnly {
         format: u32,
     }
-    let format = serde_json::from_slice::<OfAnyFormat>(text).ok().map(|any| any.format);
+    let format = serde_json::from_slice::<FormatOnly>(text).ok().map(|any| any.format);
     (format, serde_json::from_slice(text).ok())
 }
 
 /// Whether this is the name of a backup's entry. Nothing else is ever unpacked.
-fn is_part(name: &str) -> bool {
+fn is_entry_name(name: &str) -> bool {
     let digits = |text: &str| text.len() == 20 && text.bytes().all(|byte| byte.is_ascii_digit());
     let is_hex = |text: &str| {
         text.len() == 64 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
@@ -405,15 +414,15 @@ fn is_part(name: &str) -> bool {
     [STATE, RECORDS, CA, KEYS].contains(&name)
 }
 
-fn each_member<E: From<FileError>>(
+fn visit_entries<E: From<BackupFileError>>(
     path: &Path,
     visit: &mut dyn FnMut(&str, &mut dyn Read) -> Result<(), E>,
 ) -> Result<(), E> {
-    let failed = |source| FileError::of_reading(path, source);
+    let failed = |source| BackupFileError::from_read_error(path, source);
     let mut file = io::BufReader::with_capacity(1 << 20, File::open(path).map_err(failed)?);
     let start = file.fill_buf().map_err(failed)?;
     if let Some((_, program)) = COMPRESSED.iter().find(|(magic, _)| start.starts_with(magic)) {
-        return Err(FileError::Compressed { path: path.to_owned(), program }.into());
+        return Err(BackupFileError::Compressed { path: path.to_owned(), program }.into());
     }
     let mut archive = tar::Archive::new(file);
     for entry in archive.entries().map_err(failed)? {
@@ -421,7 +430,7 @@ fn each_member<E: From<FileError>>(
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         if !entry.header().entry_type().is_file() {
             let what = format!("{name:?} is no plain file");
-            return Err(FileError::Damaged { path: path.to_owned(), what }.into());
+            return Err(BackupFileError::Damaged { path: path.to_owned(), what }.into());
         }
         visit(&name, &mut entry)?;
     }

@@ -16,29 +16,29 @@ mod tests;
 
 use crate::local::ca::{self, CaError};
 use crate::local::clock::wall_now;
-use crate::local::hardening::{self, HygieneError};
+use crate::local::hardening::{self, HardeningError};
 use crate::local::identity::{Identity, IdentityError};
-use crate::local::keys::{KeyError, Keys};
+use crate::local::keys::{KeyError, NodeKeys};
 use crate::local::secret::Secret;
-use crate::program::offline_state::{OfflineState, OfflineStateError, Replayed};
-use file::{BackupWriter, FileError, Manifest};
+use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
+use file::{BackupFileError, BackupManifest, BackupWriter};
 use sealed_keys::SealedKeysError;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::chain;
-use tiebeamd_store::history::export::{self, Piece};
+use tiebeamd_store::history::backup_files::{self, ExportFile};
 use tiebeamd_store::history::{HistoryError, verify_segments};
 
 /// How often a running node's folder is looked at, and how long after the last look: what was
 /// acknowledged when the command began is noted as committed within a few ticks.
-const LOOKS: u32 = 50;
+const ATTEMPTS_MAX: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What `backup` was asked for.
 #[derive(Clone, Debug)]
-pub struct Backup {
+pub struct BackupOptions {
     /// The data folder.
     pub data: PathBuf,
     /// The file to make.
@@ -52,19 +52,19 @@ pub struct Backup {
 pub enum BackupError {
     /// The folder is not the caller's.
     #[error("the folder cannot be used")]
-    Folder(#[source] HygieneError),
+    Folder(#[source] HardeningError),
     /// It is no node's.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
     /// Snapshot and log give no State.
     #[error("the State of this node cannot be had")]
-    Kept(#[source] OfflineStateError),
+    Replay(#[source] OfflineStateError),
     /// The history could not be read.
     #[error("the history cannot be read")]
     History(#[source] HistoryError),
     /// The history is not whole.
     #[error("the history of this node is not whole ({0}): see `tiebeamd check`, back another up")]
-    NotWhole(String),
+    IncompleteHistory(String),
     /// The keys cannot be read.
     #[error("the keys cannot be read")]
     Keys(#[source] KeyError),
@@ -79,14 +79,14 @@ pub enum BackupError {
     Blob(PathBuf, #[source] std::io::Error),
     /// The file cannot be written.
     #[error("there is no backup")]
-    File(#[source] FileError),
+    File(#[source] BackupFileError),
 }
 
 /// What was made.
 #[derive(Debug)]
 pub struct BackupReport {
     /// What it is of.
-    pub manifest: Manifest,
+    pub manifest: BackupManifest,
     /// The backup's digest.
     pub digest: String,
     /// Size of the file in bytes.
@@ -96,9 +96,9 @@ pub struct BackupReport {
 }
 
 /// State at an index, and the history that belongs to it.
-struct Gathered {
-    replayed: Replayed,
-    pieces: Vec<Piece>,
+struct BackupContent {
+    replayed: ReplayedState,
+    pieces: Vec<ExportFile>,
     left_out: u64,
 }
 
@@ -106,48 +106,57 @@ struct Gathered {
 ///
 /// # Errors
 /// See [`BackupError`]; then there is no file.
-pub fn backup(asked: &Backup) -> Result<BackupReport, BackupError> {
-    let data = &asked.data;
+pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupError> {
+    let data = &options.data;
     let identity = Identity::read(data).map_err(BackupError::Identity)?;
-    let passphrase = asked.passphrase_file.as_deref().map(sealed_keys::passphrase).transpose();
+    let passphrase =
+        options.passphrase_file.as_deref().map(sealed_keys::read_passphrase).transpose();
     let passphrase = passphrase.map_err(BackupError::Seal)?;
-    let mut writer = BackupWriter::create(&asked.to, wall_now()).map_err(BackupError::File)?;
-    let Gathered { replayed, pieces, left_out } = gather(data, identity.raft_id())?;
+    let mut writer = BackupWriter::create(&options.to, wall_now()).map_err(BackupError::File)?;
+    let BackupContent { replayed, pieces, left_out } = collect_content(data, identity.raft_id())?;
     let state = &replayed.state;
-    let add = |result: Result<(), FileError>| result.map_err(BackupError::File);
-    add(writer.bytes(file::STATE, &tiebeam_core::snapshot::encode(state)))?;
+    let add = |result: Result<(), BackupFileError>| result.map_err(BackupError::File);
+    add(writer.add_bytes(file::STATE, &tiebeam_core::snapshot::encode(state)))?;
     for piece in pieces {
-        add(writer.read(&format!("{}{}", file::HISTORY, piece.name), piece.file, piece.bytes))?;
+        add(writer.add_reader(
+            &format!("{}{}", file::HISTORY, piece.name),
+            piece.file,
+            piece.bytes,
+        ))?;
     }
     let mut lines = Vec::new();
     for record in &replayed.records {
         lines.extend_from_slice(&record.canonical);
         lines.push(b'\n');
     }
-    add(writer.bytes(file::RECORDS, &lines))?;
+    add(writer.add_bytes(file::RECORDS, &lines))?;
     add_blobs(data, &mut writer)?;
     let ca = ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(BackupError::Certificate)?;
-    add(writer.bytes(file::CA, ca.as_bytes()))?;
+    add(writer.add_bytes(file::CA, ca.as_bytes()))?;
     if let Some(passphrase) = &passphrase {
-        add(writer.bytes(file::KEYS, &sealed(data, passphrase, state)?))?;
+        add(writer.add_bytes(file::KEYS, &seal_keys(data, passphrase, state)?))?;
     }
-    let manifest = manifest(&identity, &replayed, passphrase.is_some());
+    let manifest = build_manifest(&identity, &replayed, passphrase.is_some());
     let (manifest, digest, bytes) = writer.finish(manifest).map_err(BackupError::File)?;
     Ok(BackupReport { manifest, digest, bytes, left_out })
 }
 
 /// The keys, read after State: whatever sealed a secret in it is among them, also one that this
 /// node has and does not use yet.
-fn sealed(data: &Path, passphrase: &Secret<String>, state: &State) -> Result<Vec<u8>, BackupError> {
-    let keys = Keys::load(data).map_err(BackupError::Keys)?;
-    let named = keys.up_to(state.shared_key.number);
+fn seal_keys(
+    data: &Path,
+    passphrase: &Secret<String>,
+    state: &State,
+) -> Result<Vec<u8>, BackupError> {
+    let keys = NodeKeys::load(data).map_err(BackupError::Keys)?;
+    let named = keys.cluster_keys_up_to(state.shared_key.number);
     let cluster = named.as_ref().unwrap_or(&keys.cluster);
-    sealed_keys::seal(cluster, keys.authority_key(), passphrase).map_err(BackupError::Seal)
+    sealed_keys::seal(cluster, keys.ca_private_key(), passphrase).map_err(BackupError::Seal)
 }
 
-fn manifest(identity: &Identity, replayed: &Replayed, keys: bool) -> Manifest {
+fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> BackupManifest {
     let state = &replayed.state;
-    Manifest {
+    BackupManifest {
         format: file::FORMAT,
         made: wall_now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -169,19 +178,19 @@ fn manifest(identity: &Identity, replayed: &Replayed, keys: bool) -> Manifest {
 
 /// Looks until State is there with everything that was in the log at the first look, or until it
 /// is clear that this node will not know of it.
-fn gather(data: &Path, own: u64) -> Result<Gathered, BackupError> {
+fn collect_content(data: &Path, own: u64) -> Result<BackupContent, BackupError> {
     let mut wanted = None;
     for nth in 1.. {
-        let looked = look(data, own);
-        let last_look = nth >= LOOKS || !is_in_use(data)?;
-        match looked {
+        let attempt = read_content(data, own);
+        let is_last_attempt = nth >= ATTEMPTS_MAX || !is_in_use(data)?;
+        match attempt {
             Ok((gathered, last)) => {
                 let wanted = *wanted.get_or_insert(last);
-                if last_look || gathered.replayed.state.applied >= wanted {
+                if is_last_attempt || gathered.replayed.state.applied >= wanted {
                     return Ok(gathered);
                 }
             }
-            Err(error) if last_look => return Err(error),
+            Err(error) if is_last_attempt => return Err(error),
             Err(_) => {}
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -192,39 +201,43 @@ fn gather(data: &Path, own: u64) -> Result<Gathered, BackupError> {
 /// Whether a daemon runs on the folder. The lock is not kept: a daemon that is started while a
 /// backup takes its time would give up.
 fn is_in_use(data: &Path) -> Result<bool, BackupError> {
-    match hardening::take_folder(data) {
+    match hardening::lock_data_dir(data) {
         Ok(_) => Ok(false),
-        Err(HygieneError::InUse { .. }) => Ok(true),
+        Err(HardeningError::InUse { .. }) => Ok(true),
         Err(error) => Err(BackupError::Folder(error)),
     }
 }
 
-fn look(data: &Path, own: u64) -> Result<(Gathered, u64), BackupError> {
-    let kept = OfflineState::read(data).map_err(BackupError::Kept)?;
-    let replayed = kept.newest_committed(own).map_err(BackupError::Kept)?;
-    let pieces = history(data, &replayed)?;
-    let last = kept.last();
+fn read_content(data: &Path, own: u64) -> Result<(BackupContent, u64), BackupError> {
+    let offline = OfflineState::read(data).map_err(BackupError::Replay)?;
+    let replayed = offline.newest_committed(own).map_err(BackupError::Replay)?;
+    let pieces = verified_history(data, &replayed)?;
+    let last = offline.last_index();
     let left_out = last.saturating_sub(replayed.state.applied);
-    Ok((Gathered { replayed, pieces, left_out }, last))
+    Ok((BackupContent { replayed, pieces, left_out }, last))
 }
 
 /// The files of the history up to the snapshot, which were checked: a backup of damage is none.
-fn history(data: &Path, replayed: &Replayed) -> Result<Vec<Piece>, BackupError> {
+fn verified_history(data: &Path, replayed: &ReplayedState) -> Result<Vec<ExportFile>, BackupError> {
     let (folder, from) = (data.join("history"), replayed.from);
     if from.index == 0 {
         return Ok(Vec::new());
     }
-    let pieces = export::pieces(&folder, from.index).map_err(BackupError::History)?;
+    let pieces = backup_files::export_files(&folder, from.index).map_err(BackupError::History)?;
     let mut report = verify_segments(&folder, Some(from.index)).map_err(BackupError::History)?;
-    report.require(from.floor_index, from.index);
+    report.require_range(from.floor_index, from.index);
     if let Some(problem) = report.problems.first() {
-        return Err(BackupError::NotWhole(format!("{}: {}", problem.path.display(), problem.what)));
+        return Err(BackupError::IncompleteHistory(format!(
+            "{}: {}",
+            problem.path.display(),
+            problem.what
+        )));
     }
     if let Some((from, to)) = report.gaps.first() {
-        return Err(BackupError::NotWhole(format!("records {from} to {to} are missing")));
+        return Err(BackupError::IncompleteHistory(format!("records {from} to {to} are missing")));
     }
     if report.head != chain::to_text(&from.head) {
-        return Err(BackupError::NotWhole("it is another one than State's".to_owned()));
+        return Err(BackupError::IncompleteHistory("it is another one than State's".to_owned()));
     }
     Ok(pieces)
 }
@@ -255,7 +268,7 @@ fn add_blobs(data: &Path, writer: &mut BackupWriter) -> Result<(), BackupError> 
         };
         let bytes = file.metadata().map_err(failed(&path))?.len();
         let part = format!("{}{name}", file::BLOBS);
-        writer.read(&part, file, bytes).map_err(BackupError::File)?;
+        writer.add_reader(&part, file, bytes).map_err(BackupError::File)?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 //! backup has a salt and so a key of its own; that is why the nonce can be zero. The cost and the
 //! salt are authenticated with the rest. It does no I/O but for the passphrase's file.
 
-use crate::local::keys::cluster::random;
+use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::{ClusterKeys, KeyError};
 use crate::local::secret::Secret;
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -23,7 +23,7 @@ const COST_MAX: (u32, u32, u32) = (1024 * 1024, 16, 8);
 const PASSPHRASE_BYTES_MIN: usize = 12;
 
 /// The separator between the cluster's keys and the CA's key. Neither contains it.
-const BETWEEN: u8 = 0;
+const SEPARATOR: u8 = 0;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SealedKeysError {
@@ -35,10 +35,10 @@ pub enum SealedKeysError {
     Passphrase(PathBuf),
     /// The entry has the wrong format.
     #[error("the keys in the backup cannot be read: {0}")]
-    Form(&'static str),
+    Format(&'static str),
     /// The passphrase is another one.
     #[error("the passphrase does not open the keys in the backup")]
-    Wrong,
+    WrongPassphrase,
     /// A key that was sealed is none.
     #[error("a key in the backup cannot be used")]
     Key(#[source] KeyError),
@@ -49,7 +49,7 @@ pub enum SealedKeysError {
 
 /// The form in the backup.
 #[derive(Serialize, Deserialize)]
-struct Sealed {
+struct SealedKeysFile {
     format: u32,
     memory_kib: u32,
     passes: u32,
@@ -59,7 +59,7 @@ struct Sealed {
 }
 
 /// Keys that were opened.
-pub struct OpenedKeys {
+pub struct DecryptedKeys {
     pub cluster: ClusterKeys,
     /// The CA's private key (PEM), if the backup's node had it.
     pub ca_key: Option<Secret<String>>,
@@ -69,7 +69,7 @@ pub struct OpenedKeys {
 ///
 /// # Errors
 /// The file cannot be read, or the line is too short.
-pub fn passphrase(file: &Path) -> Result<Secret<String>, SealedKeysError> {
+pub fn read_passphrase(file: &Path) -> Result<Secret<String>, SealedKeysError> {
     let text = std::fs::read_to_string(file)
         .map_err(|error| SealedKeysError::PassphraseFile(file.to_owned(), error))?;
     let text = Zeroizing::new(text);
@@ -90,17 +90,18 @@ pub fn seal(
     passphrase: &Secret<String>,
 ) -> Result<Vec<u8>, SealedKeysError> {
     let (memory_kib, passes, lanes) = COST;
-    let salt = BASE64.encode(random::<32>().map_err(SealedKeysError::Key)?);
-    let mut sealed = Sealed { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };
+    let salt = BASE64.encode(random_bytes::<32>().map_err(SealedKeysError::Key)?);
+    let mut sealed =
+        SealedKeysFile { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };
     let (cluster, ca_key) = (cluster.to_text(), ca_key.map(|key| key.expose().as_str()));
     // Room for all of it and the tag, so that no copy is left behind by a reallocation.
     let length = cluster.expose().len() + ca_key.map_or(0, str::len) + 1 + aead::MAX_TAG_LEN;
     let mut bytes = Zeroizing::new(Vec::with_capacity(length));
     bytes.extend_from_slice(cluster.expose().as_bytes());
-    bytes.push(BETWEEN);
+    bytes.push(SEPARATOR);
     bytes.extend_from_slice(ca_key.unwrap_or_default().as_bytes());
-    let key = sealed.key(passphrase)?;
-    let aad = aead::Aad::from(sealed.authenticated());
+    let key = sealed.derive_key(passphrase)?;
+    let aad = aead::Aad::from(sealed.associated_data());
     key.seal_in_place_append_tag(zero_nonce(), aad, &mut *bytes)
         .map_err(|_| SealedKeysError::Crypto("seal the keys"))?;
     sealed.sealed = BASE64.encode(&*bytes);
@@ -111,46 +112,50 @@ pub fn seal(
 ///
 /// # Errors
 /// It is another passphrase, or the part was changed.
-pub fn open(part: &[u8], passphrase: &Secret<String>) -> Result<OpenedKeys, SealedKeysError> {
-    let sealed: Sealed =
-        serde_json::from_slice(part).map_err(|_| SealedKeysError::Form("it is not their form"))?;
+pub fn open(entry: &[u8], passphrase: &Secret<String>) -> Result<DecryptedKeys, SealedKeysError> {
+    let sealed: SealedKeysFile = serde_json::from_slice(entry)
+        .map_err(|_| SealedKeysError::Format("it is not their form"))?;
     if sealed.format != 1 {
-        return Err(SealedKeysError::Form("a later version sealed them"));
+        return Err(SealedKeysError::Format("a later version sealed them"));
     }
     let (memory, passes, lanes) = COST_MAX;
     if sealed.memory_kib > memory || sealed.passes > passes || sealed.lanes > lanes {
-        return Err(SealedKeysError::Form("they ask for more work than is allowed"));
+        return Err(SealedKeysError::Format("they ask for more work than is allowed"));
     }
     let mut bytes = Zeroizing::new(
-        BASE64.decode(&sealed.sealed).map_err(|_| SealedKeysError::Form("it is no base64url"))?,
+        BASE64.decode(&sealed.sealed).map_err(|_| SealedKeysError::Format("it is no base64url"))?,
     );
-    let key = sealed.key(passphrase)?;
-    let aad = aead::Aad::from(sealed.authenticated());
-    let plain =
-        key.open_in_place(zero_nonce(), aad, &mut bytes).map_err(|_| SealedKeysError::Wrong)?;
-    let malformed = || SealedKeysError::Form("they are not keys");
+    let key = sealed.derive_key(passphrase)?;
+    let aad = aead::Aad::from(sealed.associated_data());
+    let plain = key
+        .open_in_place(zero_nonce(), aad, &mut bytes)
+        .map_err(|_| SealedKeysError::WrongPassphrase)?;
+    let malformed = || SealedKeysError::Format("they are not keys");
     let plain = std::str::from_utf8(plain).map_err(|_| malformed())?;
-    let (cluster, ca_key) = plain.split_once(char::from(BETWEEN)).ok_or_else(malformed)?;
+    let (cluster, ca_key) = plain.split_once(char::from(SEPARATOR)).ok_or_else(malformed)?;
     let cluster = Secret::new(cluster.to_owned());
-    Ok(OpenedKeys {
+    Ok(DecryptedKeys {
         cluster: ClusterKeys::from_text(&cluster).map_err(SealedKeysError::Key)?,
         ca_key: (!ca_key.is_empty()).then(|| Secret::new(ca_key.to_owned())),
     })
 }
 
-impl Sealed {
+impl SealedKeysFile {
     /// The associated data of the encryption.
-    fn authenticated(&self) -> String {
-        let Sealed { format, memory_kib, passes, lanes, salt, .. } = self;
+    fn associated_data(&self) -> String {
+        let SealedKeysFile { format, memory_kib, passes, lanes, salt, .. } = self;
         format!("tiebeam backup keys {format} argon2id {memory_kib} {passes} {lanes} {salt}")
     }
 
-    fn key(&self, passphrase: &Secret<String>) -> Result<aead::LessSafeKey, SealedKeysError> {
+    fn derive_key(
+        &self,
+        passphrase: &Secret<String>,
+    ) -> Result<aead::LessSafeKey, SealedKeysError> {
         let params = Params::new(self.memory_kib, self.passes, self.lanes, Some(32))
-            .map_err(|_| SealedKeysError::Form("their cost cannot be"))?;
+            .map_err(|_| SealedKeysError::Format("their cost cannot be"))?;
         let salt = BASE64
             .decode(&self.salt)
-            .map_err(|_| SealedKeysError::Form("their salt is no base64url"))?;
+            .map_err(|_| SealedKeysError::Format("their salt is no base64url"))?;
         let mut key = Zeroizing::new([0; 32]);
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
             .hash_password_into(passphrase.expose().as_bytes(), &salt, &mut *key)
@@ -170,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_open_with_their_passphrase_only_and_nothing_of_them_shows() {
+    fn keys_are_encrypted_and_need_the_right_passphrase() {
         let cluster = ClusterKeys::generate().unwrap();
         let ca_key = Secret::new("-----BEGIN PRIVATE KEY-----".to_owned());
         let right = Secret::new("correct horse battery".to_owned());
@@ -181,7 +186,7 @@ mod tests {
         assert_eq!(opened.cluster.to_text().expose(), cluster.to_text().expose());
         assert_eq!(opened.ca_key.unwrap().expose(), ca_key.expose());
         let wrong = Secret::new("correct horse battery!".to_owned());
-        assert!(matches!(open(&part, &wrong), Err(SealedKeysError::Wrong)));
+        assert!(matches!(open(&part, &wrong), Err(SealedKeysError::WrongPassphrase)));
         for (from, to) in [("\"passes\": 4", "\"passes\": 3"), ("\"lanes\": 1", "\"lanes\": 9")] {
             let changed = text.replace(from, to);
             assert_ne!(changed, text);

@@ -1,43 +1,45 @@
 //! From a node to a file and from the file to another node, all of it without a daemon.
 
 use super::*;
-use crate::program::recover::fixture::{append, changes, node, take_snapshot};
-use crate::program::restore::{Restore, RestoreError, Restored, restore};
+use crate::program::recover::fixture::{
+    append, encoded_changes, single_node_folder, take_snapshot,
+};
+use crate::program::restore::{RestoreError, RestoreOptions, RestoreReport, restore};
 use serde_json::{Value, json};
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
-use tiebeam_core::apply::incarnate::GAP;
+use tiebeam_core::apply::incarnation::GAP;
 use tiebeam_core::state::SharedKey;
-use tiebeam_core::tree::sealed;
+use tiebeam_core::tree::sealed_value;
 use tiebeam_core::{Path as ConfigPath, State};
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually;
-use tiebeamd_store::durable::scratch::Folder;
+use tiebeamd_store::durable::scratch::ScratchFolder;
 use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
 /// A node whose records lie in a segment (3), and behind it in the log only (2).
-async fn busy_node() -> Folder {
-    let folder = node().await;
+async fn node_with_history() -> ScratchFolder {
+    let folder = single_node_folder().await;
     let data = folder.path();
-    let state = OfflineState::read(data).unwrap().everything().unwrap().state;
-    append(data, changes(&state, 100, 3), 7);
+    let state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
+    append(data, encoded_changes(&state, 100, 3), 7);
     take_snapshot(data);
-    let state = OfflineState::read(data).unwrap().everything().unwrap().state;
-    append(data, changes(&state, 103, 2), 7);
+    let state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
+    append(data, encoded_changes(&state, 103, 2), 7);
     std::fs::create_dir(data.join("blobs")).unwrap();
     let blob = "ab".repeat(32);
     std::fs::write(data.join("blobs").join(blob), "output").unwrap();
     folder
 }
 
-fn passphrase(folder: &Folder, name: &str, text: &str) -> PathBuf {
+fn write_passphrase(folder: &ScratchFolder, name: &str, text: &str) -> PathBuf {
     let path = folder.path().join(name);
     std::fs::write(&path, format!("{text}\n")).unwrap();
     path
 }
 
-fn asked(from: &Path, data: &Path) -> Restore {
-    Restore {
+fn restore_request(from: &Path, data: &Path) -> RestoreOptions {
+    RestoreOptions {
         from: from.to_owned(),
         data: data.to_owned(),
         node_id: 31,
@@ -49,19 +51,19 @@ fn asked(from: &Path, data: &Path) -> Restore {
     }
 }
 
-fn state_of(data: &Path) -> State {
+fn read_state(data: &Path) -> State {
     let own = Identity::read(data).unwrap().raft_id();
     OfflineState::read(data).unwrap().newest_committed(own).unwrap().state
 }
 
 /// The restored node's State and history, against the node that was backed up.
-fn assert_restored(restored: &Restored, data: &Path, old: &State) {
-    let state = state_of(data);
+fn assert_restored(restored: &RestoreReport, data: &Path, old: &State) {
+    let state = read_state(data);
     assert_eq!(state, restored.state);
     assert_eq!((state.revision, state.last_job, state.cluster.incarnation), (GAP, GAP, 2));
     assert_eq!((state.cluster.id.as_str(), state.members.len()), (old.cluster.id.as_str(), 1));
     assert_eq!(state.chain.index, old.chain.index + 2, "the record of it, and a full tree");
-    let history = HistoryThread::spawn(&HistoryOptions::at(data, None)).unwrap();
+    let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, None)).unwrap();
     for nth in 1..=5_u64 {
         let record = history.history.job(&format!("12.{nth}")).unwrap().expect("an old job");
         assert_eq!(record.link.index, nth);
@@ -75,31 +77,31 @@ fn assert_restored(restored: &Restored, data: &Path, old: &State) {
 }
 
 #[tokio::test]
-async fn what_is_backed_up_comes_back_on_another_node() {
-    let (folder, place) = (busy_node().await, Folder::new());
-    let old = state_of(folder.path());
-    let words = passphrase(&place, "words", "correct horse battery");
-    let (file, data) = (place.path().join("backup.tar"), place.path().join("data"));
-    let request = Backup {
+async fn a_backup_can_be_restored_on_another_node() {
+    let (folder, scratch) = (node_with_history().await, ScratchFolder::new());
+    let old = read_state(folder.path());
+    let words = write_passphrase(&scratch, "words", "correct horse battery");
+    let (file, data) = (scratch.path().join("backup.tar"), scratch.path().join("data"));
+    let request = BackupOptions {
         data: folder.path().to_owned(),
         to: file.clone(),
         passphrase_file: Some(words.clone()),
     };
-    let made = backup(&request).unwrap();
+    let made = create_backup(&request).unwrap();
     let names: Vec<&str> = made.manifest.parts.iter().map(|part| part.name.as_str()).collect();
     let blob = format!("blobs/{}", "ab".repeat(32));
     let segment = "history/00000000000000000001.seg";
     let expected = ["state", segment, "records.jsonl", &blob, "ca.crt", "keys.sealed"];
     assert_eq!(names, expected);
     assert_eq!((made.manifest.segments_to, made.manifest.chain_index), (3, 5));
-    assert!(matches!(backup(&request), Err(BackupError::File(FileError::Exists(_)))));
-    let request = asked(&file, &data);
+    assert!(matches!(create_backup(&request), Err(BackupError::File(BackupFileError::Exists(_)))));
+    let request = restore_request(&file, &data);
     assert!(matches!(restore(&request), Err(RestoreError::NoPassphrase)));
-    let wrong = Some(passphrase(&place, "wrong", "wrong horse battery"));
-    let wrong = Restore { passphrase_file: wrong, ..request.clone() };
+    let wrong = Some(write_passphrase(&scratch, "wrong", "wrong horse battery"));
+    let wrong = RestoreOptions { passphrase_file: wrong, ..request.clone() };
     assert!(matches!(restore(&wrong), Err(RestoreError::Open(_))));
     assert!(!data.exists(), "nothing was begun");
-    let request = Restore { passphrase_file: Some(words), ..request };
+    let request = RestoreOptions { passphrase_file: Some(words), ..request };
     let restored = restore(&request).unwrap();
     assert_restored(&restored, &data, &old);
     assert!(!restored.new_ca);
@@ -116,27 +118,27 @@ async fn what_is_backed_up_comes_back_on_another_node() {
 }
 
 #[tokio::test]
-async fn without_the_keys_sealed_secrets_are_taken_out() {
-    let (folder, place) = (node().await, Folder::new());
+async fn a_restore_without_keys_removes_sealed_secrets() {
+    let (folder, scratch) = (single_node_folder().await, ScratchFolder::new());
     let data = folder.path();
-    let mut state = OfflineState::read(data).unwrap().everything().unwrap().state;
+    let mut state = OfflineState::read(data).unwrap().replay_all().unwrap().state;
     let at = ConfigPath::parse("app/password").unwrap();
-    state.config = state.config.set(&at, &sealed("sealed1.1.x", "sha256:aa"), 1).unwrap();
+    state.config = state.config.set(&at, &sealed_value("sealed1.1.x", "sha256:aa"), 1).unwrap();
     std::fs::remove_dir_all(data.join("snapshots")).unwrap();
     let meta = tiebeam_replica::recovery::first_snapshot(11 << 16 | 1);
     let body = tiebeam_core::snapshot::encode(&state);
-    let disk = crate::local::disk::DataDisk::new(data);
+    let disk = crate::local::raft_disk::DataDisk::new(data);
     tiebeam_replica::snapshot::save(disk, "snapshots", meta, &body).unwrap();
-    append(data, changes(&state, 100, 5), 2);
-    let old = state_of(data);
-    let file = place.path().join("backup.tar");
-    let request = Backup { data: data.to_owned(), to: file.clone(), passphrase_file: None };
-    let made = backup(&request).unwrap();
+    append(data, encoded_changes(&state, 100, 5), 2);
+    let old = read_state(data);
+    let file = scratch.path().join("backup.tar");
+    let request = BackupOptions { data: data.to_owned(), to: file.clone(), passphrase_file: None };
+    let made = create_backup(&request).unwrap();
     assert!(!made.manifest.keys);
-    let to = place.path().join("data");
-    let request = asked(&file, &to);
+    let to = scratch.path().join("data");
+    let request = restore_request(&file, &to);
     assert!(matches!(restore(&request), Err(RestoreError::NoKeys)));
-    let restored = restore(&Restore { without_secrets: true, ..request }).unwrap();
+    let restored = restore(&RestoreOptions { without_secrets: true, ..request }).unwrap();
     assert!(restored.new_ca && restored.state.config.get(&at).is_none());
     assert_eq!(
         restored.state.config.value(&ConfigPath::parse("app/n103").unwrap()),
@@ -146,15 +148,15 @@ async fn without_the_keys_sealed_secrets_are_taken_out() {
 }
 
 #[tokio::test]
-async fn a_backup_that_is_not_whole_is_refused_before_anything_is_written() {
-    let (folder, place) = (busy_node().await, Folder::new());
-    let file = place.path().join("backup.tar");
+async fn a_corrupt_backup_is_refused_before_anything_is_written() {
+    let (folder, scratch) = (node_with_history().await, ScratchFolder::new());
+    let file = scratch.path().join("backup.tar");
     let request =
-        Backup { data: folder.path().to_owned(), to: file.clone(), passphrase_file: None };
-    backup(&request).unwrap();
+        BackupOptions { data: folder.path().to_owned(), to: file.clone(), passphrase_file: None };
+    create_backup(&request).unwrap();
     let bytes = std::fs::read(&file).unwrap();
-    let data = place.path().join("data");
-    let request = Restore { without_secrets: true, ..asked(&file, &data) };
+    let data = scratch.path().join("data");
+    let request = RestoreOptions { without_secrets: true, ..restore_request(&file, &data) };
     // Cut anywhere, or one bit turned anywhere but in the padding.
     for cut in [0, 100, 600, bytes.len() / 2, bytes.len() - 2_000] {
         std::fs::write(&file, &bytes[..cut]).unwrap();
@@ -174,62 +176,64 @@ async fn a_backup_that_is_not_whole_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_backup_is_written_to_no_file_that_was_there() {
-    let place = Folder::new();
-    let other = place.path().join("other");
+fn a_backup_does_not_write_through_an_existing_symlink() {
+    let scratch = ScratchFolder::new();
+    let other = scratch.path().join("other");
     std::fs::write(&other, "kept").unwrap();
-    let draft = place.path().join(format!(".backup.tar.{}.new", std::process::id()));
+    let draft = scratch.path().join(format!(".backup.tar.{}.new", std::process::id()));
     std::os::unix::fs::symlink(&other, draft).unwrap();
-    drop(BackupWriter::create(&place.path().join("backup.tar"), Time(0)).unwrap());
+    drop(BackupWriter::create(&scratch.path().join("backup.tar"), Time(0)).unwrap());
     assert_eq!(std::fs::read_to_string(&other).unwrap(), "kept");
 }
 
 #[tokio::test]
 async fn a_node_with_a_gap_in_its_history_is_not_backed_up() {
-    let folder = busy_node().await;
+    let folder = node_with_history().await;
     let segments = folder.path().join("history");
     std::fs::remove_file(segments.join("00000000000000000001.seg")).unwrap();
     let to = folder.path().join("backup.tar");
-    let request = Backup { data: folder.path().to_owned(), to: to.clone(), passphrase_file: None };
-    let refused = backup(&request);
-    assert!(matches!(refused, Err(BackupError::NotWhole(_))), "{refused:?}");
+    let request =
+        BackupOptions { data: folder.path().to_owned(), to: to.clone(), passphrase_file: None };
+    let refused = create_backup(&request);
+    assert!(matches!(refused, Err(BackupError::IncompleteHistory(_))), "{refused:?}");
     assert!(!to.exists());
 }
 
 #[tokio::test]
-async fn a_backup_that_takes_its_time_keeps_no_daemon_from_starting() {
-    let (folder, place) = (busy_node().await, Folder::new());
+async fn a_slow_backup_does_not_block_daemon_startup() {
+    let (folder, scratch) = (node_with_history().await, ScratchFolder::new());
     let data = folder.path().to_owned();
     // An output whose file cannot be opened before somebody writes to it.
     let slow = data.join("blobs").join("cd".repeat(32));
     nix::unistd::mkfifo(&slow, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    let to = place.path().join("backup.tar");
-    let request = Backup { data: data.clone(), to, passphrase_file: None };
-    let making =
-        std::thread::spawn(move || backup(&request).map(drop).map_err(|error| error.to_string()));
+    let to = scratch.path().join("backup.tar");
+    let request = BackupOptions { data: data.clone(), to, passphrase_file: None };
+    let making = std::thread::spawn(move || {
+        create_backup(&request).map(drop).map_err(|error| error.to_string())
+    });
     let at_once = nix::fcntl::OFlag::O_NONBLOCK.bits();
     let output = eventually("the backup opens the output", || {
         let output = OpenOptions::new().write(true).custom_flags(at_once).open(&slow).ok();
         assert!(output.is_some() || !making.is_finished(), "it does not get to the outputs");
         output
     });
-    drop(hardening::take_folder(&data).unwrap());
+    drop(hardening::lock_data_dir(&data).unwrap());
     drop(output);
     making.join().unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_key_that_is_not_taken_up_yet_comes_along() {
-    let folder = node().await;
+async fn a_backup_includes_a_pending_cluster_key() {
+    let folder = single_node_folder().await;
     let data = folder.path();
-    let keys = Keys::load(data).unwrap();
-    let next = keys.cluster.successor(0).unwrap();
+    let keys = NodeKeys::load(data).unwrap();
+    let next = keys.cluster.generate_next(0).unwrap();
     let (print, secret) = (next.fingerprint(2).unwrap(), next.seal(b"secret").unwrap());
-    keys.keep_next(data, next).unwrap();
+    keys.store_next_key(data, next).unwrap();
     let shared_key = SharedKey { number: 2, print, used: true, due: false };
     let state = State { shared_key, ..State::default() };
     let words = Secret::new("correct horse battery".to_owned());
-    let part = super::sealed(data, &words, &state).unwrap();
+    let part = super::seal_keys(data, &words, &state).unwrap();
     let opened = sealed_keys::open(&part, &words).unwrap();
     assert_eq!(opened.cluster.open(&secret).unwrap().expose(), b"secret");
 }

@@ -5,8 +5,8 @@
 //! is sent before that is so. `enroll` joins over it, `dev` runs its jobs.
 
 use crate::local::cert_chain;
-use crate::local::certificate::{Summary, provider};
-use crate::service::joining::token::Pin;
+use crate::local::certificate::{CertSummary, crypto_provider};
+use crate::service::joining::token::CaPin;
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
 use http::{Method, Request};
@@ -26,9 +26,9 @@ use tokio_rustls::TlsConnector;
 /// Longest time for a connection with its handshake.
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
 /// Longest time for an answer: a node is added, or a job runs.
-const ANSWER_WAIT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes of an answer: a whole State in base64, which is bounded.
-const ANSWER_BYTES_MAX: usize = 512 << 20;
+const RESPONSE_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
@@ -40,7 +40,7 @@ pub enum DialError {
     Connect(String, #[source] std::io::Error),
     /// It took too long.
     #[error("{0} did not answer in time")]
-    Late(String),
+    Timeout(String),
     /// The peer is not a node of the intended cluster.
     #[error("{0} did not prove to be a node of the cluster")]
     Tls(String, #[source] std::io::Error),
@@ -59,7 +59,7 @@ pub enum DialError {
 }
 
 /// An answer.
-pub struct Reply {
+pub struct PinnedResponse {
     /// The status.
     pub status: u16,
     /// The target of a redirect.
@@ -69,11 +69,11 @@ pub struct Reply {
 }
 
 /// One POST request.
-pub struct Post<'a> {
+pub struct PinnedRequest<'a> {
     /// `host:port`.
     pub address: &'a str,
     /// The authority of whoever answers there.
-    pub pin: &'a Pin,
+    pub pin: &'a CaPin,
     /// The path.
     pub path: &'a str,
     /// The header `Authorization`.
@@ -86,9 +86,9 @@ pub struct Post<'a> {
 ///
 /// # Errors
 /// [`DialError`]; nothing was sent unless it is one of the last three.
-pub async fn post(post: Post<'_>) -> Result<Reply, DialError> {
+pub async fn post(post: PinnedRequest<'_>) -> Result<PinnedResponse, DialError> {
     let address = post.address.to_owned();
-    let late = |_| DialError::Late(address.clone());
+    let late = |_| DialError::Timeout(address.clone());
     let connected = tokio::time::timeout(CONNECT_WAIT, connect(&address, post.pin));
     let stream = connected.await.map_err(late)??;
     let mut request = Request::builder()
@@ -101,7 +101,7 @@ pub async fn post(post: Post<'_>) -> Result<Reply, DialError> {
     }
     let request = request.body(Full::new(post.body)).map_err(DialError::Request)?;
     let broke = |error| DialError::Http(address.clone(), error);
-    let asked = async {
+    let exchange = async {
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broke)?;
         let driven = tokio::spawn(connection);
@@ -109,25 +109,25 @@ pub async fn post(post: Post<'_>) -> Result<Reply, DialError> {
         let status = answer.status().as_u16();
         let location = answer.headers().get(LOCATION).and_then(|l| l.to_str().ok());
         let location = location.map(str::to_owned);
-        let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(answer.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| DialError::Body(address.clone(), error))?.to_bytes();
         driven.abort();
-        Ok(Reply { status, location, body })
+        Ok(PinnedResponse { status, location, body })
     };
-    tokio::time::timeout(ANSWER_WAIT, asked).await.map_err(late)?
+    tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await.map_err(late)?
 }
 
 async fn connect(
     address: &str,
-    pin: &Pin,
+    pin: &CaPin,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, DialError> {
     let wrong = || DialError::Address(address.to_owned());
     let (host, port) = crate::local::settings::host_and_port(address).ok_or_else(wrong)?;
     let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
     let tcp = TcpStream::connect((host, port)).await;
     let tcp = tcp.map_err(|error| DialError::Connect(address.to_owned(), error))?;
-    let pinned = Pinned { pin: pin.clone() };
-    let mut config = ClientConfig::builder_with_provider(Arc::new(provider()))
+    let pinned = PinnedCaVerifier { pin: pin.clone() };
+    let mut config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(DialError::Setup)?
         .dangerous()
@@ -146,11 +146,11 @@ async fn connect(
 
 /// The check of the other end's chain.
 #[derive(Debug)]
-struct Pinned {
-    pin: Pin,
+struct PinnedCaVerifier {
+    pin: CaPin,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -159,12 +159,12 @@ impl ServerCertVerifier for Pinned {
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let authority = more.iter().find(|one| self.pin.fits(one.as_ref()));
+        let authority = more.iter().find(|one| self.pin.matches(one.as_ref()));
         let authority = authority.ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
-        let summary = Summary::of(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        cert_chain::check_chain(leaf, &summary, &roots, &provider())?;
+        let summary = CertSummary::from_der(leaf).map_err(|_| CertificateError::BadEncoding)?;
+        cert_chain::check_chain(leaf, &summary, &roots, &crypto_provider())?;
         let is_node = summary.sans.iter().any(|name| {
             name.strip_prefix("URI:tiebeam://").is_some_and(|rest| rest.contains("/node/"))
         });
@@ -180,7 +180,7 @@ impl ServerCertVerifier for Pinned {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        cert_chain::refuse_old_tls()
+        cert_chain::reject_tls12()
     }
 
     fn verify_tls13_signature(
@@ -189,11 +189,11 @@ impl ServerCertVerifier for Pinned {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        cert_chain::check_signature(&provider(), message, leaf, signature)
+        cert_chain::check_signature(&crypto_provider(), message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        cert_chain::schemes(&provider())
+        cert_chain::signature_schemes(&crypto_provider())
     }
 }
 
@@ -204,38 +204,44 @@ mod tests {
     use crate::local::ca::tests::{CLUSTER, NOW, Pki};
     use crate::local::certificate::chain_from_pem;
 
-    fn checked(pin: &Pin, chain: &[CertificateDer<'static>]) -> bool {
+    fn is_accepted(pin: &CaPin, chain: &[CertificateDer<'static>]) -> bool {
         let name = ServerName::try_from("127.0.0.99").expect("a name");
         let now = UnixTime::since_unix_epoch(Duration::ZERO);
-        let pinned = Pinned { pin: pin.clone() };
+        let pinned = PinnedCaVerifier { pin: pin.clone() };
         pinned.verify_server_cert(&chain[0], &chain[1..], &name, &[], now).is_ok()
     }
 
     #[tokio::test]
-    async fn who_hangs_up_is_not_called_a_stranger() {
+    async fn closed_connection_is_not_a_tls_error() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         tokio::spawn(async move { drop(listener.accept().await) });
-        let pin = Pin::of_fingerprint(&"0".repeat(64)).expect("a pin");
+        let pin = CaPin::from_fingerprint(&"0".repeat(64)).expect("a pin");
         let error = connect(&address, &pin).await.expect_err("nobody there");
         assert!(matches!(error, DialError::Connect(..)), "{error:?}");
     }
 
     #[test]
-    fn only_a_node_of_the_pinned_authority_is_spoken_to() {
+    fn accepts_only_nodes_of_the_pinned_ca() {
         let (pki, other) = (Pki::new(), Pki::new());
         let chain =
             |leaf: &str, ca: &str| chain_from_pem(&format!("{leaf}{ca}"), "cert").expect("a chain");
         let own = chain(&pki.node_certificate(), &pki.ca);
-        let fingerprint = Summary::of(&own[1]).expect("the authority").fingerprint;
-        let pin = Pin::of_fingerprint(&fingerprint).expect("a pin");
-        assert!(checked(&pin, &own));
-        assert!(!checked(&pin, &chain(&other.node_certificate(), &other.ca)), "another cluster");
-        assert!(!checked(&pin, &chain(&other.node_certificate(), &pki.ca)), "a borrowed authority");
-        assert!(!checked(&pin, &own[..1]), "no authority in the chain");
+        let fingerprint = CertSummary::from_der(&own[1]).expect("the authority").fingerprint;
+        let pin = CaPin::from_fingerprint(&fingerprint).expect("a pin");
+        assert!(is_accepted(&pin, &own));
+        assert!(
+            !is_accepted(&pin, &chain(&other.node_certificate(), &other.ca)),
+            "another cluster"
+        );
+        assert!(
+            !is_accepted(&pin, &chain(&other.node_certificate(), &pki.ca)),
+            "a borrowed authority"
+        );
+        assert!(!is_accepted(&pin, &own[..1]), "no authority in the chain");
         let public = ca::public_key(&pki.node_key).expect("a key");
         let user = pki.authority().issue_user(&public, CLUSTER, "alice", NOW).expect("issued");
-        assert!(!checked(&pin, &chain(&user, &pki.ca)), "a user's certificate serves nobody");
-        assert!(!checked(&pin, &chain(&pki.ca, &pki.ca)), "the authority is no node");
+        assert!(!is_accepted(&pin, &chain(&user, &pki.ca)), "a user's certificate serves nobody");
+        assert!(!is_accepted(&pin, &chain(&pki.ca, &pki.ca)), "the authority is no node");
     }
 }

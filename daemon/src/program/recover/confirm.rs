@@ -31,7 +31,9 @@ pub fn confirm(
     eprint!("{}", explain());
     let typed = match given {
         Some(name) => name.to_owned(),
-        None if std::io::stdin().is_terminal() => ask().map_err(ConfirmError::Terminal)?,
+        None if std::io::stdin().is_terminal() => {
+            prompt_for_name().map_err(ConfirmError::Terminal)?
+        }
         None => return Err(ConfirmError::NoTerminal),
     };
     if typed == cluster {
@@ -40,7 +42,7 @@ pub fn confirm(
     Err(ConfirmError::Name { expected: cluster.to_owned(), given: typed })
 }
 
-fn ask() -> std::io::Result<String> {
+fn prompt_for_name() -> std::io::Result<String> {
     eprint!("type the cluster's name to go on: ");
     std::io::stderr().flush()?;
     let mut line = String::new();
@@ -56,8 +58,8 @@ pub fn os_user() -> String {
         _ => uid.to_string(),
     };
     match std::env::var("SUDO_USER") {
-        Ok(behind) if uid.is_root() && !behind.is_empty() && behind.len() <= 32 => {
-            format!("{name} (sudo by {})", tiebeam_proto::report::one_line(&behind))
+        Ok(sudo_user) if uid.is_root() && !sudo_user.is_empty() && sudo_user.len() <= 32 => {
+            format!("{name} (sudo by {})", tiebeam_proto::report::one_line(&sudo_user))
         }
         _ => name,
     }
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_very_name_agrees() {
+    fn only_the_exact_name_confirms() {
         assert!(confirm("prod", Some("prod"), String::new).is_ok());
         for other in ["Prod", "prod ", "", "test"] {
             let error = confirm("prod", Some(other), String::new).expect_err(other);

@@ -1,7 +1,7 @@
 //! Data folders for the tests of the offline commands, made without a daemon.
 
-use crate::local::disk::{DataDisk, SystemRng};
-use crate::program::init::{Init, init};
+use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::program::init::{InitOptions, init};
 use crate::program::offline_state::OfflineState;
 use serde_json::json;
 use std::path::Path;
@@ -15,13 +15,13 @@ use tiebeam_replica::membership::Membership;
 use tiebeam_replica::recovery::{self, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{Entry, EntryKind, HardState, LogPosition, WriteBatch};
-use tiebeamd_store::durable::scratch::Folder;
+use tiebeamd_store::durable::scratch::ScratchFolder;
 use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
 /// Node 11, alone in cluster `prod`, as `init` makes it.
-pub(crate) async fn node() -> Folder {
-    let folder = Folder::new();
-    let asked = Init {
+pub(crate) async fn single_node_folder() -> ScratchFolder {
+    let folder = ScratchFolder::new();
+    let options = InitOptions {
         data: folder.path().to_owned(),
         node_id: 11,
         name: "n11".to_owned(),
@@ -30,7 +30,7 @@ pub(crate) async fn node() -> Folder {
         cluster: "prod".to_owned(),
         admin_password_file: None,
     };
-    init(&asked).await.unwrap();
+    init(&options).await.unwrap();
     folder
 }
 
@@ -38,14 +38,14 @@ pub(crate) async fn node() -> Folder {
 pub(crate) fn proposal(state: &State, index: u64) -> Proposal {
     let submission = Submission { master: 12, term: 3, ..fixture::submission(state) };
     let write = Write::Set { path: format!("app/n{index}"), value: json!(index) };
-    let plan = Plan { error: None, writes: vec![write], ..Plan::ended(1, Outcome::Ok, "") };
+    let plan = Plan { error: None, writes: vec![write], ..Plan::unsuccessful(1, Outcome::Ok, "") };
     let run = RunOnce { submission, plan, times: Stages::default() };
     let header = Header { wall: Time(5), elapsed_us: 1, proposer: 12 };
     Proposal { header, body: Body::RunOnce(Box::new(run)) }
 }
 
 /// A change and its committed stamp, `count` times.
-pub(crate) fn changes(state: &State, first: u64, count: u64) -> Vec<Vec<u8>> {
+pub(crate) fn encoded_changes(state: &State, first: u64, count: u64) -> Vec<Vec<u8>> {
     let one = |index| {
         let header = Header { wall: Time(9), elapsed_us: 1, proposer: 11 };
         let jobs = vec![state.last_job + 1 + index - first];
@@ -78,17 +78,17 @@ pub(crate) fn append(data: &Path, payloads: Vec<Vec<u8>>, commit: u64) {
 
 /// Syncs the history and takes a snapshot, as a daemon does.
 pub(crate) fn take_snapshot(data: &Path) {
-    let replayed = OfflineState::read(data).unwrap().everything().unwrap();
+    let replayed = OfflineState::read(data).unwrap().replay_all().unwrap();
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
-    let history = HistoryThread::spawn(&HistoryOptions::at(data, Some(from))).unwrap();
+    let history = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, Some(from))).unwrap();
     for record in &replayed.records {
         history.handle.archive(record.clone()).unwrap();
     }
     history.stop().unwrap();
     let state = &replayed.state;
-    let membership = Membership::of_voters(state.voters().map(|(_, member)| member.raft_id));
+    let membership = Membership::from_voters(state.voters().map(|(_, member)| member.raft_id));
     let mark = LogPosition { index: state.applied, term: state.term };
     let body = tiebeam_core::snapshot::encode(state);
-    let meta = SnapshotMeta { mark, membership };
+    let meta = SnapshotMeta { position: mark, membership };
     snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body).unwrap();
 }

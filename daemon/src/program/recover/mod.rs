@@ -2,7 +2,7 @@
 //!
 //! `--only-voter` is for a quorum that is lost for good: this node goes on alone, with everything
 //! that its log holds, in a new incarnation of the cluster. `--skip-entry` is for an entry that no
-//! member can apply ([`skip`]). Both need the folder for themselves, ask for the
+//! member can apply ([`skip_entry`]). Both need the folder for themselves, ask for the
 //! cluster's name, and leave a record in the history.
 //!
 //! **Interrupted anywhere, it is run again.** A file in the folder says from the first change to
@@ -13,23 +13,23 @@
 pub mod confirm;
 #[cfg(test)]
 pub(crate) mod fixture;
-pub mod skip;
+pub mod skip_entry;
 #[cfg(test)]
 mod tests;
 
-use crate::local::ca::{self, Authority, CaError};
+use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::clock::wall_now;
-use crate::local::disk::{DataDisk, SystemRng};
-use crate::local::hardening::{self, HygieneError};
+use crate::local::hardening::{self, HardeningError};
 use crate::local::identity::{self, Identity, IdentityError};
-use crate::local::keys::{KeyError, Keys};
+use crate::local::keys::{KeyError, NodeKeys};
+use crate::local::raft_disk::{DataDisk, SystemRng};
 use crate::local::settings::{Settings, SettingsError};
-use crate::program::offline_state::{OfflineState, OfflineStateError, Replayed};
+use crate::program::offline_state::{OfflineState, OfflineStateError, ReplayedState};
 use confirm::{ConfirmError, confirm, os_user};
 use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
-use tiebeam_core::apply::incarnate::{Cause, Incarnation};
+use tiebeam_core::apply::incarnation::{Incarnation, IncarnationCause};
 use tiebeam_core::member::RaftId;
 use tiebeam_core::tree::TreeError;
 use tiebeam_proto::chain::{self, Hash, Head};
@@ -45,7 +45,7 @@ use tiebeamd_store::history::{
 
 /// What `recover --only-voter` was asked for.
 #[derive(Clone, Debug)]
-pub struct OnlyVoter {
+pub struct OnlyVoterOptions {
     /// The data folder.
     pub data: PathBuf,
     /// The cluster's name; without it the terminal is asked.
@@ -59,13 +59,13 @@ pub struct OnlyVoter {
 pub enum RecoverError {
     /// A daemon runs on the folder, or it is not the caller's.
     #[error("the folder cannot be used now")]
-    Folder(#[source] HygieneError),
+    Folder(#[source] HardeningError),
     /// It is no node's.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
     /// Snapshot and log give no State.
     #[error("the State of this node cannot be had")]
-    Kept(#[source] OfflineStateError),
+    Replay(#[source] OfflineStateError),
     /// The State does not know this node.
     #[error("this node is no member in its own State: it was removed, or joined again elsewhere")]
     NoMember,
@@ -118,7 +118,7 @@ pub enum RecoverError {
     Log(#[source] RecoveryError),
     /// A small file cannot be written.
     #[error("what is under way cannot be noted")]
-    Mark(#[source] DurableError),
+    Marker(#[source] DurableError),
     /// A small file cannot be removed.
     #[error("{} cannot be removed", .0.display())]
     Remove(PathBuf, #[source] std::io::Error),
@@ -130,7 +130,7 @@ pub enum RecoverError {
 
 /// What became of the folder.
 #[derive(Debug)]
-pub struct Outcome {
+pub struct RecoveredNode {
     /// The node as it is now.
     pub identity: Identity,
     /// The first State of the new incarnation.
@@ -138,67 +138,71 @@ pub struct Outcome {
 }
 
 /// A place between two steps: where a test may stop it.
-type Pass<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), RecoverError>;
+type StepHook<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), RecoverError>;
 
 /// Makes this node the only member of a new incarnation of its cluster.
 ///
 /// # Errors
 /// See [`RecoverError`]; run it again once the reason is gone.
-pub fn only_voter(asked: &OnlyVoter) -> Result<Outcome, RecoverError> {
-    carry_out(asked, &mut |step| {
+pub fn become_only_voter(options: &OnlyVoterOptions) -> Result<RecoveredNode, RecoverError> {
+    run_recovery(options, &mut |step| {
         tiebeamd_host::crash_point(step);
         Ok(())
     })
 }
 
-fn carry_out(asked: &OnlyVoter, pass: Pass<'_>) -> Result<Outcome, RecoverError> {
-    let data = &asked.data;
-    let identity = Identity::read_unfinished(data).map_err(RecoverError::Identity)?;
-    let _lock = hardening::take_folder(data).map_err(RecoverError::Folder)?;
-    let resumed = data.join(identity::UNFINISHED).exists();
-    let kept = OfflineState::read(data).map_err(RecoverError::Kept)?;
+fn run_recovery(
+    options: &OnlyVoterOptions,
+    hook: StepHook<'_>,
+) -> Result<RecoveredNode, RecoverError> {
+    let data = &options.data;
+    let identity = Identity::read_for_recovery(data).map_err(RecoverError::Identity)?;
+    let _lock = hardening::lock_data_dir(data).map_err(RecoverError::Folder)?;
+    let resumed = data.join(identity::RECOVERY_MARKER).exists();
+    let offline = OfflineState::read(data).map_err(RecoverError::Replay)?;
     // What the others may have decided does not count here, as long as nobody knows of it.
-    let sure = kept.newest_committed(identity.raft_id()).map_err(RecoverError::Kept)?.state;
-    let role = sure.members.get(&identity.node_id).ok_or(RecoverError::NoMember)?;
+    let committed =
+        offline.newest_committed(identity.raft_id()).map_err(RecoverError::Replay)?.state;
+    let role = committed.members.get(&identity.node_id).ok_or(RecoverError::NoMember)?;
     let next = u32::from(RaftId(role.raft_id).incarnation());
-    let alone = sure.voters().all(|(node, _)| node == identity.node_id);
+    let alone = committed.voters().all(|(node, _)| node == identity.node_id);
     match (alone && role.voter, resumed) {
         (true, true) if next >= identity.incarnation => {
-            return finish(data, Identity { incarnation: next, ..identity }, sure, pass);
+            return finish(data, Identity { incarnation: next, ..identity }, committed, hook);
         }
         (true, _) => return Err(RecoverError::OnlyVoter),
         (false, _) if role.raft_id != identity.raft_id() => return Err(RecoverError::NoMember),
         (false, _) => {}
     }
-    let replayed = kept.everything().map_err(RecoverError::Kept)?;
+    let replayed = offline.replay_all().map_err(RecoverError::Replay)?;
     check_history(data, &replayed, resumed)?;
-    let keys = Keys::load(data).map_err(RecoverError::Keys)?;
-    check_authority(data, &keys, asked.new_ca)?;
-    confirm(&replayed.state.cluster.name, asked.cluster.as_deref(), || {
-        explain(&identity, &kept, &replayed)
+    let keys = NodeKeys::load(data).map_err(RecoverError::Keys)?;
+    check_authority(data, &keys, options.new_ca)?;
+    confirm(&replayed.state.cluster.name, options.cluster.as_deref(), || {
+        confirmation_text(&identity, &offline, &replayed)
     })
     .map_err(RecoverError::Confirm)?;
     let text = format!("tiebeamd recover --only-voter, since {}\n", wall_now().to_rfc3339());
-    durable::replace(&data.join(identity::UNFINISHED), text.as_bytes(), 0o600)
-        .map_err(RecoverError::Mark)?;
-    pass("recover.mark.after")?;
-    let term = kept.log().hard_state.term.max(replayed.state.term) + 1;
-    let uncertain = kept.last().saturating_sub(kept.known_committed());
+    durable::replace(&data.join(identity::RECOVERY_MARKER), text.as_bytes(), 0o600)
+        .map_err(RecoverError::Marker)?;
+    hook("recover.mark.after")?;
+    let term = offline.log().hard_state.term.max(replayed.state.term) + 1;
+    let uncertain = offline.last_index().saturating_sub(offline.known_committed());
     let state = write_history(data, &replayed, |floor| {
-        incarnation_of(&identity, &keys, &replayed.state, (term, uncertain, floor))
+        new_incarnation(&identity, &keys, &replayed.state, (term, uncertain, floor))
     })?;
-    pass("recover.history.after")?;
+    hook("recover.history.after")?;
     let raft_id = state.members.get(&identity.node_id).map(|member| member.raft_id);
     let incarnation = u32::from(RaftId(raft_id.unwrap_or_default()).incarnation());
     let identity = Identity { incarnation, ..identity };
     if replayed.state.shared_key.used {
         // Entries that this node had not applied may hold what that key has sealed.
-        keys.use_next(data, &replayed.state.shared_key).map_err(RecoverError::Keys)?;
+        keys.activate_next_key(data, &replayed.state.shared_key).map_err(RecoverError::Keys)?;
     }
-    renew_keys(data, keys, &identity, asked.new_ca)?;
-    pass("recover.keys.after")?;
-    write_state(data, &identity, &state, pass)?;
-    finish(data, identity, state, pass)
+    renew_keys(data, keys, &identity, options.new_ca)?;
+    hook("recover.keys.after")?;
+    write_state(data, &identity, &state, hook)?;
+    finish(data, identity, state, hook)
 }
 
 /// The last steps: all that is left once the new snapshot is durable.
@@ -206,19 +210,19 @@ fn finish(
     data: &Path,
     identity: Identity,
     state: State,
-    pass: Pass<'_>,
-) -> Result<Outcome, RecoverError> {
+    hook: StepHook<'_>,
+) -> Result<RecoveredNode, RecoverError> {
     identity.rewrite(data).map_err(RecoverError::Identity)?;
-    pass("recover.identity.after")?;
-    let mark = data.join(identity::UNFINISHED);
-    std::fs::remove_file(&mark).map_err(|error| RecoverError::Remove(mark, error))?;
-    durable::sync_folder(data).map_err(RecoverError::Mark)?;
-    Ok(Outcome { identity, state })
+    hook("recover.identity.after")?;
+    let marker = data.join(identity::RECOVERY_MARKER);
+    std::fs::remove_file(&marker).map_err(|error| RecoverError::Remove(marker, error))?;
+    durable::sync_folder(data).map_err(RecoverError::Marker)?;
+    Ok(RecoveredNode { identity, state })
 }
 
 /// A history that is ahead of the log shows that a part of the log was lost as a whole. After an
 /// interruption it is ahead by what we wrote ourselves.
-fn check_history(data: &Path, replayed: &Replayed, resumed: bool) -> Result<(), RecoverError> {
+fn check_history(data: &Path, replayed: &ReplayedState, resumed: bool) -> Result<(), RecoverError> {
     let folder = data.join("history");
     if resumed || !folder.exists() {
         return Ok(());
@@ -236,24 +240,28 @@ fn check_history(data: &Path, replayed: &Replayed, resumed: bool) -> Result<(), 
 
 /// The newest record of a history, which is opened for it as by a start.
 fn newest_record(data: &Path) -> Result<u64, HistoryError> {
-    let thread = HistoryThread::spawn(&HistoryOptions::at(data, None))?;
+    let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, None))?;
     let newest = thread.opened.last;
     thread.stop().map(|()| newest)
 }
 
 /// Whether a certificate can be issued that fits `ca.crt`.
-fn check_authority(data: &Path, keys: &Keys, new_ca: bool) -> Result<(), RecoverError> {
+fn check_authority(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), RecoverError> {
     if new_ca {
         return Ok(());
     }
-    let key = keys.authority_key().ok_or(RecoverError::NoAuthority)?;
+    let key = keys.ca_private_key().ok_or(RecoverError::NoAuthority)?;
     let certificate =
         ca::read_certificate(data, ca::CA_CERTIFICATE).map_err(RecoverError::Certificates)?;
-    if ca::is_key_of(key, &certificate) { Ok(()) } else { Err(RecoverError::NoAuthority) }
+    if ca::key_matches_cert(key, &certificate) { Ok(()) } else { Err(RecoverError::NoAuthority) }
 }
 
 /// What the operator is told before the name is asked for.
-fn explain(identity: &Identity, kept: &OfflineState, replayed: &Replayed) -> String {
+fn confirmation_text(
+    identity: &Identity,
+    offline: &OfflineState,
+    replayed: &ReplayedState,
+) -> String {
     let state = &replayed.state;
     let others: Vec<String> = state
         .members
@@ -263,7 +271,7 @@ fn explain(identity: &Identity, kept: &OfflineState, replayed: &Replayed) -> Str
             format!("{node} ({})", if member.voter { "voter" } else { "learner" })
         })
         .collect();
-    let known = kept.known_committed();
+    let known = offline.known_committed();
     format!(
         "node {} ({}) becomes the only member of cluster {:?}.\n\
          kept: entries up to {} (up to {known} known to be committed), revision {}, {} records\n\
@@ -273,16 +281,16 @@ fn explain(identity: &Identity, kept: &OfflineState, replayed: &Replayed) -> Str
         identity.node_id,
         identity.name,
         state.cluster.name,
-        kept.last(),
+        offline.last_index(),
         state.revision,
         state.chain.index,
         others.join(", "),
     )
 }
 
-fn incarnation_of(
+fn new_incarnation(
     identity: &Identity,
-    keys: &Keys,
+    keys: &NodeKeys,
     state: &State,
     (term, uncertain, floor): (u64, u64, Option<(u64, Hash)>),
 ) -> Result<Incarnation, RecoverError> {
@@ -295,7 +303,7 @@ fn incarnation_of(
     }
     let reason = format!("the quorum was lost for good; node {} goes on alone", identity.node_id);
     Ok(Incarnation {
-        cause: Cause::Recovered,
+        cause: IncarnationCause::Recovered,
         term,
         node: identity.node_id,
         name: identity.name.clone(),
@@ -306,7 +314,7 @@ fn incarnation_of(
         reason,
         facts,
         floor,
-        forget_secrets: false,
+        drop_secrets: false,
     })
 }
 
@@ -315,19 +323,21 @@ fn incarnation_of(
 /// lies beyond is written again, by this run or by an interrupted one before it.
 fn write_history(
     data: &Path,
-    replayed: &Replayed,
-    new: impl FnOnce(Option<(u64, Hash)>) -> Result<Incarnation, RecoverError>,
+    replayed: &ReplayedState,
+    make_incarnation: impl FnOnce(Option<(u64, Hash)>) -> Result<Incarnation, RecoverError>,
 ) -> Result<State, RecoverError> {
     let failed = RecoverError::History;
     let from = Head { index: replayed.from.index, hash: replayed.from.head };
-    let thread = HistoryThread::spawn(&HistoryOptions::at(data, Some(from))).map_err(failed)?;
+    let thread =
+        HistoryThread::spawn(&HistoryOptions::in_data_dir(data, Some(from))).map_err(failed)?;
     let written = (|| {
         for record in &replayed.records {
             thread.handle.archive(record.clone()).map_err(failed)?;
         }
         let floor = floor_above_gaps(&thread.history, thread.opened.missing, replayed)?;
         let mut state = replayed.state.clone();
-        let records = state.begin_incarnation(&new(floor)?).map_err(RecoverError::Config)?;
+        let records =
+            state.begin_incarnation(&make_incarnation(floor)?).map_err(RecoverError::Config)?;
         for record in records {
             thread.handle.archive(record).map_err(failed)?;
         }
@@ -342,7 +352,7 @@ fn write_history(
 fn floor_above_gaps(
     history: &History,
     missing: Option<(u64, u64)>,
-    replayed: &Replayed,
+    replayed: &ReplayedState,
 ) -> Result<Option<(u64, Hash)>, RecoverError> {
     let floor = replayed.state.chain.floor_index.max(1);
     let gaps = history.gaps(floor).into_iter().chain(missing);
@@ -353,8 +363,8 @@ fn floor_above_gaps(
         return Ok(Some((last + 1, replayed.from.head)));
     }
     // The link alone: the record may be that of a read, and pruned.
-    let behind = history.links(last + 1, last + 1).map_err(RecoverError::History)?;
-    let previous = behind.first().and_then(|record| chain::from_text(&record.link.previous));
+    let links = history.links(last + 1, last + 1).map_err(RecoverError::History)?;
+    let previous = links.first().and_then(|record| chain::from_text(&record.link.previous));
     Ok(previous.map(|previous| (last + 1, previous)))
 }
 
@@ -362,7 +372,7 @@ fn floor_above_gaps(
 /// sealed from now on gets another.
 fn renew_keys(
     data: &Path,
-    mut keys: Keys,
+    mut keys: NodeKeys,
     identity: &Identity,
     new_ca: bool,
 ) -> Result<(), RecoverError> {
@@ -370,9 +380,9 @@ fn renew_keys(
         Settings::load(data, std::env::vars_os(), &[]).map_err(RecoverError::Settings)?;
     keys.rotate_cluster_key(data).map_err(RecoverError::Keys)?;
     if new_ca {
-        keys.renew_authority(data).map_err(RecoverError::Keys)?;
+        keys.regenerate_ca_key(data).map_err(RecoverError::Keys)?;
     }
-    let ca_key = keys.authority_key().ok_or(RecoverError::NoAuthority)?;
+    let ca_key = keys.ca_private_key().ok_or(RecoverError::NoAuthority)?;
     write_certificates(data, &keys, ca_key, (identity, &settings), new_ca)
         .map_err(RecoverError::Certificates)
 }
@@ -380,7 +390,7 @@ fn renew_keys(
 /// Issues this node's certificate, after a new one of the CA if that is asked for.
 pub(crate) fn write_certificates(
     data: &Path,
-    keys: &Keys,
+    keys: &NodeKeys,
     ca_key: &crate::local::secret::Secret<String>,
     (identity, settings): (&Identity, &Settings),
     new_ca: bool,
@@ -392,7 +402,7 @@ pub(crate) fn write_certificates(
     }
     let ca = ca::read_certificate(data, ca::CA_CERTIFICATE)?;
     let public = ca::public_key(&keys.node_key)?;
-    let authority = Authority::new(&ca, ca_key)?;
+    let authority = CertificateAuthority::new(&ca, ca_key)?;
     let node = authority.issue_node(&public, identity, &settings.hosts(), now)?;
     ca::write_certificate(data, ca::NODE_CERTIFICATE, &node)
 }
@@ -402,16 +412,16 @@ fn write_state(
     data: &Path,
     identity: &Identity,
     state: &State,
-    pass: Pass<'_>,
+    hook: StepHook<'_>,
 ) -> Result<(), RecoverError> {
-    let mark = LogPosition { index: state.applied, term: state.term };
-    let meta = SnapshotMeta { mark, membership: Membership::of_voters([identity.raft_id()]) };
+    let position = LogPosition { index: state.applied, term: state.term };
+    let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::snapshot::encode(state);
     snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body)
         .map_err(RecoverError::Snapshot)?;
-    pass("recover.snapshot.after")?;
+    hook("recover.snapshot.after")?;
     // A snapshot that the log does not reach makes recovery begin the log anew.
     recovery::recover(DataDisk::new(data), LogSettings::default(), Box::new(SystemRng))
         .map_err(RecoverError::Log)?;
-    pass("recover.log.after")
+    hook("recover.log.after")
 }

@@ -4,12 +4,12 @@
 //! is in none. A node whose answer got lost asks again with the same token and key, and is answered
 //! again; another key finds the token used. On the request path: it never panics.
 
-use super::token::Token;
-use super::{JoinAnswer, JoinRequest, KnownMember};
+use super::token::ParsedJoinToken;
+use super::{JoinRequest, JoinResponse, KnownMember};
 use crate::cluster::address_of;
 use crate::engine::Engine;
-use crate::engine::logins::caller_by_secret;
-use crate::local::ca::{self, Authority};
+use crate::engine::login_validity::caller_by_secret;
+use crate::local::ca::{self, CertificateAuthority};
 use crate::local::identity::{self, Identity};
 use crate::local::secret::Secret;
 use crate::pipeline::submit;
@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::admit::Kwargs;
 use tiebeam_core::member::{JoinToken, RaftId};
 use tiebeam_core::state::Member;
+use tiebeam_core::validate_call::Kwargs;
 use tiebeam_jobs::NODE_JOIN;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 use tiebeamd_front::service::{Call, JoinCall};
@@ -32,7 +32,7 @@ const JOB_WAIT: Duration = Duration::from_secs(70);
 const HOSTS_MAX: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum JoinRefusal {
     /// The request is not well formed.
     #[error("{0}")]
     Malformed(String),
@@ -54,29 +54,29 @@ pub enum Refusal {
     TooOld(u32),
     /// Not now; the same request may succeed later.
     #[error("{0}; try again")]
-    NotNow(&'static str),
+    Unavailable(&'static str),
 }
 
-impl Refusal {
+impl JoinRefusal {
     fn status(&self) -> StatusCode {
         match self {
-            Refusal::Malformed(_) => StatusCode::BAD_REQUEST,
-            Refusal::Token => StatusCode::UNAUTHORIZED,
-            Refusal::Call(error) => match error.code {
+            JoinRefusal::Malformed(_) => StatusCode::BAD_REQUEST,
+            JoinRefusal::Token => StatusCode::UNAUTHORIZED,
+            JoinRefusal::Call(error) => match error.code {
                 ErrorCode::InvalidParameter | ErrorCode::InvalidArguments => {
                     StatusCode::BAD_REQUEST
                 }
                 ErrorCode::Forbidden => StatusCode::FORBIDDEN,
                 _ => StatusCode::SERVICE_UNAVAILABLE,
             },
-            Refusal::Job { .. } | Refusal::TooOld(_) => StatusCode::CONFLICT,
-            Refusal::NotNow(_) => StatusCode::SERVICE_UNAVAILABLE,
+            JoinRefusal::Job { .. } | JoinRefusal::TooOld(_) => StatusCode::CONFLICT,
+            JoinRefusal::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 }
 
 /// Handles one join request.
-pub async fn answer(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Value) {
+pub async fn handle_join(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Value) {
     match join(&engine, call).await {
         Ok(answer) => (StatusCode::OK, json!(answer)),
         Err(refusal) => (refusal.status(), json!({"error": refusal.to_string()})),
@@ -92,89 +92,94 @@ struct VerifiedRequest {
     key_hash: String,
 }
 
-async fn join(engine: &Arc<Engine>, call: JoinCall) -> Result<JoinAnswer, Refusal> {
-    let asked = match read(engine, &call) {
-        Err(Refusal::Token) => {
-            engine.auth.join_refused(&submit::source_text(call.source)).await;
-            return Err(Refusal::Token);
+async fn join(engine: &Arc<Engine>, call: JoinCall) -> Result<JoinResponse, JoinRefusal> {
+    let verified = match verify_request(engine, &call) {
+        Err(JoinRefusal::Token) => {
+            engine.auth.reject_join(&submit::format_source(call.source)).await;
+            return Err(JoinRefusal::Token);
         }
-        asked => asked?,
+        verified => verified?,
     };
     // Read everything that the response needs before changing anything.
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
-    let ca = ca.map_err(|_| Refusal::NotNow("the authority's certificate cannot be read"))?;
-    let key = engine.keys.authority_key();
-    let key = key.ok_or(Refusal::NotNow("this master has no key of the authority yet"))?;
-    let authority = Authority::new(&ca, key);
-    let authority = authority.map_err(|_| Refusal::NotNow("the authority cannot sign"))?;
-    if role_of(&engine.applied.state(), &asked.key_hash).is_none() {
-        add(engine, call, &asked).await?;
+    let ca =
+        ca.map_err(|_| JoinRefusal::Unavailable("the authority's certificate cannot be read"))?;
+    let key = engine.keys.ca_private_key();
+    let key = key.ok_or(JoinRefusal::Unavailable("this master has no key of the authority yet"))?;
+    let authority = CertificateAuthority::new(&ca, key);
+    let authority = authority.map_err(|_| JoinRefusal::Unavailable("the authority cannot sign"))?;
+    if member_by_key(&engine.applied.state(), &verified.key_hash).is_none() {
+        run_node_add(engine, call, &verified).await?;
     }
     let state = engine.applied.state();
-    let (node, member) = role_of(&state, &asked.key_hash)
-        .ok_or(Refusal::NotNow("the node was added and is gone again"))?;
+    let (node, member) = member_by_key(&state, &verified.key_hash)
+        .ok_or(JoinRefusal::Unavailable("the node was added and is gone again"))?;
     let identity = Identity {
         format: identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
         node_id: node,
         incarnation: u32::from(RaftId(member.raft_id).incarnation()),
-        name: name_of(&state, node),
+        name: node_name(&state, node),
     };
-    let mut hosts = asked.request.hosts.clone();
-    let own = crate::local::settings::host_and_port(&asked.request.address);
+    let mut hosts = verified.request.hosts.clone();
+    let own = crate::local::settings::host_and_port(&verified.request.address);
     hosts.extend(own.map(|(host, _)| host.to_owned()));
     let now = crate::local::clock::wall_now();
     let certificate = authority
-        .issue_node(&asked.public_key, &identity, &hosts, now)
-        .map_err(|error| Refusal::Malformed(error.to_string()))?;
-    tell(engine, &state, identity, certificate, ca).await
+        .issue_node(&verified.public_key, &identity, &hosts, now)
+        .map_err(|error| JoinRefusal::Malformed(error.to_string()))?;
+    build_response(engine, &state, identity, certificate, ca).await
 }
 
 /// Reads the request and checks its token.
-fn read(engine: &Engine, call: &JoinCall) -> Result<VerifiedRequest, Refusal> {
-    let malformed = |text: &str| Refusal::Malformed(text.to_owned());
+fn verify_request(engine: &Engine, call: &JoinCall) -> Result<VerifiedRequest, JoinRefusal> {
+    let malformed = |text: &str| JoinRefusal::Malformed(text.to_owned());
     let request: Result<JoinRequest, _> = serde_json::from_slice(&call.body);
     let mut request = request.map_err(|_| malformed("this is no request to join"))?;
     let text = Secret::new(std::mem::take(&mut request.token));
-    let shown = Token::read(text.expose()).ok_or(Refusal::Token)?;
+    let presented = ParsedJoinToken::parse(text.expose()).ok_or(JoinRefusal::Token)?;
     let state = engine.applied.state();
-    let token = state.join_tokens.get(shown.id.as_str()).cloned();
+    let token = state.join_tokens.get(presented.id.as_str()).cloned();
     // A hash is compared even for an unknown id, so that timing does not reveal which ids exist.
     let hash = token.as_ref().map_or("", |token| token.hash.as_str());
-    let fits = shown.has_hash(hash);
+    let fits = presented.has_hash(hash);
     let token = token.filter(|token| fits && token.is_valid(engine.expiry_clock()));
-    let token = token.ok_or(Refusal::Token)?;
-    let (public_key, key_hash) = ca::requested_key(&request.request)
+    let token = token.ok_or(JoinRefusal::Token)?;
+    let (public_key, key_hash) = ca::public_key_from_csr(&request.request)
         .map_err(|_| malformed("`request` is no certificate request signed by its own key"))?;
-    let seated = role_of(&state, &key_hash).is_some();
+    let is_member = member_by_key(&state, &key_hash).is_some();
     // A node that was removed since needs another token.
-    if token.used_by.as_ref().is_some_and(|user| *user != key_hash || !seated) {
-        return Err(Refusal::Token);
+    if token.used_by.as_ref().is_some_and(|user| *user != key_hash || !is_member) {
+        return Err(JoinRefusal::Token);
     }
     if request.hosts.len() > HOSTS_MAX {
         return Err(malformed("`hosts` has at most 8 entries"));
     }
     if request.feature_level < state.feature_level {
-        return Err(Refusal::TooOld(state.feature_level));
+        return Err(JoinRefusal::TooOld(state.feature_level));
     }
-    Ok(VerifiedRequest { request, token_id: shown.id, token, public_key, key_hash })
+    Ok(VerifiedRequest { request, token_id: presented.id, token, public_key, key_hash })
 }
 
 /// The member with this key.
-fn role_of<'a>(state: &'a State, key_hash: &str) -> Option<(u32, &'a Member)> {
+fn member_by_key<'a>(state: &'a State, key_hash: &str) -> Option<(u32, &'a Member)> {
     let mut members = state.members.iter();
     members.find(|(_, member)| member.key_hash == key_hash).map(|(node, member)| (*node, member))
 }
 
-fn name_of(state: &State, node: u32) -> String {
+fn node_name(state: &State, node: u32) -> String {
     let name = state.config.value(&State::node_path(node).child("name"));
     name.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
 /// Runs `node_add` as the token's issuer, to its end.
-async fn add(engine: &Arc<Engine>, call: JoinCall, asked: &VerifiedRequest) -> Result<(), Refusal> {
-    let caller = caller_by_secret(&engine.applied.state(), &asked.token.issuer);
-    let VerifiedRequest { request, token_id, key_hash, .. } = asked;
+async fn run_node_add(
+    engine: &Arc<Engine>,
+    call: JoinCall,
+    verified: &VerifiedRequest,
+) -> Result<(), JoinRefusal> {
+    let caller = caller_by_secret(&engine.applied.state(), &verified.token.issuer);
+    let VerifiedRequest { request, token_id, key_hash, .. } = verified;
     let mut params = json!({
         "name": request.name,
         "address": request.address,
@@ -185,55 +190,55 @@ async fn add(engine: &Arc<Engine>, call: JoinCall, asked: &VerifiedRequest) -> R
         params["nid"] = json!(node);
     }
     let reason = format!("a node joins with the token whose id is {token_id}");
-    let kwargs = Kwargs::read(&json!({"params": params, "reason": reason}));
-    let kwargs = kwargs.map_err(Refusal::Call)?;
+    let kwargs = Kwargs::parse(&json!({"params": params, "reason": reason}));
+    let kwargs = kwargs.map_err(JoinRefusal::Call)?;
     let call = Call {
-        caller: Some(caller.ok_or(Refusal::Token)?),
+        caller: Some(caller.ok_or(JoinRefusal::Token)?),
         facts: Arc::new(call.facts),
         source: call.source,
         stop: call.stop,
     };
     let started = submit::start_job(engine, &call, &NODE_JOIN, kwargs).await;
-    let started = started.map_err(Refusal::Call)?;
+    let started = started.map_err(JoinRefusal::Call)?;
     let sequence = tiebeam_core::job::parse_job_id(&started.id).map(|(_, sequence)| sequence);
-    let end = engine.applied.job_end(sequence.unwrap_or_default());
+    let end = engine.applied.wait_for_job_end(sequence.unwrap_or_default());
     tokio::select! {
         // The code below checks whether the job has ended.
         _ = tokio::time::timeout(JOB_WAIT, end) => {}
         () = call.stop.cancelled() => {}
     }
-    let found = engine.job(&started.id).ok().flatten();
+    let found = engine.job_record(&started.id).ok().flatten();
     let Some((record, true)) = found else {
-        return Err(Refusal::NotNow("the node is being added"));
+        return Err(JoinRefusal::Unavailable("the node is being added"));
     };
     match record.outcome {
         Some(Outcome::Ok) => Ok(()),
         _ => {
             let text = record.result.result_desc.clone().unwrap_or_default();
-            Err(Refusal::Job { job: started.id, text })
+            Err(JoinRefusal::Job { job: started.id, text })
         }
     }
 }
 
 /// Everything that the new member has to know. State is part of it: raft panics on a member that
 /// replays changes of membership without knowing any member.
-async fn tell(
+async fn build_response(
     engine: &Engine,
     state: &Arc<State>,
     identity: Identity,
     certificate: String,
     ca: String,
-) -> Result<JoinAnswer, Refusal> {
+) -> Result<JoinResponse, JoinRefusal> {
     let members = state.members.values().map(|member| KnownMember {
         raft_id: member.raft_id,
         address: address_of(state, member.raft_id).unwrap_or_default(),
         key_hash: member.key_hash.clone(),
     });
     let members = members.collect();
-    let told = state.clone();
-    let encode = move || STANDARD.encode(tiebeam_core::snapshot::encode(&told));
+    let shared_state = state.clone();
+    let encode = move || STANDARD.encode(tiebeam_core::snapshot::encode(&shared_state));
     let snapshot = tokio::task::spawn_blocking(encode).await;
-    Ok(JoinAnswer {
+    Ok(JoinResponse {
         cluster_id: identity.cluster_id,
         cluster_name: state.cluster.name.clone(),
         node_id: identity.node_id,
@@ -242,7 +247,8 @@ async fn tell(
         ca,
         cluster_key: engine.keys.cluster.to_text().expose().clone(),
         members,
-        snapshot: snapshot.map_err(|_| Refusal::NotNow("the snapshot cannot be written"))?,
+        snapshot: snapshot
+            .map_err(|_| JoinRefusal::Unavailable("the snapshot cannot be written"))?,
         index: state.applied,
         term: state.term,
     })

@@ -44,7 +44,7 @@ pub struct KnownMember {
 
 /// The master's response. It has no `Debug`, because it holds the cluster's keys.
 #[derive(Serialize, Deserialize)]
-pub struct JoinAnswer {
+pub struct JoinResponse {
     /// The cluster's id.
     pub cluster_id: String,
     /// Its name.

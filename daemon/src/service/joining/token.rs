@@ -17,36 +17,36 @@ const PART_BYTES_MAX: usize = 64;
 
 /// The beginning of a certificate's fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pin(String);
+pub struct CaPin(String);
 
-impl Pin {
+impl CaPin {
     /// The pin of a fingerprint, hex with or without `sha256:`; `None` if it is too short.
-    pub fn of_fingerprint(text: &str) -> Option<Pin> {
+    pub fn from_fingerprint(text: &str) -> Option<CaPin> {
         let digits = text.trim_start_matches("sha256:").get(..PIN_DIGITS)?;
         let is_hex = digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        is_hex.then(|| Pin(digits.to_owned()))
+        is_hex.then(|| CaPin(digits.to_owned()))
     }
 
     /// Whether a certificate (DER) is the one.
-    pub fn fits(&self, certificate: &[u8]) -> bool {
+    pub fn matches(&self, certificate: &[u8]) -> bool {
         let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
         hex(digest.as_ref()).starts_with(&self.0)
     }
 }
 
 /// A token that was read.
-pub struct Token {
+pub struct ParsedJoinToken {
     /// Its id, under which State keeps its hash.
     pub id: String,
     /// Its secret.
     pub secret: Secret<String>,
     /// The cluster's authority.
-    pub pin: Pin,
+    pub pin: CaPin,
 }
 
-impl Token {
+impl ParsedJoinToken {
     /// Reads a token; `None` if the text is none.
-    pub fn read(text: &str) -> Option<Token> {
+    pub fn parse(text: &str) -> Option<ParsedJoinToken> {
         let mut parts = text.trim().split('.');
         let (prefix, id, secret) = (parts.next()?, parts.next()?, parts.next()?);
         let pin = parts.next()?;
@@ -54,12 +54,12 @@ impl Token {
             (1..=PART_BYTES_MAX).contains(&part.len())
                 && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
         };
-        let whole = parts.next().is_none() && prefix == PREFIX && pin.len() == PIN_DIGITS;
-        if !whole || !plain(id) || !plain(secret) {
+        let is_well_formed = parts.next().is_none() && prefix == PREFIX && pin.len() == PIN_DIGITS;
+        if !is_well_formed || !plain(id) || !plain(secret) {
             return None;
         }
-        let pin = Pin::of_fingerprint(pin)?;
-        Some(Token { id: id.to_owned(), secret: Secret::new(secret.to_owned()), pin })
+        let pin = CaPin::from_fingerprint(pin)?;
+        Some(ParsedJoinToken { id: id.to_owned(), secret: Secret::new(secret.to_owned()), pin })
     }
 
     /// Whether it has this hash; compared in constant time.
@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn a_token_is_read_and_compared() {
-        let token = Token::read(&format!(" tbj1.0a1b.S-_9.{FINGERPRINT}\n")).expect("a token");
+        let token =
+            ParsedJoinToken::parse(&format!(" tbj1.0a1b.S-_9.{FINGERPRINT}\n")).expect("a token");
         assert_eq!((token.id.as_str(), token.secret.expose().as_str()), ("0a1b", "S-_9"));
         assert!(token.has_hash(&crate::local::keys::one_time_hash("S-_9")));
         assert!(!token.has_hash(&crate::local::keys::one_time_hash("S-_8")) && !token.has_hash(""));
@@ -91,15 +92,15 @@ mod tests {
             &format!("tbj1.a.b.{FINGERPRINT}.x"),
             &format!("tbj1.a.b.{}", FINGERPRINT.to_uppercase()),
         ] {
-            assert!(Token::read(bad).is_none(), "{bad}");
+            assert!(ParsedJoinToken::parse(bad).is_none(), "{bad}");
         }
     }
 
     #[test]
-    fn a_pin_fits_one_certificate() {
+    fn a_pin_matches_only_its_certificate() {
         let digest = hex(ring::digest::digest(&ring::digest::SHA256, b"der").as_ref());
-        let pin = Pin::of_fingerprint(&format!("sha256:{digest}")).expect("a pin");
-        assert!(pin.fits(b"der") && !pin.fits(b"DER"));
-        assert_eq!(Pin::of_fingerprint("sha256:01"), None);
+        let pin = CaPin::from_fingerprint(&format!("sha256:{digest}")).expect("a pin");
+        assert!(pin.matches(b"der") && !pin.matches(b"DER"));
+        assert_eq!(CaPin::from_fingerprint("sha256:01"), None);
     }
 }

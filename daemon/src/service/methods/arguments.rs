@@ -52,9 +52,9 @@ impl Arguments {
         self.values.get(at).unwrap_or(&Value::Null)
     }
 
-    fn wrong(&self, at: usize, must: &str) -> RpcError {
+    fn type_error(&self, at: usize, expected: &str) -> RpcError {
         let name = self.names.get(at).copied().unwrap_or("argument");
-        let text = format!("the argument `{name}` of {} must be {must}", self.method);
+        let text = format!("the argument `{name}` of {} must be {expected}", self.method);
         RpcError::new(ErrorCode::InvalidArguments, text).field(name)
     }
 
@@ -63,21 +63,21 @@ impl Arguments {
     /// # Errors
     /// It is not a text.
     pub fn text(&self, at: usize) -> Result<&str, RpcError> {
-        self.value(at).as_str().ok_or_else(|| self.wrong(at, "a text"))
+        self.value(at).as_str().ok_or_else(|| self.type_error(at, "a text"))
     }
 
     /// A number of seconds, or `default`; at most `most`.
     ///
     /// # Errors
     /// It is neither a number nor null, or negative.
-    pub fn seconds(&self, at: usize, default: u64, most: u64) -> Result<f64, RpcError> {
+    pub fn seconds(&self, at: usize, default: u64, max: u64) -> Result<f64, RpcError> {
         match self.value(at) {
             Value::Null => Ok(default as f64),
             Value::Number(number) => match number.as_f64() {
-                Some(seconds) if seconds >= 0.0 => Ok(seconds.min(most as f64)),
-                _ => Err(self.wrong(at, "a number of seconds, 0 or more")),
+                Some(seconds) if seconds >= 0.0 => Ok(seconds.min(max as f64)),
+                _ => Err(self.type_error(at, "a number of seconds, 0 or more")),
             },
-            _ => Err(self.wrong(at, "a number of seconds")),
+            _ => Err(self.type_error(at, "a number of seconds")),
         }
     }
 
@@ -88,7 +88,7 @@ impl Arguments {
     pub fn integer(&self, at: usize) -> Result<Option<u64>, RpcError> {
         match self.value(at) {
             Value::Null => Ok(None),
-            value => value.as_u64().map(Some).ok_or_else(|| self.wrong(at, "a whole number")),
+            value => value.as_u64().map(Some).ok_or_else(|| self.type_error(at, "a whole number")),
         }
     }
 }
@@ -101,9 +101,9 @@ mod tests {
     #[test]
     fn names_and_positions_are_the_same_arguments() {
         let names = &["id", "timeout_s"];
-        let by_place = Params::Positional(vec![json!("11.1")]);
+        let by_position = Params::Positional(vec![json!("11.1")]);
         let by_name = Params::Named(json!({"id": "11.1"}).as_object().cloned().unwrap_or_default());
-        for params in [by_place, by_name] {
+        for params in [by_position, by_name] {
             let arguments = Arguments::read("job_wait", names, params).unwrap();
             assert_eq!(arguments.text(0).unwrap(), "11.1");
             assert_eq!(arguments.seconds(1, 30, 300).unwrap(), 30.0);

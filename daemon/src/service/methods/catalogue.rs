@@ -1,7 +1,7 @@
 //! `job_list`, `job_help`, `job_desc`: answered by every node, from the declarations.
 
 use super::arguments::Arguments;
-use super::{Method, Right};
+use super::{Method, MethodAccess};
 use crate::engine::Engine;
 use crate::pipeline::submit::find_job;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use tiebeamd_front::service::MethodClass;
 pub(super) const JOB_LIST: Method = Method {
     name: "job_list",
     class: MethodClass::Here,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &[],
     signatures: &[&["array"]],
     help: "job_list(): the names of all jobs, sorted",
@@ -21,7 +21,7 @@ pub(super) const JOB_LIST: Method = Method {
 pub(super) const JOB_HELP: Method = Method {
     name: "job_help",
     class: MethodClass::Here,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["name"],
     signatures: &[&["string", "string"]],
     help: "job_help(name): what a job does, its parameters, who may run it, examples",
@@ -31,7 +31,7 @@ pub(super) const JOB_HELP: Method = Method {
 pub(super) const JOB_DESC: Method = Method {
     name: "job_desc",
     class: MethodClass::Here,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["name"],
     signatures: &[&["array", "string"]],
     help: "job_desc(name): [true, details] with 12 details, or [false, message]",
@@ -39,7 +39,7 @@ pub(super) const JOB_DESC: Method = Method {
 };
 
 fn job_list(engine: &Engine) -> Value {
-    let listed = tiebeam_jobs::listed(engine.applied.state().feature_level);
+    let listed = tiebeam_jobs::jobs_at_level(engine.applied.state().feature_level);
     json!(listed.map(|job| job.declaration.name).collect::<Vec<_>>())
 }
 

@@ -2,10 +2,10 @@
 //! `console_value`, which reads what is typed into a form.
 
 use super::arguments::Arguments;
-use super::{Method, Right};
+use super::{Method, MethodAccess};
 use crate::background::certificates::serving;
 use crate::engine::Engine;
-use crate::engine::login_codes::Grant;
+use crate::engine::login_codes::LoginCodeGrant;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_proto::yaml::{self, YamlError};
@@ -15,7 +15,7 @@ use tiebeamd_front::service::{AuthMethod, Call, MethodClass};
 pub(super) const CONSOLE_CODE: Method = Method {
     name: "console_code",
     class: MethodClass::Here,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id", "command"],
     signatures: &[&["struct"], &["struct", "string", "string"]],
     help: "console_code([id, command]): {code, url, fingerprint}; the code is good once on this \
@@ -26,7 +26,7 @@ pub(super) const CONSOLE_CODE: Method = Method {
 pub(super) const CONSOLE_VALUE: Method = Method {
     name: "console_value",
     class: MethodClass::Here,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["text", "strings"],
     signatures: &[&["struct", "string"], &["struct", "string", "array"]],
     help: "console_value(text[, strings]): {value, warnings}; reads a value as the command line \
@@ -70,10 +70,10 @@ fn console_code(engine: &Engine, call: Call, a: &Arguments) -> Result<Value, Rpc
         let why = "console.enabled is false on this node, or for root unix_socket.remote_root";
         return Err(RpcError::new(ErrorCode::Forbidden, why));
     }
-    let way = if output.is_some() { "save/" } else { "#code=" };
+    let url_prefix = if output.is_some() { "save/" } else { "#code=" };
     let too_many = || RpcError::new(ErrorCode::TooBusy, "you have too many unused codes");
-    let code = engine.codes.issue(Grant { call, output }).ok_or_else(too_many)?;
-    let certificate = &serving::facts(engine)["clients"];
-    let url = format!("https://{}/console/{way}{code}", settings.advertised());
+    let code = engine.codes.issue(LoginCodeGrant { call, output }).ok_or_else(too_many)?;
+    let certificate = &serving::describe_certificates(engine)["clients"];
+    let url = format!("https://{}/console/{url_prefix}{code}", settings.advertised_address());
     Ok(json!({"code": code, "url": url, "fingerprint": certificate["fingerprint"]}))
 }

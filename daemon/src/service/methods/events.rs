@@ -3,12 +3,12 @@
 //! What a subscriber may see is decided for each event when it is delivered.
 
 use super::arguments::Arguments;
-use super::{Method, Right, until_revoked, user_of};
+use super::{Method, MethodAccess, caller_name, until_revoked};
 use crate::engine::Engine;
-use crate::engine::subscriptions::Filter;
 use crate::engine::subscriptions::POLL_S;
 use crate::engine::subscriptions::SubscriberCursor;
-use crate::engine::subscriptions::cursor_text;
+use crate::engine::subscriptions::SubscriptionFilter;
+use crate::engine::subscriptions::format_cursor;
 use crate::state::progress::ProgressUpdate;
 use futures_util::stream;
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 pub(super) const SUBSCRIBE: Method = Method {
     name: "subscribe",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["filter"],
     signatures: &[&["string"], &["string", "struct"]],
     help: "subscribe({jobs, kinds, since}): an id for events() and unsubscribe()",
@@ -33,7 +33,7 @@ pub(super) const SUBSCRIBE: Method = Method {
 pub(super) const UNSUBSCRIBE: Method = Method {
     name: "unsubscribe",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["boolean", "string"]],
     help: "unsubscribe(id): ends a subscription",
@@ -43,7 +43,7 @@ pub(super) const UNSUBSCRIBE: Method = Method {
 pub(super) const EVENTS: Method = Method {
     name: "events",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id", "timeout_s"],
     signatures: &[&["array", "string"], &["array", "string", "double"]],
     help: "events(id[, timeout_s]): what happened since the last call; empty after the time. \
@@ -52,92 +52,92 @@ pub(super) const EVENTS: Method = Method {
 };
 
 /// Events of one answer or one pull.
-const PAGE: usize = 256;
+const PAGE_SIZE: usize = 256;
 /// The start of a new subscription: the filter's cursor, or now.
-fn first_place(engine: &Engine, filter: &Filter) -> SubscriberCursor {
+fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> SubscriberCursor {
     let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event());
-    SubscriberCursor { cursor, words: engine.metrics.progress.count() }
+    SubscriberCursor { cursor, progress_count: engine.metrics.progress.count() }
 }
 
 /// The next events to deliver, and the cursor after them.
-fn page(
+fn next_event_page(
     engine: &Engine,
     user: &str,
-    filter: &Filter,
+    filter: &SubscriptionFilter,
     at: SubscriberCursor,
 ) -> (Vec<Value>, SubscriberCursor) {
-    let page = engine.applied.events_after(at.cursor, PAGE);
+    let page = engine.applied.events_after(at.cursor, PAGE_SIZE);
     let viewer = engine.viewer(user);
     let mut out = Vec::new();
     if let Some((from, to)) = page.gap {
-        out.push(json!({"gap": {"from": cursor_text(from), "to": cursor_text(to)}}));
+        out.push(json!({"gap": {"from": format_cursor(from), "to": format_cursor(to)}}));
     }
     let here = page.gap.map_or(at.cursor, |(_, to)| to);
     let cursor = page.events.last().map_or(here, |event| event.cursor);
     // Membership events are public, because everyone may run node_list.
-    let open = |event: &Event| {
+    let is_public = |event: &Event| {
         matches!(
-            event.what,
+            event.body,
             EventBody::Node { .. } | EventBody::Cluster { .. } | EventBody::Master { .. }
         )
     };
-    let may_see = |event: &Event| viewer.sees(event.user(), event.job()) || open(event);
-    let seen = |event: &&Event| may_see(event) && filter.wants(user, event);
-    out.extend(page.events.iter().filter(seen).map(Event::to_json));
-    let (words, heard) = engine.metrics.progress.after(at.words);
-    let seen = |word: &&ProgressUpdate| {
-        viewer.sees(&word.user, &word.job) && filter.wants_word(user, word)
+    let may_see = |event: &Event| viewer.can_see(event.user(), event.job()) || is_public(event);
+    let is_wanted = |event: &&Event| may_see(event) && filter.matches_event(user, event);
+    out.extend(page.events.iter().filter(is_wanted).map(Event::to_json));
+    let (updates, update_count) = engine.metrics.progress.updates_after(at.progress_count);
+    let is_wanted = |update: &&ProgressUpdate| {
+        viewer.can_see(&update.user, &update.job) && filter.matches_progress(user, update)
     };
-    out.extend(words.iter().filter(seen).map(ProgressUpdate::to_json));
+    out.extend(updates.iter().filter(is_wanted).map(ProgressUpdate::to_json));
     out.retain_mut(|event| {
         let Some(job) = event["job"].as_str().filter(|_| filter.parts).map(str::to_owned) else {
             return true;
         };
-        let wholes = super::child_jobs::wholes(engine, &job);
-        wholes.first().into_iter().for_each(|whole| event["whole"] = json!(whole));
-        filter.names_any(&[job]) || filter.names_any(&wholes)
+        let ancestors = super::child_jobs::ancestor_ids(engine, &job);
+        ancestors.first().into_iter().for_each(|parent| event["whole"] = json!(parent));
+        filter.matches_any_job(&[job]) || filter.matches_any_job(&ancestors)
     });
-    (out, SubscriberCursor { cursor, words: heard })
+    (out, SubscriberCursor { cursor, progress_count: update_count })
 }
 
 /// Both kinds of news, from when it was made on.
-struct News {
+struct EventWatcher {
     events: watch::Receiver<(u64, u32)>,
-    words: watch::Receiver<u64>,
+    progress: watch::Receiver<u64>,
 }
 
-impl News {
-    fn from_now(engine: &Engine) -> News {
-        let words = engine.metrics.progress.follow();
-        News { events: engine.applied.follow_events(), words }
+impl EventWatcher {
+    fn from_now(engine: &Engine) -> EventWatcher {
+        let progress = engine.metrics.progress.follow();
+        EventWatcher { events: engine.applied.follow_events(), progress }
     }
 
     /// Resolves when there is something; `None` if there will be nothing any more.
-    async fn next(&mut self) -> Option<()> {
+    async fn changed(&mut self) -> Option<()> {
         tokio::select! {
             changed = self.events.changed() => changed.ok(),
-            changed = self.words.changed() => changed.ok(),
+            changed = self.progress.changed() => changed.ok(),
         }
     }
 }
 
 /// Events from the filter's cursor on, or from now on.
-fn follow(engine: Arc<Engine>, user: String, filter: Filter) -> Events {
-    let at = first_place(&engine, &filter);
+fn event_stream(engine: Arc<Engine>, user: String, filter: SubscriptionFilter) -> Events {
+    let at = initial_cursor(&engine, &filter);
     let start = (engine, user, filter, at, VecDeque::<Value>::new());
     Box::pin(stream::unfold(start, |(engine, user, filter, mut at, mut ready)| async move {
-        let mut news = News::from_now(&engine);
+        let mut watcher = EventWatcher::from_now(&engine);
         loop {
             if let Some(event) = ready.pop_front() {
                 return Some((event, (engine, user, filter, at, ready)));
             }
-            if !engine.applied.state().is_enabled(&user) {
+            if !engine.applied.state().is_user_enabled(&user) {
                 return None;
             }
-            let (events, next) = page(&engine, &user, &filter, at);
+            let (events, next) = next_event_page(&engine, &user, &filter, at);
             ready.extend(events);
             if next == at && ready.is_empty() {
-                news.next().await?;
+                watcher.changed().await?;
             }
             at = next;
         }
@@ -148,34 +148,39 @@ fn follow(engine: Arc<Engine>, user: String, filter: Filter) -> Events {
 ///
 /// # Errors
 /// The filter does not fit.
-pub fn subscribed(engine: Arc<Engine>, user: String, filter: &Value) -> Result<Events, RpcError> {
-    Ok(follow(engine, user, Filter::read(filter)?))
+pub fn open_subscription(
+    engine: Arc<Engine>,
+    user: String,
+    filter: &Value,
+) -> Result<Events, RpcError> {
+    Ok(event_stream(engine, user, SubscriptionFilter::parse(filter)?))
 }
 
 fn subscribe(engine: &Engine, call: &Call, a: &Arguments) -> Result<Value, RpcError> {
-    let filter = Filter::read(a.value(0))?;
-    let at = first_place(engine, &filter);
-    Ok(json!(engine.subscriptions.add(user_of(call), filter, at)?))
+    let filter = SubscriptionFilter::parse(a.value(0))?;
+    let at = initial_cursor(engine, &filter);
+    Ok(json!(engine.subscriptions.add(caller_name(call), filter, at)?))
 }
 
 fn unsubscribe(engine: &Engine, call: &Call, a: &Arguments) -> Result<Value, RpcError> {
-    Ok(json!(engine.subscriptions.remove(user_of(call), a.text(0)?)?))
+    Ok(json!(engine.subscriptions.remove(caller_name(call), a.text(0)?)?))
 }
 
 async fn events(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
-    let (user, id) = (user_of(&call), (!a.value(0).is_object()).then(|| a.text(0)).transpose()?);
+    let (user, id) =
+        (caller_name(&call), (!a.value(0).is_object()).then(|| a.text(0)).transpose()?);
     let seconds = a.seconds(1, 30, POLL_S)?;
     let (filter, mut at) = match id {
         Some(id) => engine.subscriptions.find(user, id)?,
-        None => Filter::read(a.value(0))
-            .map(|filter| (filter.clone(), first_place(&engine, &filter)))?,
+        None => SubscriptionFilter::parse(a.value(0))
+            .map(|filter| (filter.clone(), initial_cursor(&engine, &filter)))?,
     };
-    let _waits = engine.waiting.begin(user)?;
+    let _waits = engine.wait_limits.acquire(user)?;
     let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
-    let mut news = News::from_now(&engine);
+    let mut watcher = EventWatcher::from_now(&engine);
     let mut revoked = std::pin::pin!(until_revoked(&engine, &call));
     let mut found = loop {
-        let (found, next) = page(&engine, user, &filter, at);
+        let (found, next) = next_event_page(&engine, user, &filter, at);
         let moved = next != at;
         at = next;
         if !found.is_empty() {
@@ -185,15 +190,15 @@ async fn events(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, 
             continue;
         }
         tokio::select! {
-            _ = news.next() => {}
+            _ = watcher.changed() => {}
             () = tokio::time::sleep_until(until) => break found,
             () = call.stop.cancelled() => break found,
             () = &mut revoked => break found,
         }
     };
     match id {
-        Some(id) => engine.subscriptions.read_to(id, at),
-        None => found.push(json!({"cursor": cursor_text(at.cursor)})),
+        Some(id) => engine.subscriptions.advance_cursor(id, at),
+        None => found.push(json!({"cursor": format_cursor(at.cursor)})),
     }
     Ok(json!(found))
 }

@@ -3,30 +3,30 @@
 
 use super::arguments::Arguments;
 use super::child_jobs::add_parent;
-use super::{Method, Right, user_of};
+use super::{Method, MethodAccess, caller_name};
 use crate::engine::Engine;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::select::Selector;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::select::DeviceSelector;
 use tiebeam_proto::record::{JobRecord, Mode};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
 use tiebeam_proto::{canonical, report};
 use tiebeamd_front::service::{Call, MethodClass};
-use tiebeamd_store::history::{HistoryError, PAGE_RECORDS_MAX, Page, Request};
+use tiebeamd_store::history::{HistoryError, HistoryRequest, PAGE_RECORDS_MAX, SearchPage};
 
 /// The longest time that a child job can outlive a stopped parent: its longest deadline.
-const OUTLIVED_US: i64 = 7 * 86_400_000_000;
+const CHILD_OVERRUN_US: i64 = 7 * 86_400_000_000;
 
 pub(super) const JOB_HISTORY: Method = Method {
     name: "job_history",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["filter"],
     signatures: &[&["struct"], &["struct", "struct"]],
     help: "job_history(filter): {records, cursor}; filter by name, user, node, device, outcome, \
@@ -37,33 +37,33 @@ pub(super) const JOB_HISTORY: Method = Method {
 };
 
 async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
-    let mut request = Request::read(a.value(0))?;
-    let user = user_of(&call).to_owned();
+    let mut request = HistoryRequest::read(a.value(0))?;
+    let user = caller_name(&call).to_owned();
     let state = engine.applied.state();
     let viewer = engine.viewer(&user);
     let sees_all = viewer.sees_all;
     request.filter.first_own_job = viewer.first_job;
-    request.filter.device = request.filter.device.map(|name| own_name(&state, name));
-    if let Some(whole) = &request.filter.whole {
+    request.filter.device = request.filter.device.map(|name| canonical_device_name(&state, name));
+    if let Some(parent_id) = &request.filter.parent {
         // A child job has its parent's user and ends after the parent began. The indexes can filter
         // by both.
-        let (whole, _) = crate::pipeline::result::visible(&engine, &user, whole)?;
-        request.filter.user.get_or_insert_with(|| whole.user.to_string());
-        request.filter.since = request.filter.since.max(whole.stages.submitted);
-        let last = whole.stages.finished.map(|end| match whole.outcome {
+        let (parent, _) = crate::pipeline::job_result::visible_record(&engine, &user, parent_id)?;
+        request.filter.user.get_or_insert_with(|| parent.user.to_string());
+        request.filter.since = request.filter.since.max(parent.stages.submitted);
+        let last = parent.stages.finished.map(|end| match parent.outcome {
             Some(Outcome::Ok) => end,
-            _ => Time(end.0.saturating_add(OUTLIVED_US)),
+            _ => Time(end.0.saturating_add(CHILD_OVERRUN_US)),
         });
         request.filter.until = request.filter.until.or(last);
     }
     let only_live = request.filter.stage.is_some_and(|stage| stage < Stage::Finished);
     if !only_live {
-        wait_for_stamps(&engine, &state).await;
+        wait_until_archived(&engine, &state).await;
     }
     let mut records = Vec::new();
     if request.cursor.is_none() {
         let visible_to = (!sees_all).then_some(user.as_str());
-        records = live(&engine.applied.state(), &state, &request, visible_to);
+        records = live_job_summaries(&engine.applied.state(), &state, &request, visible_to);
     }
     if only_live {
         return Ok(json!({"records": records, "cursor": null}));
@@ -94,32 +94,32 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
 }
 
 /// Records have a device's own name. A device that is gone is found under the name that it had.
-fn own_name(state: &State, name: String) -> String {
-    let registry = Registry::for_one(&state.config, &name);
-    Selector::new(&registry.devices).own_name(&name).map_or(name, str::to_owned)
+fn canonical_device_name(state: &State, name: String) -> String {
+    let registry = DeviceRegistry::for_device(&state.config, &name);
+    DeviceSelector::new(&registry.devices).canonical_name(&name).map_or(name, str::to_owned)
 }
 
 fn search(
     engine: &Engine,
-    request: &Request,
+    request: &HistoryRequest,
     visible_to: Option<&str>,
-) -> Result<Page, HistoryError> {
-    let Request { filter, cursor, limit } = request;
+) -> Result<SearchPage, HistoryError> {
+    let HistoryRequest { filter, cursor, limit } = request;
     let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
     // The indexes mark neither child jobs nor dry runs, so the candidates' records are read.
     for summary in &mut page.records {
         let reason = summary["reason"].as_str();
-        let may_be_part =
-            reason.is_some_and(|why| filter.whole.is_some() || why.contains("part of "));
+        let may_be_child =
+            reason.is_some_and(|why| filter.parent.is_some() || why.contains("part of "));
         let may_be_dry = summary["revision"].is_null()
             && ["modify", "act"].iter().any(|kind| summary["kind"] == *kind);
-        let id = summary["job"].as_str().filter(|_| may_be_part || may_be_dry);
-        if let Some((record, _)) = id.and_then(|id| engine.job(id).ok()?) {
-            note_from_record(summary, &record);
+        let id = summary["job"].as_str().filter(|_| may_be_child || may_be_dry);
+        if let Some((record, _)) = id.and_then(|id| engine.job_record(id).ok()?) {
+            add_parent_and_mode(summary, &record);
         }
     }
     page.records
-        .retain(|summary| filter.whole.as_ref().is_none_or(|whole| summary["whole"] == **whole));
+        .retain(|summary| filter.parent.as_ref().is_none_or(|whole| summary["whole"] == **whole));
     let Some(device) = &filter.device else { return Ok(page) };
     for summary in std::mem::take(&mut page.records) {
         let record = engine.history.job(summary["job"].as_str().unwrap_or_default())?;
@@ -135,9 +135,10 @@ const STAMPS_WAIT: Duration = Duration::from_millis(500);
 
 /// Waits until the changes that were made before this call are in the history, so that who made
 /// one finds it.
-async fn wait_for_stamps(engine: &Engine, seen: &State) {
+async fn wait_until_archived(engine: &Engine, at_call: &State) {
     let until = tokio::time::Instant::now() + STAMPS_WAIT;
-    let waits = |newest: &State| seen.uncommitted.iter().any(|job| newest.jobs.contains_key(job));
+    let waits =
+        |newest: &State| at_call.uncommitted.iter().any(|job| newest.jobs.contains_key(job));
     while waits(&engine.applied.state()) && tokio::time::Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -146,16 +147,21 @@ async fn wait_for_stamps(engine: &Engine, seen: &State) {
 /// Jobs that fit the filter and are not in the history yet, newest first: those that have not
 /// finished, and changes that `seen`, the State at the call, had and whose stamp waits for a member
 /// that lags. They come before the first page, whatever its limit; later pages have none of them.
-fn live(state: &State, seen: &State, request: &Request, visible_to: Option<&str>) -> Vec<Value> {
+fn live_job_summaries(
+    state: &State,
+    initial: &State,
+    request: &HistoryRequest,
+    visible_to: Option<&str>,
+) -> Vec<Value> {
     let jobs = state.jobs.values().rev().filter(|job| {
-        (job.stage < Stage::Finished || seen.jobs.contains_key(&job.sequence))
+        (job.stage < Stage::Finished || initial.jobs.contains_key(&job.sequence))
             && request.filter.stage.is_none_or(|stage| stage == job.stage)
             && visible_to.is_none_or(|user| {
                 user == &*job.record.user && job.sequence >= request.filter.first_own_job
             })
-            && fits(&job.record, request)
+            && matches_filter(&job.record, request)
     });
-    jobs.take(PAGE_RECORDS_MAX).map(|job| summary(&job.record, job.stage.name())).collect()
+    jobs.take(PAGE_RECORDS_MAX).map(|job| job_summary(&job.record, job.stage.name())).collect()
 }
 
 /// Adds a page of the history. What was archived since the live jobs were looked at is on it.
@@ -166,7 +172,7 @@ fn add_page(records: &mut Vec<Value>, page: Vec<Value>) {
     records.extend(page);
 }
 
-fn fits(record: &JobRecord, request: &Request) -> bool {
+fn matches_filter(record: &JobRecord, request: &HistoryRequest) -> bool {
     let filter = &request.filter;
     let submitted = record.stages.submitted.unwrap_or_default();
     filter.name.as_ref().is_none_or(|name| **name == *record.name)
@@ -181,16 +187,16 @@ fn fits(record: &JobRecord, request: &Request) -> bool {
             .is_none_or(|device| Seen::read(&canonical::of_sorted(record)).is_about_device(device))
         && (filter.kinds.is_empty() || filter.kinds.contains(&record.kind))
         && filter
-            .whole
+            .parent
             .as_ref()
-            .is_none_or(|whole| record.part_of().is_some_and(|(id, _)| id == whole))
+            .is_none_or(|parent| record.part_of().is_some_and(|(id, _)| id == parent))
         && filter.outcome.is_none_or(|outcome| record.outcome == Some(outcome))
         && filter.revision.is_none_or(|revision| record.result.result_revision == Some(revision))
         && filter.since.is_none_or(|since| submitted >= since)
         && filter.until.is_none_or(|until| submitted <= until)
 }
 
-fn summary(record: &JobRecord, stage: &str) -> Value {
+fn job_summary(record: &JobRecord, stage: &str) -> Value {
     let mut summary = json!({
         "job": record.job,
         "name": record.name,
@@ -202,12 +208,12 @@ fn summary(record: &JobRecord, stage: &str) -> Value {
         "revision": record.result.result_revision,
         "reason": record.reason,
     });
-    note_from_record(&mut summary, record);
+    add_parent_and_mode(&mut summary, record);
     summary
 }
 
 /// Adds the fields that only child jobs and dry runs have.
-fn note_from_record(summary: &mut Value, record: &JobRecord) {
+fn add_parent_and_mode(summary: &mut Value, record: &JobRecord) {
     add_parent(summary, record);
     if record.mode == Mode::DryRun {
         summary["mode"] = json!(record.mode);
@@ -227,11 +233,14 @@ mod tests {
         job.stage = Stage::Finished;
         let mut state = before.clone();
         state.jobs.insert(7, Arc::new(job));
-        let request = Request::default();
-        let mut records = live(&state, &state, &request, Some("admin"));
+        let request = HistoryRequest::default();
+        let mut records = live_job_summaries(&state, &state, &request, Some("admin"));
         assert_eq!((records.len(), &records[0]["job"]), (1, &json!("11.7")));
-        assert!(live(&state, &state, &request, Some("eve")).is_empty());
-        assert!(live(&state, &before, &request, None).is_empty(), "it came after the call");
+        assert!(live_job_summaries(&state, &state, &request, Some("eve")).is_empty());
+        assert!(
+            live_job_summaries(&state, &before, &request, None).is_empty(),
+            "it came after the call"
+        );
 
         let addendum = json!({"job": "11.7", "kind": "addendum"});
         add_page(&mut records, vec![addendum]);

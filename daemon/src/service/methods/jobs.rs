@@ -1,18 +1,18 @@
 //! The methods of a job's life: start, wait, result, exec, info, cancel, file.
 
 use super::arguments::Arguments;
-use super::{Method, Right, child_jobs, output, until_cut_off, user_of};
+use super::{Method, MethodAccess, caller_name, child_jobs, output, until_cut_off};
 use crate::cluster::CommitWaitGuard;
 use crate::engine::Engine;
-use crate::engine::volatile;
-use crate::pipeline::{live_output, result, submit};
+use crate::engine::volatile_results;
+use crate::pipeline::{job_result, live_output, submit};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::ApplyResult;
-use tiebeam_core::admit::Kwargs;
 use tiebeam_core::job::parse_job_id;
 use tiebeam_core::proposal::{Body, Cancel};
+use tiebeam_core::validate_call::Kwargs;
 use tiebeam_proto::limits::WAIT_SECONDS;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::record::JobRecord;
@@ -24,7 +24,7 @@ const START_ARGUMENTS: &[&str] = &["name", "kwargs"];
 pub(super) const JOB_START: Method = Method {
     name: "job_start",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: START_ARGUMENTS,
     signatures: &[&["string", "string"], &["string", "string", "struct"]],
     help: "job_start(name[, kwargs]): the id of a new job, durable before it is returned",
@@ -34,7 +34,7 @@ pub(super) const JOB_START: Method = Method {
 pub(super) const JOB_EXEC: Method = Method {
     name: "job_exec",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: START_ARGUMENTS,
     signatures: &[&["struct", "string"], &["struct", "string", "struct"]],
     help: "job_exec(name[, kwargs]): start, wait and result in one call",
@@ -44,7 +44,7 @@ pub(super) const JOB_EXEC: Method = Method {
 pub(super) const JOB_WAIT: Method = Method {
     name: "job_wait",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id", "timeout_s"],
     signatures: &[&["boolean", "string"], &["boolean", "string", "double"]],
     help: "job_wait(id[, timeout_s]): true once the job has ended, false after the time",
@@ -54,7 +54,7 @@ pub(super) const JOB_WAIT: Method = Method {
 pub(super) const JOB_FINISHED: Method = Method {
     name: "job_finished",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["boolean", "string"]],
     help: "job_finished(id): whether the job has ended, at once",
@@ -66,7 +66,7 @@ pub(super) const JOB_FINISHED: Method = Method {
 pub(super) const JOB_RESULT: Method = Method {
     name: "job_result",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["struct", "string"]],
     help: "job_result(id): the result object; result_code is 5 while the job runs",
@@ -76,7 +76,7 @@ pub(super) const JOB_RESULT: Method = Method {
 pub(super) const JOB_INFO: Method = Method {
     name: "job_info",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["struct", "string"]],
     help: "job_info(id): the record so far: stages with times, commands, who, why; in `live` the \
@@ -87,7 +87,7 @@ pub(super) const JOB_INFO: Method = Method {
 pub(super) const JOB_CANCEL: Method = Method {
     name: "job_cancel",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id"],
     signatures: &[&["string", "string"]],
     help: "job_cancel(id): \"cancelled\", \"stopping\" or \"too_late\"",
@@ -97,7 +97,7 @@ pub(super) const JOB_CANCEL: Method = Method {
 pub(super) const JOB_FILE: Method = Method {
     name: "job_file",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id", "command"],
     signatures: &[&["string", "string"], &["string", "string", "string"]],
     help: "job_file(id): everything that is kept of the job, as YAML; job_file(id, command): what \
@@ -107,42 +107,43 @@ pub(super) const JOB_FILE: Method = Method {
 
 /// `job_file` and `job_info` wait this long for a final record. A change's committed stamp follows
 /// the caller's response by some milliseconds.
-const STAMP_WAIT: Duration = Duration::from_secs(2);
+const ARCHIVE_WAIT: Duration = Duration::from_secs(2);
 
 async fn job_start(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
-    let kwargs = Kwargs::read(a.value(1))?;
+    let kwargs = Kwargs::parse(a.value(1))?;
     if kwargs.wait_ms.is_some() {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "`wait_s` is for job_exec only")
             .field("wait_s")
             .hint("job_start returns at once; wait with job_wait"));
     }
     if kwargs.volatile {
-        let _waits = engine.waiting.begin(user_of(&call))?;
-        let result = submit::volatile(&engine, &call, a.text(0)?, kwargs).await?;
-        engine.volatile.keep(&account_of(&engine, &call), &result, false);
+        let _waits = engine.wait_limits.acquire(caller_name(&call))?;
+        let result = submit::run_volatile(&engine, &call, a.text(0)?, kwargs).await?;
+        engine.volatile.insert(&account_key(&engine, &call), &result, false);
         return Ok(json!(result.result_jobid));
     }
-    Ok(json!(submit::start(&engine, &call, a.text(0)?, kwargs).await?.id))
+    Ok(json!(submit::start_by_name(&engine, &call, a.text(0)?, kwargs).await?.id))
 }
 
 async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
-    let kwargs = Kwargs::read(a.value(1))?;
+    let kwargs = Kwargs::parse(a.value(1))?;
     let wait = kwargs.wait_ms.map(Duration::from_millis);
-    let waits = engine.waiting.begin(user_of(&call))?;
+    let waits = engine.wait_limits.acquire(caller_name(&call))?;
     if kwargs.volatile {
-        let result = submit::volatile(&engine, &call, a.text(0)?, kwargs).await?;
-        engine.volatile.keep(&account_of(&engine, &call), &result, true);
+        let result = submit::run_volatile(&engine, &call, a.text(0)?, kwargs).await?;
+        engine.volatile.insert(&account_key(&engine, &call), &result, true);
         return to_json(result);
     }
     let _awaits = CommitWaitGuard::begin(&engine.cluster);
     // Admission makes strings of the numbers in lists, so the job itself cannot warn of those.
-    let declaration = tiebeam_jobs::find_any(a.text(0)?).map(|job| &job.declaration);
-    let numbers = declaration.map(|job| tiebeam_core::admit::number_warnings(job, &kwargs.params));
-    let started = submit::start(&engine, &call, a.text(0)?, kwargs).await?;
+    let declaration = tiebeam_jobs::find_job_or_internal(a.text(0)?).map(|job| &job.declaration);
+    let numbers =
+        declaration.map(|job| tiebeam_core::validate_call::number_warnings(job, &kwargs.params));
+    let started = submit::start_by_name(&engine, &call, a.text(0)?, kwargs).await?;
     let until = wait.map(|wait| tokio::time::Instant::now() + wait);
     let record = match started.record {
         Some(record) => Some(record),
-        None => wait_for(&engine, &call, &started.id, wait).await,
+        None => wait_for_job(&engine, &call, &started.id, wait).await,
     };
     let answer = match (record, until) {
         (None, _) => None,
@@ -171,19 +172,20 @@ fn change_index(engine: &Engine, id: &str) -> Option<u64> {
 /// The result of a job that has ended, once its change is committed. A master that is none any more
 /// may not say so: its answer is that of a job under way.
 async fn committed_result(engine: &Arc<Engine>, call: &Call, record: &JobRecord) -> ResultObject {
-    let mut answer = result::object(engine, user_of(call), record, true);
+    let mut answer = job_result::result_object(engine, caller_name(call), record, true);
     if record.result.result_revision.is_none() {
         return answer;
     }
     let Some(index) = change_index(engine, &record.job) else {
         // Its stamp was faster than this answer: the record says who was waited for in vain.
-        let stamped = engine.job(&record.job).ok().flatten().map(|(record, _)| record);
-        return stamped
-            .map_or(answer, |record| result::object(engine, user_of(call), &record, true));
+        let reloaded = engine.job_record(&record.job).ok().flatten().map(|(record, _)| record);
+        return reloaded.map_or(answer, |record| {
+            job_result::result_object(engine, caller_name(call), &record, true)
+        });
     };
-    match engine.cluster.committed(index).await {
-        Some(parted) => {
-            let pending = parted.pending.into_iter().map(|(node, _)| node);
+    match engine.cluster.wait_committed(index).await {
+        Some(progress) => {
+            let pending = progress.pending.into_iter().map(|(node, _)| node);
             answer.result_nodes_pending = pending.collect();
         }
         None => return ResultObject::unfinished(&record.job),
@@ -192,7 +194,7 @@ async fn committed_result(engine: &Arc<Engine>, call: &Call, record: &JobRecord)
 }
 
 /// Whether nothing is awaited any more of a job that has ended.
-fn is_settled(engine: &Engine, id: &str) -> bool {
+fn is_change_committed(engine: &Engine, id: &str) -> bool {
     change_index(engine, id).is_none_or(|index| engine.cluster.is_committed(index))
 }
 
@@ -208,22 +210,22 @@ fn to_json(mut result: ResultObject) -> Result<Value, RpcError> {
 }
 
 /// The owner of the caller's volatile results, which differs from a deleted namesake.
-fn account_of(engine: &Engine, call: &Call) -> String {
-    let user = user_of(call);
-    let created = tiebeam_core::account::created_in(&engine.applied.state().config, user);
+fn account_key(engine: &Engine, call: &Call) -> String {
+    let user = caller_name(call);
+    let created = tiebeam_core::account::creation_revision(&engine.applied.state().config, user);
     format!("{user} {}", created.unwrap_or(0))
 }
 
 /// Waits for a job's end: its record, or nothing when the time is over, the node drains or is
 /// removed, or the caller's login is revoked.
-async fn wait_for(
+async fn wait_for_job(
     engine: &Arc<Engine>,
     call: &Call,
     id: &str,
     wait: Option<Duration>,
 ) -> Option<Arc<JobRecord>> {
     let (_, sequence) = parse_job_id(id)?;
-    let end = engine.applied.job_end(sequence);
+    let end = engine.applied.wait_for_job_end(sequence);
     let limit = async {
         match wait {
             Some(wait) => tokio::time::sleep(wait).await,
@@ -238,74 +240,74 @@ async fn wait_for(
         () = call.stop.cancelled() => {}
         () = until_cut_off(engine, call) => return None,
     }
-    engine.job(id).ok()?.and_then(|(record, ended)| ended.then_some(record))
+    engine.job_record(id).ok()?.and_then(|(record, ended)| ended.then_some(record))
 }
 
 async fn job_wait(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let id = a.text(0)?;
     let seconds = a.seconds(1, WAIT_SECONDS.1, WAIT_SECONDS.0)?;
-    if volatile::is_volatile(id) {
-        return known_volatile(&engine, &call, id).map(|_| json!(true));
+    if volatile_results::is_volatile_id(id) {
+        return volatile_result(&engine, &call, id).map(|_| json!(true));
     }
-    let (_, ended) = result::visible(&engine, user_of(&call), id)?;
-    if ended && is_settled(&engine, id) {
+    let (_, ended) = job_result::visible_record(&engine, caller_name(&call), id)?;
+    if ended && is_change_committed(&engine, id) {
         return Ok(json!(true));
     }
-    let _waits = engine.waiting.begin(user_of(&call))?;
+    let _waits = engine.wait_limits.acquire(caller_name(&call))?;
     let limit = Duration::from_secs_f64(seconds);
     let until = tokio::time::Instant::now() + limit;
-    if wait_for(&engine, &call, id, Some(limit)).await.is_none() {
+    if wait_for_job(&engine, &call, id, Some(limit)).await.is_none() {
         return Ok(json!(false));
     }
     let Some(index) = change_index(&engine, id) else { return Ok(json!(true)) };
-    let committed = tokio::time::timeout_at(until, engine.cluster.committed(index)).await;
+    let committed = tokio::time::timeout_at(until, engine.cluster.wait_committed(index)).await;
     Ok(json!(matches!(committed, Ok(Some(_)))))
 }
 
-fn known_volatile(engine: &Engine, call: &Call, id: &str) -> Result<ResultObject, RpcError> {
-    engine.volatile.find(&account_of(engine, call), id).ok_or_else(|| RpcError::unknown_job_id(id))
+fn volatile_result(engine: &Engine, call: &Call, id: &str) -> Result<ResultObject, RpcError> {
+    engine.volatile.find(&account_key(engine, call), id).ok_or_else(|| RpcError::unknown_job_id(id))
 }
 
 fn job_finished(engine: &Engine, call: &Call, a: &Arguments) -> Result<Value, RpcError> {
     let id = a.text(0)?;
-    if volatile::is_volatile(id) {
-        return known_volatile(engine, call, id).map(|_| json!(true));
+    if volatile_results::is_volatile_id(id) {
+        return volatile_result(engine, call, id).map(|_| json!(true));
     }
-    let (_, ended) = result::visible(engine, user_of(call), id)?;
-    Ok(json!(ended && is_settled(engine, id)))
+    let (_, ended) = job_result::visible_record(engine, caller_name(call), id)?;
+    Ok(json!(ended && is_change_committed(engine, id)))
 }
 
 async fn job_result(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let id = a.text(0)?;
-    if volatile::is_volatile(id) {
-        return to_json(known_volatile(&engine, &call, id)?);
+    if volatile_results::is_volatile_id(id) {
+        return to_json(volatile_result(&engine, &call, id)?);
     }
-    let (record, ended) = result::visible(&engine, user_of(&call), id)?;
-    note_read(&engine, &call, &record);
-    to_json(match ended && is_settled(&engine, id) {
+    let (record, ended) = job_result::visible_record(&engine, caller_name(&call), id)?;
+    audit_job_read(&engine, &call, &record);
+    to_json(match ended && is_change_committed(&engine, id) {
         true => committed_result(&engine, &call, &record).await,
         false => ResultObject::unfinished(id),
     })
 }
 
 /// Keeps that somebody read a job that is not theirs.
-pub(super) fn note_read(engine: &Engine, call: &Call, record: &JobRecord) {
-    let user = user_of(call);
-    let is_auditor = engine.applied.state().is_in_any(user, &["auditor"]);
+pub(super) fn audit_job_read(engine: &Engine, call: &Call, record: &JobRecord) {
+    let user = caller_name(call);
+    let is_auditor = engine.applied.state().is_in_any_group(user, &["auditor"]);
     if is_auditor && !engine.viewer(user).owns(&record.user, &record.job) {
-        engine.auth.note_auditor_read(user, &submit::source_text(call.source), &record.job);
+        engine.auth.audit_record_read(user, &submit::format_source(call.source), &record.job);
     }
 }
 
 async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let id = a.text(0)?;
-    let (mut record, ended) = result::visible(&engine, user_of(&call), id)?;
-    note_read(&engine, &call, &record);
-    let ended = ended && is_settled(&engine, id);
+    let (mut record, ended) = job_result::visible_record(&engine, caller_name(&call), id)?;
+    audit_job_read(&engine, &call, &record);
+    let ended = ended && is_change_committed(&engine, id);
     if ended && change_index(&engine, id).is_some() {
         // Its caller has an answer that says committed; so does the record.
         until_archived(&engine, id).await;
-        record = result::visible(&engine, user_of(&call), id)?.0;
+        record = job_result::visible_record(&engine, caller_name(&call), id)?.0;
     }
     let mut info = json!(*record);
     let state = engine.applied.state();
@@ -320,19 +322,19 @@ async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
         // As job_result says: a record that waits for its end has no code yet.
         info["result"] = json!({"result_code": UNFINISHED});
     }
-    if let (false, Some((percent, text))) = (ended, engine.metrics.progress.of(id)) {
+    if let (false, Some((percent, text))) = (ended, engine.metrics.progress.latest(id)) {
         info["progress"] = json!({"percent": percent, "text": text});
     }
     if !ended {
-        let live = live_output::of_job(&engine, id).await;
+        let live = live_output::job_tails(&engine, id).await;
         if !live.is_empty() {
             info["live"] = Value::Object(live);
         }
     }
     child_jobs::add_parent(&mut info, &record);
-    let parts = child_jobs::live(&engine, &state, id);
-    if !parts.is_empty() {
-        info["parts"] = json!(parts);
+    let children = child_jobs::live_child_summaries(&engine, &state, id);
+    if !children.is_empty() {
+        info["parts"] = json!(children);
     }
     let addenda = crate::engine::records::addenda(&engine, id);
     if !addenda.is_empty() {
@@ -343,13 +345,14 @@ async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
 
 async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let id = a.text(0)?;
-    let (record, ended) = result::visible(&engine, user_of(&call), id)?;
+    let (record, ended) = job_result::visible_record(&engine, caller_name(&call), id)?;
     let state = engine.applied.state();
-    let user = user_of(&call);
+    let user = caller_name(&call);
     // An auditor reads every job's record and does nothing else.
-    let may = engine.viewer(user).owns(&record.user, &record.job) || state.may_cancel_any(user);
-    if !may {
-        engine.auth.note_denied(user, &submit::source_text(call.source), "job_cancel");
+    let may_cancel =
+        engine.viewer(user).owns(&record.user, &record.job) || state.may_cancel_any(user);
+    if !may_cancel {
+        engine.auth.audit_denial(user, &submit::format_source(call.source), "job_cancel");
         return Err(RpcError::new(
             ErrorCode::Forbidden,
             "only its user, root and exaadm may cancel a job",
@@ -358,10 +361,14 @@ async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     let Some((_, sequence)) = parse_job_id(id).filter(|_| !ended) else {
         return Ok(json!("too_late"));
     };
-    let cancel =
-        Cancel { job: sequence, user: user.to_owned(), time: engine.proposer.wall(), late: false };
+    let cancel = Cancel {
+        job: sequence,
+        user: user.to_owned(),
+        time: engine.proposer.wall_now(),
+        late: false,
+    };
     match engine.proposer.propose(Body::Cancel(cancel)).await {
-        Ok(ApplyResult::Cancel(word)) => Ok(json!(word)),
+        Ok(ApplyResult::Cancel(outcome)) => Ok(json!(outcome)),
         Ok(_) => {
             Err(RpcError::new(ErrorCode::Internal, "the log gave an answer that does not fit"))
         }
@@ -372,20 +379,23 @@ async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
 /// Waits for a while until the record of a job that has ended is in the history.
 async fn until_archived(engine: &Engine, id: &str) {
     if let Some((_, sequence)) = parse_job_id(id) {
-        let _ = tokio::time::timeout(STAMP_WAIT, engine.applied.job_archived(sequence)).await;
+        let _ =
+            tokio::time::timeout(ARCHIVE_WAIT, engine.applied.wait_until_archived(sequence)).await;
     }
 }
 
 async fn job_file(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
     let id = a.text(0)?;
-    let (record, ended) = result::visible(&engine, user_of(&call), id)?;
-    note_read(&engine, &call, &record);
+    let (record, ended) = job_result::visible_record(&engine, caller_name(&call), id)?;
+    audit_job_read(&engine, &call, &record);
     if ended {
         // A file without its place in the chain, after that time, is a file all the same.
         until_archived(&engine, id).await;
     }
     match a.value(1) {
-        Value::Null => crate::engine::records::job_file(&engine, id, &record).map(Value::String),
+        Value::Null => {
+            crate::engine::records::render_job_file(&engine, id, &record).map(Value::String)
+        }
         _ => output::full_text(&engine, &record, a.text(1)?).await,
     }
 }

@@ -10,10 +10,10 @@ mod console;
 mod events;
 mod history;
 mod jobs;
+mod login;
 mod output;
-mod users;
 
-use crate::engine::{Engine, logins};
+use crate::engine::{Engine, login_validity};
 use arguments::Arguments;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -22,10 +22,10 @@ use std::time::Duration;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service::{Call, MethodClass};
 
-pub use events::subscribed;
+pub use events::open_subscription;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Right {
+pub enum MethodAccess {
     /// Any user who is logged in. The method checks rights for each object.
     LoggedIn,
     /// Everybody: the method is the login.
@@ -40,7 +40,7 @@ pub struct Method {
     /// Its name.
     pub name: &'static str,
     pub class: MethodClass,
-    pub right: Right,
+    pub right: MethodAccess,
     /// Its arguments in positional order.
     pub arguments: &'static [&'static str],
     /// Result type and argument types, in XML-RPC's names, one list per form.
@@ -71,10 +71,10 @@ pub static METHODS: &[Method] = &[
     jobs::JOB_WAIT,
     events::SUBSCRIBE,
     events::UNSUBSCRIBE,
-    users::USER_INIT,
-    users::USER_LOGIN,
-    users::USER_LOGOUT,
-    users::USER_STATE,
+    login::USER_INIT,
+    login::USER_LOGIN,
+    login::USER_LOGOUT,
+    login::USER_STATE,
 ];
 
 /// The row of a method.
@@ -96,7 +96,7 @@ pub async fn run(
         RpcError::new(ErrorCode::UnknownMethod, "there is no such method")
             .hint("system.listMethods lists the methods")
     })?;
-    if method.right == Right::LoggedIn && call.caller.is_none() {
+    if method.right == MethodAccess::LoggedIn && call.caller.is_none() {
         return Err(RpcError::new(ErrorCode::LoginRequired, "log in first"));
     }
     if method.class == MethodClass::Master && !engine.is_master() {
@@ -107,7 +107,7 @@ pub async fn run(
 }
 
 /// The caller's name, for a method that needs a login.
-pub(crate) fn user_of(call: &Call) -> &str {
+pub(crate) fn caller_name(call: &Call) -> &str {
     call.caller.as_ref().map_or("", |caller| caller.user.as_str())
 }
 
@@ -117,7 +117,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Resolves when the caller's login is revoked; a call that waits then answers.
 pub(crate) async fn until_revoked(engine: &Engine, call: &Call) {
     match &call.caller {
-        Some(caller) => logins::until_revoked(engine, caller).await,
+        Some(caller) => login_validity::until_revoked(engine, caller).await,
         None => std::future::pending().await,
     }
 }
@@ -125,8 +125,8 @@ pub(crate) async fn until_revoked(engine: &Engine, call: &Call) {
 /// As [`until_revoked`], and also soon after this node was removed, or lost its leadership because
 /// its disk hangs. The node then gets no updates, so a waiting call would never end.
 pub(crate) async fn until_cut_off(engine: &Engine, call: &Call) {
-    let is_member = || engine.applied.state().members.contains_key(&engine.cluster.own());
-    let hangs = || engine.metrics.log_stalls.lasts().is_some() && !engine.role.borrow().leads;
+    let is_member = || engine.applied.state().members.contains_key(&engine.cluster.node_id());
+    let hangs = || engine.metrics.log_stalls.active_for().is_some() && !engine.role.borrow().leads;
     let cut_off = async {
         while is_member() && !hangs() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn methods_stand_in_order_and_say_what_they_do() {
+    fn methods_are_sorted_and_documented() {
         assert!(METHODS.windows(2).all(|pair| pair[0].name < pair[1].name));
         for method in METHODS {
             assert!(!method.help.is_empty() && !method.signatures.is_empty(), "{}", method.name);

@@ -1,11 +1,11 @@
 //! Serves a command's output: as one string (`job_file`), or as bytes in chunks.
 
 use super::arguments::Arguments;
-use super::jobs::note_read;
-use super::{Method, Right, user_of};
+use super::jobs::audit_job_read;
+use super::{Method, MethodAccess, caller_name};
 use crate::background::outputs::replicate::{self, OutputError};
 use crate::engine::Engine;
-use crate::pipeline::{live_output, result};
+use crate::pipeline::{job_result, live_output};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use tiebeamd_front::service::{Call, MethodClass};
 pub(super) const JOB_OUTPUT: Method = Method {
     name: "job_output",
     class: MethodClass::Master,
-    right: Right::LoggedIn,
+    right: MethodAccess::LoggedIn,
     arguments: &["id", "command", "from"],
     signatures: &[&["struct", "string", "string"], &["struct", "string", "string", "int"]],
     help: "job_output(id, command[, from]): the bytes that the command printed, from this one on: \
@@ -27,9 +27,9 @@ pub(super) const JOB_OUTPUT: Method = Method {
 };
 
 async fn job_output(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
-    let (record, _) = result::visible(&engine, user_of(&call), a.text(0)?)?;
-    note_read(&engine, &call, &record);
-    let command = command_of(&engine, &record, a.text(1)?)?;
+    let (record, _) = job_result::visible_record(&engine, caller_name(&call), a.text(0)?)?;
+    audit_job_read(&engine, &call, &record);
+    let command = find_command(&engine, &record, a.text(1)?)?;
     let from = match a.value(2) {
         Value::Null => 0,
         from => from.as_u64().ok_or_else(|| {
@@ -39,15 +39,17 @@ async fn job_output(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     };
     if command.result == "open" && record.outcome.is_none() {
         let piece =
-            live_output::piece(&engine, command.node, (&record.job, &command.name), from).await;
+            live_output::read_chunk(&engine, command.node, (&record.job, &command.name), from)
+                .await;
         let silent = || format!("node {}, where the command runs, does not answer", command.node);
         let piece = piece.ok_or_else(|| RpcError::new(ErrorCode::TooBusy, silent()))?;
         let end = from.saturating_add(piece.len() as u64);
-        let next = (piece.len() >= live_output::PIECE_BYTES).then_some(end);
+        let next = (piece.len() >= live_output::CHUNK_BYTES).then_some(end);
         let piece = json!({BASE64_KEY: STANDARD.encode(piece)});
         return Ok(json!({"piece": piece, "next": next, "output_bytes": end, "running": true}));
     }
-    let (piece, is_last) = replicate::piece_of(&engine, &command, from).await.map_err(missing)?;
+    let (piece, is_last) =
+        replicate::output_piece(&engine, &command, from).await.map_err(output_error)?;
     let next = (!is_last).then(|| from + piece.len() as u64);
     Ok(json!({
         "piece": {BASE64_KEY: STANDARD.encode(piece)},
@@ -63,12 +65,12 @@ pub(super) async fn full_text(
     record: &JobRecord,
     name: &str,
 ) -> Result<Value, RpcError> {
-    let command = command_of(engine, record, name)?;
-    replicate::full_output(engine, &command).await.map(Value::String).map_err(missing)
+    let command = find_command(engine, record, name)?;
+    replicate::full_output(engine, &command).await.map(Value::String).map_err(output_error)
 }
 
 /// The command of this name, as the end that came late says it, if there is one.
-fn command_of(
+fn find_command(
     engine: &Arc<Engine>,
     record: &JobRecord,
     name: &str,
@@ -83,7 +85,7 @@ fn command_of(
     })
 }
 
-fn missing(error: OutputError) -> RpcError {
+fn output_error(error: OutputError) -> RpcError {
     let (code, hint) = match error {
         OutputError::Missing(_) => (
             ErrorCode::TooBusy,

@@ -3,55 +3,55 @@
 //! Free space is checked between two chunks, so the number of concurrent fetches bounds how late
 //! that check can be. A fetch holds a permit, and returns it by dropping it.
 
-use super::Blobs;
+use super::BlobStore;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// Blobs that are fetched at once.
-const AT_ONCE: usize = 2;
+const CONCURRENT_MAX: usize = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct FetchLimit {
-    under_way: Mutex<BTreeSet<String>>,
+    in_flight: Mutex<BTreeSet<String>>,
     freed: Notify,
 }
 
 impl FetchLimit {
-    fn under_way(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+    fn in_flight(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn try_begin(&self, digest: &str) -> bool {
-        let mut under_way = self.under_way();
-        under_way.len() < AT_ONCE && under_way.insert(digest.to_owned())
+        let mut in_flight = self.in_flight();
+        in_flight.len() < CONCURRENT_MAX && in_flight.insert(digest.to_owned())
     }
 }
 
 /// The right to fetch a blob, until it is dropped.
 #[derive(Debug)]
 pub struct FetchPermit {
-    blobs: Blobs,
+    blobs: BlobStore,
     digest: String,
 }
 
 impl Drop for FetchPermit {
     fn drop(&mut self) {
-        let turns = &self.blobs.shared.turns;
-        turns.under_way().remove(&self.digest);
-        turns.freed.notify_waiters();
+        let limit = &self.blobs.shared.fetch_limit;
+        limit.in_flight().remove(&self.digest);
+        limit.freed.notify_waiters();
     }
 }
 
-impl Blobs {
+impl BlobStore {
     /// Waits until nobody fetches this blob and few others are fetched.
-    pub async fn turn(&self, digest: &str) -> FetchPermit {
-        let turns = &self.shared.turns;
+    pub async fn acquire_fetch_permit(&self, digest: &str) -> FetchPermit {
+        let limit = &self.shared.fetch_limit;
         loop {
-            let mut freed = std::pin::pin!(turns.freed.notified());
+            let mut freed = std::pin::pin!(limit.freed.notified());
             // From here on no notification is missed.
             freed.as_mut().enable();
-            if turns.try_begin(digest) {
+            if limit.try_begin(digest) {
                 return FetchPermit { blobs: self.clone(), digest: digest.to_owned() };
             }
             freed.await;
@@ -65,13 +65,13 @@ mod tests {
     use std::path::Path;
 
     #[tokio::test]
-    async fn a_blob_is_fetched_by_one_and_few_are_at_once() {
-        let blobs = Blobs::of(Path::new("nowhere"));
-        let first = blobs.turn("a").await;
+    async fn fetches_are_limited_per_blob_and_in_total() {
+        let blobs = BlobStore::new(Path::new("nowhere"));
+        let first = blobs.acquire_fetch_permit("a").await;
         let (other, again) = (blobs.clone(), blobs.clone());
-        let again = tokio::spawn(async move { again.turn("a").await });
-        let second = blobs.turn("b").await;
-        let third = tokio::spawn(async move { other.turn("c").await });
+        let again = tokio::spawn(async move { again.acquire_fetch_permit("a").await });
+        let second = blobs.acquire_fetch_permit("b").await;
+        let third = tokio::spawn(async move { other.acquire_fetch_permit("c").await });
         tokio::task::yield_now().await;
         assert!(!again.is_finished() && !third.is_finished());
         drop(second);
@@ -80,6 +80,6 @@ mod tests {
         drop(first);
         again.await.unwrap();
         drop(third);
-        assert_eq!(blobs.shared.turns.under_way().len(), 0);
+        assert_eq!(blobs.shared.fetch_limit.in_flight().len(), 0);
     }
 }

@@ -25,25 +25,25 @@ pub struct BlobRefs {
 
 impl BlobRefs {
     /// Of a blob that one job names.
-    pub fn of(job: &str) -> BlobRefs {
+    pub fn for_job(job: &str) -> BlobRefs {
         BlobRefs { jobs: vec![job.to_owned()], records: 0 }
     }
 
     /// Parses the text, and skips invalid lines.
     pub fn parse(text: &str) -> BlobRefs {
-        let (mut marks, mut seen) = (BlobRefs::default(), BTreeSet::new());
+        let (mut refs, mut seen) = (BlobRefs::default(), BTreeSet::new());
         for line in text.lines() {
-            if let Some(place) = line.strip_prefix(RECORDS) {
-                marks.records = marks.records.max(place.parse().unwrap_or(0));
+            if let Some(index) = line.strip_prefix(RECORDS) {
+                refs.records = refs.records.max(index.parse().unwrap_or(0));
             } else if JobId::parse(line).is_some() && seen.insert(line) {
-                marks.jobs.push(line.to_owned());
+                refs.jobs.push(line.to_owned());
             }
         }
-        marks
+        refs
     }
 
     /// The text.
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text: String = self.jobs.iter().map(|job| format!("{job}\n")).collect();
         if self.records > 0 {
             text.push_str(&format!("{RECORDS}{}\n", self.records));
@@ -57,7 +57,7 @@ impl BlobRefs {
     }
 
     /// The place in the chain up to which further records may name the blob; 0 for none.
-    pub fn records(&self) -> u64 {
+    pub fn archived_up_to(&self) -> u64 {
         self.records
     }
 
@@ -67,7 +67,7 @@ impl BlobRefs {
     }
 
     /// The references of `other` that these lack.
-    pub fn lacking(&self, other: &BlobRefs) -> BlobRefs {
+    pub fn missing_refs(&self, other: &BlobRefs) -> BlobRefs {
         let known: BTreeSet<&String> = self.jobs.iter().collect();
         let jobs = other.jobs.iter().filter(|job| !known.contains(job)).cloned().collect();
         let records = if other.records > self.records { other.records } else { 0 };
@@ -75,14 +75,14 @@ impl BlobRefs {
     }
 
     /// Takes more of them in.
-    pub fn take(&mut self, more: BlobRefs) {
-        let more = self.lacking(&more);
+    pub fn merge(&mut self, more: BlobRefs) {
+        let more = self.missing_refs(&more);
         self.jobs.extend(more.jobs);
         self.records = self.records.max(more.records);
     }
 
     /// Replaces the ids of archived jobs by one mark: their records are at or below `head`.
-    pub fn folded(mut self, is_archived: impl Fn(&str) -> bool, head: u64) -> BlobRefs {
+    pub fn compacted(mut self, is_archived: impl Fn(&str) -> bool, head: u64) -> BlobRefs {
         let named = self.jobs.len();
         self.jobs.retain(|job| !is_archived(job));
         if self.jobs.len() < named {
@@ -97,25 +97,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_survive_their_text_and_what_is_torn() {
-        let marks =
+    fn refs_round_trip_and_skip_invalid_lines() {
+        let refs =
             BlobRefs::parse("\n11.1\n\n12.9\n11.1\nx\n13.\nrecords 7\nrecords 5\nrecords x\n");
-        assert_eq!((marks.jobs(), marks.records()), (&["11.1".into(), "12.9".into()][..], 7));
-        assert_eq!(BlobRefs::parse(&marks.text()), marks);
-        assert!(BlobRefs::parse("").is_empty() && !marks.is_empty());
+        assert_eq!((refs.jobs(), refs.archived_up_to()), (&["11.1".into(), "12.9".into()][..], 7));
+        assert_eq!(BlobRefs::parse(&refs.to_text()), refs);
+        assert!(BlobRefs::parse("").is_empty() && !refs.is_empty());
         let more = BlobRefs::parse("12.9\n12.10\nrecords 6");
-        assert_eq!(marks.lacking(&more), BlobRefs::of("12.10"));
-        assert_eq!(more.lacking(&marks), BlobRefs::parse("11.1\nrecords 7"));
-        let mut all = marks.clone();
-        all.take(more);
+        assert_eq!(refs.missing_refs(&more), BlobRefs::for_job("12.10"));
+        assert_eq!(more.missing_refs(&refs), BlobRefs::parse("11.1\nrecords 7"));
+        let mut all = refs.clone();
+        all.merge(more);
         assert_eq!(all, BlobRefs::parse("11.1\n12.9\n12.10\nrecords 7"));
     }
 
     #[test]
     fn archived_jobs_become_one_line_and_live_ones_stay() {
         let many = BlobRefs::parse("11.1\n11.2\n11.3\nrecords 4");
-        let folded = many.clone().folded(|job| job != "11.3", 90);
+        let folded = many.clone().compacted(|job| job != "11.3", 90);
         assert_eq!(folded, BlobRefs::parse("11.3\nrecords 90"));
-        assert_eq!(folded.clone().folded(|_| false, 95), folded, "nothing was folded");
+        assert_eq!(folded.clone().compacted(|_| false, 95), folded, "nothing was folded");
     }
 }

@@ -1,17 +1,17 @@
 //! The writing side of the segments: opening the folder, appending blocks, making them durable.
 //!
-//! One thread owns it. [`Segments::append`] hands a block to the operating system and returns;
-//! [`Segments::sync`] makes everything appended durable. A sync that failed is never tried again on
+//! One thread owns it. [`SegmentWriter::append`] hands a block to the operating system and returns;
+//! [`SegmentWriter::sync`] makes everything appended durable. A sync that failed is never tried again on
 //! the same pages: the caller stops. Opening cuts a torn tail, refuses damage, and brings the
 //! history to the head that State names: what lies beyond it is cut, and what is missing below it
 //! becomes a gap.
 
 use super::HistoryError;
-use super::block::{Block, LEVEL};
+use super::block::{RecordBlock, ZSTD_LEVEL};
 use super::recover;
 use super::retention;
 use super::seal::sync_folder;
-use super::segment::{BlockLocation, Extent, Segment, index_path, segment_path};
+use super::segment::{BlockLocation, Segment, SegmentExtent, index_path, segment_path};
 use super::segment_index::SegmentIndex;
 use super::segment_set::SegmentSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -22,7 +22,7 @@ use tiebeam_proto::chain::{self, GENESIS, Hash, Head};
 use tiebeam_proto::record::Archived;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Opened {
+pub struct HistoryOpenReport {
     /// The newest record's index; 0 if there is none.
     pub last: u64,
     /// Bytes of a torn tail that were cut; their records come again with the replay.
@@ -39,26 +39,31 @@ pub struct Opened {
 
 /// A record that is to be appended, its link checked.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct RecordToAppend {
     pub(super) index: u64,
     pub(super) previous: Hash,
     pub(super) this: Hash,
     pub(super) canonical: Arc<[u8]>,
 }
 
-impl Entry {
+impl RecordToAppend {
     /// Reads the hashes of a record's link.
-    pub(super) fn of(record: &Archived) -> Result<Entry, HistoryError> {
+    pub(super) fn from_archived(record: &Archived) -> Result<RecordToAppend, HistoryError> {
         let link = &record.link;
         let hashes = chain::from_text(&link.previous).zip(chain::from_text(&link.this));
-        let (previous, this) = hashes.ok_or(HistoryError::NoLink { index: link.index })?;
-        Ok(Entry { index: link.index, previous, this, canonical: Arc::clone(&record.canonical) })
+        let (previous, this) = hashes.ok_or(HistoryError::InvalidLink { index: link.index })?;
+        Ok(RecordToAppend {
+            index: link.index,
+            previous,
+            this,
+            canonical: Arc::clone(&record.canonical),
+        })
     }
 }
 
 /// The segments as their writer sees them.
-pub(super) struct Segments {
-    pub(super) library: Arc<SegmentSet>,
+pub(super) struct SegmentWriter {
+    pub(super) segment_set: Arc<SegmentSet>,
     /// The segment that grows; none until the first append after a full one or a gap.
     pub(super) open: Option<(Arc<Segment>, File)>,
     /// The newest record, or State's head if that is further; `None` in an empty folder.
@@ -69,7 +74,7 @@ pub(super) struct Segments {
     compressor: zstd::bulk::Compressor<'static>,
 }
 
-impl Segments {
+impl SegmentWriter {
     /// Opens the folder, or makes it. `expected` is State's chain head, if it is to be enforced:
     /// records beyond it are cut, unless `keep_beyond`. A segment is full at `segment_bytes`.
     ///
@@ -80,7 +85,7 @@ impl Segments {
         folder: &Path,
         (expected, keep_beyond): (Option<Head>, bool),
         segment_bytes: u64,
-    ) -> Result<(Segments, Opened), HistoryError> {
+    ) -> Result<(SegmentWriter, HistoryOpenReport), HistoryError> {
         let mut builder = DirBuilder::new();
         builder
             .recursive(true)
@@ -89,44 +94,50 @@ impl Segments {
             .map_err(HistoryError::io("make", folder))?;
         // A segment that was filled has its name before that is durable.
         sync_folder(folder)?;
-        let mut opened = Opened::default();
-        let segments = load(folder, &mut opened)?;
-        let library = Arc::new(SegmentSet::new(folder.to_owned(), segments));
-        let compressor =
-            zstd::bulk::Compressor::new(LEVEL).map_err(HistoryError::io("compress for", folder))?;
-        let mut writer =
-            Segments { library, open: None, head: None, durable_to: 0, segment_bytes, compressor };
-        writer.head = writer.newest();
+        let mut opened = HistoryOpenReport::default();
+        let segments = load_segments(folder, &mut opened)?;
+        let segment_set = Arc::new(SegmentSet::new(folder.to_owned(), segments));
+        let compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
+            .map_err(HistoryError::io("compress for", folder))?;
+        let mut writer = SegmentWriter {
+            segment_set,
+            open: None,
+            head: None,
+            durable_to: 0,
+            segment_bytes,
+            compressor,
+        };
+        writer.head = writer.stored_head();
         if let Some(expected) = expected {
-            writer.meet(expected, keep_beyond, &mut opened)?;
+            writer.align_to_head(expected, keep_beyond, &mut opened)?;
         }
         writer.reopen()?;
-        opened.last = writer.newest().map_or(0, |head| head.index);
+        opened.last = writer.stored_head().map_or(0, |head| head.index);
         Ok((writer, opened))
     }
 
-    fn newest(&self) -> Option<Head> {
-        let segment = self.library.segments().pop()?;
+    fn stored_head(&self) -> Option<Head> {
+        let segment = self.segment_set.segments().pop()?;
         let extent = segment.extent();
         Some(Head { index: extent.last, hash: extent.head })
     }
 
     /// Brings the history to State's head.
-    fn meet(
+    fn align_to_head(
         &mut self,
         expected: Head,
         keep_beyond: bool,
-        opened: &mut Opened,
+        opened: &mut HistoryOpenReport,
     ) -> Result<(), HistoryError> {
-        let here = self.newest().unwrap_or(Head::EMPTY);
+        let here = self.stored_head().unwrap_or(Head::EMPTY);
         if here.index >= expected.index {
-            if self.library.segment(expected.index).is_some() {
-                self.same(expected.index, &expected.hash)?;
+            if self.segment_set.segment(expected.index).is_some() {
+                self.check_hash(expected.index, &expected.hash)?;
             }
             if keep_beyond && here.index > expected.index {
                 return Ok(());
             }
-            opened.cut_records = self.cut(expected.index)?;
+            opened.cut_records = self.truncate_after(expected.index)?;
         } else {
             opened.missing = Some((here.index + 1, expected.index));
         }
@@ -135,57 +146,57 @@ impl Segments {
     }
 
     /// Checks that a record which is here has this hash.
-    pub(super) fn same(&self, index: u64, hash: &Hash) -> Result<(), HistoryError> {
-        let block = self.library.block(index)?;
+    pub(super) fn check_hash(&self, index: u64, hash: &Hash) -> Result<(), HistoryError> {
+        let block = self.segment_set.block(index)?;
         match block.as_ref().and_then(|block| block.stored_record(index)) {
-            Some(kept) if kept.this != *hash => Err(HistoryError::Forked { index }),
+            Some(stored) if stored.this != *hash => Err(HistoryError::Forked { index }),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Removes every record above `index`; gives how many there were.
-    fn cut(&mut self, index: u64) -> Result<u64, HistoryError> {
+    fn truncate_after(&mut self, index: u64) -> Result<u64, HistoryError> {
         let mut removed = 0;
-        let mut segments = self.library.segments();
+        let mut segments = self.segment_set.segments();
         while let Some(segment) = segments.pop_if(|segment| segment.first > index) {
             removed += segment.last() + 1 - segment.first;
-            remove(&index_path(&self.library.folder, segment.first))?;
-            remove(&segment.path)?;
+            remove_if_exists(&index_path(&self.segment_set.folder, segment.first))?;
+            remove_if_exists(&segment.path)?;
         }
         if let Some(segment) = segments.last().filter(|segment| segment.last() > index) {
             removed += segment.last() - index;
-            self.cut_inside(segment, index)?;
+            self.truncate_segment(segment, index)?;
         }
         if removed > 0 {
-            self.library.update(|list| *list = segments, true);
-            sync_folder(&self.library.folder)?;
+            self.segment_set.update(|list| *list = segments, true);
+            sync_folder(&self.segment_set.folder)?;
         }
         Ok(removed)
     }
 
-    fn cut_inside(&mut self, segment: &Segment, index: u64) -> Result<(), HistoryError> {
-        let file = writable(&segment.path)?;
+    fn truncate_segment(&mut self, segment: &Segment, index: u64) -> Result<(), HistoryError> {
+        let file = open_writable(&segment.path)?;
         segment.unseal()?;
-        remove(&index_path(&self.library.folder, segment.first))?;
-        let Some(place) = segment.place(index)? else {
+        remove_if_exists(&index_path(&self.segment_set.folder, segment.first))?;
+        let Some(location) = segment.block_location(index)? else {
             return Ok(());
         };
-        let block = segment.block(&file, place)?;
+        let block = segment.read_block(&file, location)?;
         let kept: Vec<_> = block.records().take_while(|kept| kept.index <= index).collect();
         let head = kept.last().map_or(GENESIS, |kept| kept.this);
         let previous = kept.first().map_or(GENESIS, |kept| kept.previous);
         let records = kept.iter().map(|kept| (kept.this, kept.body()));
-        let bytes = Block::of(place.first, previous, records)
-            .encode(place.offset, &mut self.compressor)
+        let bytes = RecordBlock::from_records(location.first, previous, records)
+            .encode(location.offset, &mut self.compressor)
             .map_err(HistoryError::io("compress for", &segment.path))?;
-        file.write_all_at(&bytes, place.offset)
+        file.write_all_at(&bytes, location.offset)
             .map_err(HistoryError::io("write", &segment.path))?;
-        let end = place.offset + bytes.len() as u64;
+        let end = location.offset + bytes.len() as u64;
         file.set_len(end)
             .and_then(|()| file.sync_all())
             .map_err(HistoryError::io("cut", &segment.path))?;
         segment.update(|extent| {
-            extent.places.retain(|other| other.offset <= place.offset);
+            extent.locations.retain(|other| other.offset <= location.offset);
             (extent.last, extent.head, extent.bytes) = (index, head, end);
         });
         Ok(())
@@ -193,12 +204,12 @@ impl Segments {
 
     /// Goes on with the newest segment, if it is not sealed and nothing is missing behind it.
     fn reopen(&mut self) -> Result<(), HistoryError> {
-        let newest = self.library.segments().pop();
+        let newest = self.segment_set.segments().pop();
         let Some(segment) = newest.filter(|segment| segment.sealed().is_none()) else {
             return Ok(());
         };
         let (last, bytes) = (segment.last(), segment.extent().bytes);
-        let file = writable(&segment.path)?;
+        let file = open_writable(&segment.path)?;
         // Sync what a crash left unsynced before appending anything, here or in the next segment.
         file.sync_data().map_err(HistoryError::io("sync", &segment.path))?;
         if self.head.is_some_and(|head| head.index == last) && bytes < self.segment_bytes {
@@ -210,7 +221,10 @@ impl Segments {
 
     /// Returns the delivered records that are new. A record that is already stored must have the
     /// same hash.
-    pub(super) fn unwritten(&self, entries: Vec<Entry>) -> Result<Vec<Entry>, HistoryError> {
+    pub(super) fn filter_new(
+        &self,
+        entries: Vec<RecordToAppend>,
+    ) -> Result<Vec<RecordToAppend>, HistoryError> {
         let newest = self.head.map_or(0, |head| head.index);
         if entries.first().is_none_or(|entry| entry.index > newest) {
             return Ok(entries);
@@ -218,7 +232,7 @@ impl Segments {
         let (old, new): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|entry| entry.index <= newest);
         for entry in &old {
-            self.same(entry.index, &entry.this)?;
+            self.check_hash(entry.index, &entry.this)?;
         }
         Ok(new)
     }
@@ -229,16 +243,19 @@ impl Segments {
     /// [`HistoryError::OutOfOrder`] or [`HistoryError::Forked`] if they do not follow the newest
     /// record, or what the operating system said; then nothing may be appended any more, unless the
     /// disk was only full.
-    pub(super) fn append(&mut self, entries: &[Entry]) -> Result<Arc<Block>, HistoryError> {
+    pub(super) fn append(
+        &mut self,
+        entries: &[RecordToAppend],
+    ) -> Result<Arc<RecordBlock>, HistoryError> {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Err(HistoryError::OutOfOrder { index: 0, expected: 1 });
         };
-        self.follows(entries)?;
+        self.check_continuity(entries)?;
         if self.open.is_none() {
-            self.begin(first)?;
+            self.create_segment(first)?;
         }
         let records = entries.iter().map(|entry| (entry.this, Some(&*entry.canonical)));
-        let block = Block::of(first.index, first.previous, records);
+        let block = RecordBlock::from_records(first.index, first.previous, records);
         let Some((segment, file)) = &self.open else {
             return Err(HistoryError::OutOfOrder { index: first.index, expected: 0 });
         };
@@ -248,17 +265,17 @@ impl Segments {
         let offset = segment.extent().bytes;
         file.write_all_at(&bytes, offset).map_err(HistoryError::io("write", &segment.path))?;
         segment.update(|extent| {
-            extent.places.push(BlockLocation { first: first.index, offset });
+            extent.locations.push(BlockLocation { first: first.index, offset });
             extent.bytes = offset + bytes.len() as u64;
             (extent.last, extent.head) = (last.index, last.this);
         });
         self.head = Some(Head { index: last.index, hash: last.this });
         let block = Arc::new(block);
-        self.library.remember(Arc::clone(&block));
+        self.segment_set.cache_block(Arc::clone(&block));
         Ok(block)
     }
 
-    fn follows(&self, entries: &[Entry]) -> Result<(), HistoryError> {
+    fn check_continuity(&self, entries: &[RecordToAppend]) -> Result<(), HistoryError> {
         let mut head = self.head;
         for entry in entries {
             if let Some(head) = head {
@@ -275,8 +292,8 @@ impl Segments {
         Ok(())
     }
 
-    fn begin(&mut self, entry: &Entry) -> Result<(), HistoryError> {
-        let folder = self.library.folder.clone();
+    fn create_segment(&mut self, entry: &RecordToAppend) -> Result<(), HistoryError> {
+        let folder = self.segment_set.folder.clone();
         let path = segment_path(&folder, entry.index);
         let file = OpenOptions::new()
             .read(true)
@@ -286,16 +303,16 @@ impl Segments {
             .open(&path)
             .map_err(HistoryError::io("create", &path))?;
         sync_folder(&folder)?;
-        let extent = Extent {
+        let extent = SegmentExtent {
             previous: entry.previous,
             last: entry.index - 1,
             head: entry.previous,
             bytes: 0,
-            places: Vec::new(),
+            locations: Vec::new(),
             sealed: None,
         };
         let segment = Arc::new(Segment::new(&folder, entry.index, extent));
-        self.library.update(|list| list.push(Arc::clone(&segment)), false);
+        self.segment_set.update(|list| list.push(Arc::clone(&segment)), false);
         self.durable_to = 0;
         self.open = Some((segment, file));
         Ok(())
@@ -317,7 +334,7 @@ impl Segments {
     }
 
     /// Ends the open segment if it is full, after making it durable; it is then to be sealed.
-    pub(super) fn close_full(&mut self) -> Result<bool, HistoryError> {
+    pub(super) fn close_if_full(&mut self) -> Result<bool, HistoryError> {
         let full =
             |(segment, _): &(Arc<Segment>, File)| segment.extent().bytes >= self.segment_bytes;
         if !self.open.as_ref().is_some_and(full) {
@@ -335,7 +352,7 @@ impl Segments {
 
     /// The first record that no index file answers for.
     pub(super) fn unsealed_from(&self) -> u64 {
-        let segments = self.library.segments();
+        let segments = self.segment_set.segments();
         let unsealed = segments.iter().find(|segment| segment.sealed().is_none());
         let next = || segments.last().map_or(0, |segment| segment.last() + 1);
         unsealed.map_or_else(next, |segment| segment.first)
@@ -344,17 +361,17 @@ impl Segments {
     /// The segments that no longer grow and are not sealed, oldest first.
     pub(super) fn unsealed(&self) -> Vec<Arc<Segment>> {
         let open = self.open.as_ref().map(|(segment, _)| segment.first);
-        let mut segments = self.library.segments();
+        let mut segments = self.segment_set.segments();
         segments.retain(|own| Some(own.first) != open && own.sealed().is_none());
         segments
     }
 }
 
-fn writable(path: &Path) -> Result<File, HistoryError> {
+fn open_writable(path: &Path) -> Result<File, HistoryError> {
     OpenOptions::new().read(true).write(true).open(path).map_err(HistoryError::io("open", path))
 }
 
-pub(super) fn remove(path: &Path) -> Result<(), HistoryError> {
+pub(super) fn remove_if_exists(path: &Path) -> Result<(), HistoryError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(HistoryError::io("remove", path)(error))
@@ -364,10 +381,13 @@ pub(super) fn remove(path: &Path) -> Result<(), HistoryError> {
 }
 
 /// The segments in the folder, oldest first. Cuts a torn tail, removes drafts.
-fn load(folder: &Path, opened: &mut Opened) -> Result<Vec<Arc<Segment>>, HistoryError> {
-    remove_drafts(folder)?;
+fn load_segments(
+    folder: &Path,
+    opened: &mut HistoryOpenReport,
+) -> Result<Vec<Arc<Segment>>, HistoryError> {
+    remove_temp_files(folder)?;
     let files = segment_starts(folder)?;
-    retention::remove_orphans(folder, &listed(folder)?, &files)?;
+    retention::remove_orphans(folder, &list_folder(folder)?, &files)?;
     let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(files.len());
     for (nth, first) in files.iter().enumerate() {
         let tail = nth + 1 == files.len();
@@ -375,22 +395,22 @@ fn load(folder: &Path, opened: &mut Opened) -> Result<Vec<Arc<Segment>>, History
         let bytes = fs::metadata(&path).map_err(HistoryError::io("read", &path))?.len();
         let sealed = SegmentIndex::open(&index_path(folder, *first), bytes)?;
         let extent = match sealed {
-            Some(sealed) => Extent {
+            Some(sealed) => SegmentExtent {
                 previous: sealed.footer.previous,
                 last: sealed.footer.last,
                 head: sealed.footer.head,
                 bytes,
-                places: Vec::new(),
+                locations: Vec::new(),
                 sealed: Some(Arc::new(sealed)),
             },
-            None => scanned(&path, *first, tail, opened)?,
+            None => scan_extent(&path, *first, tail, opened)?,
         };
         let overlap = segments.last().is_some_and(|before| before.last() >= *first);
         if overlap {
             return Err(HistoryError::damaged(&path, 0, "the segment before it has its records"));
         }
         if extent.last < *first {
-            remove(&path)?;
+            remove_if_exists(&path)?;
             continue;
         }
         opened.unindexed += usize::from(!tail && extent.sealed.is_none());
@@ -399,26 +419,26 @@ fn load(folder: &Path, opened: &mut Opened) -> Result<Vec<Arc<Segment>>, History
     Ok(segments)
 }
 
-fn scanned(
+fn scan_extent(
     path: &Path,
     first: u64,
     tail: bool,
-    opened: &mut Opened,
-) -> Result<Extent, HistoryError> {
+    opened: &mut HistoryOpenReport,
+) -> Result<SegmentExtent, HistoryError> {
     let scan = recover::scan(path, first, tail)?;
     if scan.torn > 0 {
         opened.torn_bytes = scan.torn;
-        let file = writable(path)?;
+        let file = open_writable(path)?;
         file.set_len(scan.bytes)
             .and_then(|()| file.sync_all())
             .map_err(HistoryError::io("cut", path))?;
     }
-    Ok(Extent {
+    Ok(SegmentExtent {
         previous: scan.previous,
         last: scan.last,
         head: scan.head,
         bytes: scan.bytes,
-        places: scan.places,
+        locations: scan.locations,
         sealed: None,
     })
 }
@@ -426,7 +446,7 @@ fn scanned(
 /// The first records of the segment files in a folder, sorted.
 pub(super) fn segment_starts(folder: &Path) -> Result<Vec<u64>, HistoryError> {
     let mut firsts = Vec::new();
-    for path in listed(folder)? {
+    for path in list_folder(folder)? {
         let first = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());
         if path.extension().is_some_and(|extension| extension == "seg") {
             firsts.extend(first);
@@ -436,14 +456,17 @@ pub(super) fn segment_starts(folder: &Path) -> Result<Vec<u64>, HistoryError> {
     Ok(firsts)
 }
 
-pub(super) fn listed(folder: &Path) -> Result<Vec<PathBuf>, HistoryError> {
+pub(super) fn list_folder(folder: &Path) -> Result<Vec<PathBuf>, HistoryError> {
     let entries = fs::read_dir(folder).map_err(HistoryError::io("list", folder))?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path()));
     paths.collect::<Result<_, _>>().map_err(HistoryError::io("list", folder))
 }
 
 /// Removes what a crash left of index files in the making.
-fn remove_drafts(folder: &Path) -> Result<(), HistoryError> {
+fn remove_temp_files(folder: &Path) -> Result<(), HistoryError> {
     let draft = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "tmp");
-    listed(folder)?.iter().filter(|path| draft(path)).try_for_each(|path| remove(path))
+    list_folder(folder)?
+        .iter()
+        .filter(|path| draft(path))
+        .try_for_each(|path| remove_if_exists(path))
 }

@@ -17,12 +17,12 @@
 //! appends elsewhere. Side: persist, but a failure here stops nothing: it is reported, and the gap
 //! stays.
 
-use super::append::{listed, remove};
-use super::block::{Block, HEADER_BYTES, Header, LEVEL, StoredRecord};
-use super::query::Shared;
+use super::append::{list_folder, remove_if_exists};
+use super::block::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
+use super::query::HistoryShared;
 use super::queue::WriterCommand;
 use super::seal::sync_folder;
-use super::segment::{BlockLocation, Extent, Segment, segment_path};
+use super::segment::{BlockLocation, Segment, SegmentExtent, segment_path};
 use super::segment_set::SegmentSet;
 use super::transfer::RecordBatch;
 use super::writer::HistoryHandle;
@@ -40,28 +40,28 @@ use tiebeam_proto::chain::{self, GENESIS, Hash};
 pub enum BackfillError {
     /// The record at its end has not the hash that the record behind it follows.
     #[error("record {0} is not the one that the next record follows")]
-    End(u64),
+    EndMismatch(u64),
     /// A record in it has not its hash.
     #[error("record {0} has not its hash")]
-    Hash(u64),
+    HashMismatch(u64),
     /// A record is pruned that is to be here.
     #[error("of record {0} there is only the hash")]
     Pruned(u64),
     /// Record 1 follows something.
     #[error("record 1 does not begin a chain")]
-    Start,
+    NotGenesis,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackfillOutcome {
     /// It was taken.
-    Taken { records: u64 },
+    Stored { records: u64 },
     /// The batch is no longer needed: a newer gap has opened, or the floor has risen.
     NotWanted,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Wanted {
+struct MissingRange {
     from: u64,
     to: u64,
     /// The hash of the record `to`.
@@ -80,16 +80,16 @@ struct WrittenBatch {
 
 /// The batches of one gap, oldest records first; each follows the one before it.
 pub(super) struct Backfill {
-    library: Arc<SegmentSet>,
+    segment_set: Arc<SegmentSet>,
     segment_bytes: u64,
-    parts: VecDeque<WrittenBatch>,
+    batches: VecDeque<WrittenBatch>,
     compressor: zstd::bulk::Compressor<'static>,
 }
 
 impl HistoryHandle {
-    fn filler(&self) -> MutexGuard<'_, Backfill> {
+    fn lock_backfill(&self) -> MutexGuard<'_, Backfill> {
         // Files are the truth of it; a panic leaves the list as it was or as it will be.
-        self.shared.filler.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.backfill.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The records to ask for next, from and to: the rest of the newest gap. A batch that ends at
@@ -98,10 +98,10 @@ impl HistoryHandle {
     ///
     /// # Errors
     /// What the operating system said.
-    pub fn wanted(&self) -> Result<Option<(u64, u64)>, HistoryError> {
-        let mut filler = self.filler();
-        let wanted = filler.wanted(&self.shared);
-        self.shared.metrics.collected.store(filler.collected(), Relaxed);
+    pub fn next_missing_range(&self) -> Result<Option<(u64, u64)>, HistoryError> {
+        let mut filler = self.lock_backfill();
+        let wanted = filler.next_missing_range(&self.shared);
+        self.shared.metrics.collected.store(filler.fetched_records(), Relaxed);
         Ok(wanted?.map(|wanted| (wanted.from, wanted.to)))
     }
 
@@ -110,14 +110,14 @@ impl HistoryHandle {
     /// # Errors
     /// [`HistoryError::Mismatch`] if it is not what belongs there; else what the operating system
     /// said. Both leave the gap as it is.
-    pub fn fill(&self, batch: &RecordBatch) -> Result<BackfillOutcome, HistoryError> {
+    pub fn backfill(&self, batch: &RecordBatch) -> Result<BackfillOutcome, HistoryError> {
         let metrics = &self.shared.metrics;
-        let mut filler = self.filler();
-        let filled = filler.fill(&self.shared, batch);
-        metrics.collected.store(filler.collected(), Relaxed);
+        let mut filler = self.lock_backfill();
+        let filled = filler.add_batch(&self.shared, batch);
+        metrics.collected.store(filler.fetched_records(), Relaxed);
         drop(filler);
         match &filled {
-            Ok(BackfillOutcome::Taken { records }) => {
+            Ok(BackfillOutcome::Stored { records }) => {
                 metrics.filled.fetch_add(*records, Relaxed);
             }
             Err(HistoryError::Mismatch(_)) => drop(metrics.mismatches.fetch_add(1, Relaxed)),
@@ -128,53 +128,54 @@ impl HistoryHandle {
 }
 
 impl Backfill {
-    fn fill(
+    fn add_batch(
         &mut self,
-        shared: &Shared,
+        shared: &HistoryShared,
         batch: &RecordBatch,
     ) -> Result<BackfillOutcome, HistoryError> {
-        let Some(wanted) = self.wanted(shared)? else {
+        let Some(wanted) = self.next_missing_range(shared)? else {
             return Ok(BackfillOutcome::NotWanted);
         };
         if batch.last() != wanted.to || batch.first() < wanted.from {
             return Ok(BackfillOutcome::NotWanted);
         }
-        let (reads_below, digests_from) = (shared.reads.below(), shared.reads.proof().0);
-        verify(&batch.0, &wanted.anchor, (reads_below, digests_from))
+        let (reads_below, digests_from) =
+            (shared.reads.below(), shared.reads.second_chain_start().0);
+        verify_batch(&batch.0, &wanted.anchor, (reads_below, digests_from))
             .map_err(HistoryError::Mismatch)?;
-        self.take(&batch.0)?;
+        self.write_batch(&batch.0)?;
         if batch.first() == wanted.from || self.bytes() >= self.segment_bytes {
-            self.install()?;
+            self.install_segment()?;
             // Reads in it may be pruned already.
-            let _ = shared.queue.push_command(WriterCommand::Look);
+            let _ = shared.queue.push_command(WriterCommand::Wake);
         }
-        Ok(BackfillOutcome::Taken { records: batch.last() + 1 - batch.first() })
+        Ok(BackfillOutcome::Stored { records: batch.last() + 1 - batch.first() })
     }
 }
 
 /// Checks that the last record has this hash, and every record its own. Only below `reads_below`
 /// there may be pruned ones, and from `digests_from` on, if that is not 0, they leave their digest.
-fn verify(
-    block: &Block,
+fn verify_batch(
+    block: &RecordBlock,
     anchor: &Hash,
     (reads_below, digests_from): (u64, u64),
 ) -> Result<(), BackfillError> {
-    let lacks = |kept: &StoredRecord<'_>| {
-        kept.digest.is_none() && digests_from > 0 && kept.index >= digests_from
+    let lacks_digest = |record: &StoredRecord<'_>| {
+        record.digest.is_none() && digests_from > 0 && record.index >= digests_from
     };
     if block.head() != *anchor {
-        return Err(BackfillError::End(block.last()));
+        return Err(BackfillError::EndMismatch(block.last()));
     }
-    for kept in block.records() {
-        if kept.index == 1 && kept.previous != GENESIS {
-            return Err(BackfillError::Start);
+    for record in block.records() {
+        if record.index == 1 && record.previous != GENESIS {
+            return Err(BackfillError::NotGenesis);
         }
-        match kept.canonical {
-            Some(bytes) if chain::hash(&kept.previous, bytes) != kept.this => {
-                return Err(BackfillError::Hash(kept.index));
+        match record.canonical {
+            Some(bytes) if chain::hash(&record.previous, bytes) != record.this => {
+                return Err(BackfillError::HashMismatch(record.index));
             }
-            None if kept.index >= reads_below || lacks(&kept) => {
-                return Err(BackfillError::Pruned(kept.index));
+            None if record.index >= reads_below || lacks_digest(&record) => {
+                return Err(BackfillError::Pruned(record.index));
             }
             Some(_) | None => {}
         }
@@ -189,59 +190,62 @@ fn part_path(folder: &Path, first: u64) -> PathBuf {
 impl Backfill {
     /// Looks for batches that an earlier run left, and removes those that are of no use.
     pub(super) fn open(
-        library: &Arc<SegmentSet>,
+        segment_set: &Arc<SegmentSet>,
         segment_bytes: u64,
     ) -> Result<Backfill, HistoryError> {
-        let folder = &library.folder;
-        let compressor =
-            zstd::bulk::Compressor::new(LEVEL).map_err(HistoryError::io("compress for", folder))?;
-        let mut parts: VecDeque<WrittenBatch> = VecDeque::new();
-        let mut paths = listed(folder)?;
+        let folder = &segment_set.folder;
+        let compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
+            .map_err(HistoryError::io("compress for", folder))?;
+        let mut batches: VecDeque<WrittenBatch> = VecDeque::new();
+        let mut paths = list_folder(folder)?;
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "part"));
         paths.sort_unstable_by(|one, other| other.cmp(one));
         for path in paths {
-            let part = read(&path).filter(|part| {
+            let part = read_batch_file(&path).filter(|part| {
                 let below = |above: &WrittenBatch| part.last + 1 == above.first;
-                parts.front().is_none_or(|a| below(a) && part.head == a.previous)
+                batches.front().is_none_or(|a| below(a) && part.head == a.previous)
             });
             match part {
-                Some(part) => parts.push_front(part),
-                None => remove(&path)?,
+                Some(part) => batches.push_front(part),
+                None => remove_if_exists(&path)?,
             }
         }
-        Ok(Backfill { library: Arc::clone(library), segment_bytes, parts, compressor })
+        Ok(Backfill { segment_set: Arc::clone(segment_set), segment_bytes, batches, compressor })
     }
 
     /// The number of records in fetched batches.
-    pub(super) fn collected(&self) -> u64 {
-        self.parts.iter().map(|part| part.last + 1 - part.first).sum()
+    pub(super) fn fetched_records(&self) -> u64 {
+        self.batches.iter().map(|part| part.last + 1 - part.first).sum()
     }
 
     fn bytes(&self) -> u64 {
-        self.parts.iter().map(|part| part.bytes).sum()
+        self.batches.iter().map(|part| part.bytes).sum()
     }
 
     /// The rest of the newest gap. Batches that fill their gap become a segment, and obsolete ones
     /// are deleted.
-    fn wanted(&mut self, shared: &Shared) -> Result<Option<Wanted>, HistoryError> {
+    fn next_missing_range(
+        &mut self,
+        shared: &HistoryShared,
+    ) -> Result<Option<MissingRange>, HistoryError> {
         loop {
             let gaps = shared.gaps(shared.floor().max(1));
-            if let Some((oldest, newest)) = self.parts.front().zip(self.parts.back()) {
+            if let Some((oldest, newest)) = self.batches.front().zip(self.batches.back()) {
                 let own = gaps.iter().find(|(_, to)| *to == newest.last);
-                match own.filter(|_| shared.anchor(newest.last) == Some(newest.head)) {
+                match own.filter(|_| shared.gap_end_hash(newest.last) == Some(newest.head)) {
                     None => self.discard()?,
                     Some(gap) if oldest.first > gap.0 && gaps.last() == Some(gap) => {
                         let (to, anchor) = (oldest.first - 1, oldest.previous);
-                        return Ok(Some(Wanted { from: gap.0, to, anchor }));
+                        return Ok(Some(MissingRange { from: gap.0, to, anchor }));
                     }
                     // The fetched batches reach the end of their gap, or a newer gap takes
                     // priority.
-                    Some(_) => self.install()?,
+                    Some(_) => self.install_segment()?,
                 }
                 continue;
             }
             let newest = gaps.last().and_then(|(from, to)| {
-                shared.anchor(*to).map(|anchor| Wanted { from: *from, to: *to, anchor })
+                shared.gap_end_hash(*to).map(|anchor| MissingRange { from: *from, to: *to, anchor })
             });
             return Ok(newest);
         }
@@ -249,22 +253,22 @@ impl Backfill {
 
     /// Removes all batches.
     fn discard(&mut self) -> Result<(), HistoryError> {
-        while let Some(part) = self.parts.pop_front() {
-            remove(&part_path(&self.library.folder, part.first))?;
+        while let Some(part) = self.batches.pop_front() {
+            remove_if_exists(&part_path(&self.segment_set.folder, part.first))?;
         }
         Ok(())
     }
 
     /// Writes a batch to its own file, in blocks of the usual size.
-    fn take(&mut self, batch: &Block) -> Result<(), HistoryError> {
-        let path = part_path(&self.library.folder, batch.first);
+    fn write_batch(&mut self, batch: &RecordBlock) -> Result<(), HistoryError> {
+        let path = part_path(&self.segment_set.folder, batch.first);
         let compress = HistoryError::io("compress for", &path);
-        let bytes = self.in_blocks(batch).map_err(compress)?;
+        let bytes = self.encode_blocks(batch).map_err(compress)?;
         let draft = path.with_extension("part.tmp");
-        create(&draft)?.write_all(&bytes).map_err(HistoryError::io("write", &draft))?;
+        create_file(&draft)?.write_all(&bytes).map_err(HistoryError::io("write", &draft))?;
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
         let previous = batch.stored_record(batch.first).map_or(GENESIS, |kept| kept.previous);
-        self.parts.push_front(WrittenBatch {
+        self.batches.push_front(WrittenBatch {
             first: batch.first,
             last: batch.last(),
             previous,
@@ -274,16 +278,16 @@ impl Backfill {
         Ok(())
     }
 
-    fn in_blocks(&mut self, batch: &Block) -> std::io::Result<Vec<u8>> {
+    fn encode_blocks(&mut self, batch: &RecordBlock) -> std::io::Result<Vec<u8>> {
         let (mut bytes, mut group, mut raw) = (Vec::new(), Vec::<StoredRecord<'_>>::new(), 0);
-        for kept in batch.records() {
-            raw += kept.canonical.map_or(0, <[u8]>::len);
-            let last = kept.index == batch.last();
-            group.push(kept);
+        for record in batch.records() {
+            raw += record.canonical.map_or(0, <[u8]>::len);
+            let last = record.index == batch.last();
+            group.push(record);
             if raw >= BLOCK_RAW_BYTES || last {
                 let first = group.first().map_or((batch.first, GENESIS), |k| (k.index, k.previous));
                 let records = group.iter().map(|kept| (kept.this, kept.body()));
-                let block = Block::of(first.0, first.1, records);
+                let block = RecordBlock::from_records(first.0, first.1, records);
                 bytes.extend(block.encode(bytes.len() as u64, &mut self.compressor)?);
                 (raw, group) = (0, Vec::new());
             }
@@ -292,32 +296,32 @@ impl Backfill {
     }
 
     /// Makes one segment of all batches and shows it to readers.
-    fn install(&mut self) -> Result<(), HistoryError> {
-        let Some((oldest, newest)) = self.parts.front().zip(self.parts.back()) else {
+    fn install_segment(&mut self) -> Result<(), HistoryError> {
+        let Some((oldest, newest)) = self.batches.front().zip(self.batches.back()) else {
             return Ok(());
         };
-        let folder = &self.library.folder;
+        let folder = &self.segment_set.folder;
         let path = segment_path(folder, oldest.first);
         let draft = path.with_extension("fill.tmp");
-        let Some((places, bytes)) = self.join(&draft)? else {
+        let Some((places, bytes)) = self.concatenate_batches(&draft)? else {
             tracing::warn!(path = %path.display(), "collected records are not what was written");
-            remove(&draft)?;
+            remove_if_exists(&draft)?;
             return self.discard();
         };
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
-        let extent = Extent {
+        let extent = SegmentExtent {
             previous: oldest.previous,
             last: newest.last,
             head: newest.head,
             bytes,
-            places,
+            locations: places,
             sealed: None,
         };
         let segment = Arc::new(Segment::new(folder, oldest.first, extent));
         if let Err(error) = sync_folder(folder).and_then(|()| indexer::seal_now(&segment)) {
             // The next attempt may begin with an older record, in a file of another name: a start
             // that found both would call it damage.
-            remove(&path)?;
+            remove_if_exists(&path)?;
             return Err(error);
         }
         tracing::info!(from = oldest.first, to = newest.last, "missing history is here now");
@@ -325,22 +329,25 @@ impl Backfill {
             let at = list.partition_point(|other| other.first < segment.first);
             list.insert(at, Arc::clone(&segment));
         };
-        self.library.update(insert, false);
+        self.segment_set.update(insert, false);
         self.discard()
     }
 
     /// Copies the blocks of all batches into one file and syncs it; `None` if one of them is
     /// broken.
-    fn join(&self, draft: &Path) -> Result<Option<(Vec<BlockLocation>, u64)>, HistoryError> {
-        let mut out = BufWriter::new(create(draft)?);
+    fn concatenate_batches(
+        &self,
+        draft: &Path,
+    ) -> Result<Option<(Vec<BlockLocation>, u64)>, HistoryError> {
+        let mut out = BufWriter::new(create_file(draft)?);
         let (mut places, mut offset) = (Vec::new(), 0);
-        for part in &self.parts {
-            let path = part_path(&self.library.folder, part.first);
+        for part in &self.batches {
+            let path = part_path(&self.segment_set.folder, part.first);
             let bytes = fs::read(&path).map_err(HistoryError::io("read", &path))?;
             let mut rest = bytes.as_slice();
             while let Some((header, stored)) = next_block(&mut rest) {
                 places.push(BlockLocation { first: header.first, offset });
-                out.write_all(&header.moved(offset, stored))
+                out.write_all(&header.encode_at_offset(offset, stored))
                     .and_then(|()| out.write_all(stored))
                     .map_err(HistoryError::io("write", draft))?;
                 offset += header.file_bytes();
@@ -356,16 +363,16 @@ impl Backfill {
 }
 
 /// Takes a valid block from the front.
-fn next_block<'a>(bytes: &mut &'a [u8]) -> Option<(Header, &'a [u8])> {
+fn next_block<'a>(bytes: &mut &'a [u8]) -> Option<(BlockHeader, &'a [u8])> {
     let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-    let header = Header::read(head)?;
+    let header = BlockHeader::read(head)?;
     let (stored, rest) = rest.split_at_checked(header.stored_bytes as usize)?;
     *bytes = rest;
-    header.holds(stored).then_some((header, stored))
+    header.is_valid_for(stored).then_some((header, stored))
 }
 
 /// Reads a written batch; `None` if it is incomplete.
-fn read(path: &Path) -> Option<WrittenBatch> {
+fn read_batch_file(path: &Path) -> Option<WrittenBatch> {
     let first = path.file_stem()?.to_str()?.parse().ok()?;
     let scan = recover::scan(path, first, true).ok()?;
     (scan.torn == 0 && scan.last >= first).then_some(WrittenBatch {
@@ -377,7 +384,7 @@ fn read(path: &Path) -> Option<WrittenBatch> {
     })
 }
 
-fn create(path: &Path) -> Result<File, HistoryError> {
+fn create_file(path: &Path) -> Result<File, HistoryError> {
     let mut options = OpenOptions::new();
     let made = options.write(true).create(true).truncate(true).mode(0o600).open(path);
     made.map_err(HistoryError::io("create", path))

@@ -33,7 +33,7 @@ pub(super) const FORMATS: [u8; 2] = [b'1', b'2'];
 const RAW_BYTES_MAX: u32 = 256 << 20;
 
 /// zstd's level: 3 is 40 % slower than 1 and saves 4 % on records.
-pub(super) const LEVEL: i32 = 1;
+pub(super) const ZSTD_LEVEL: i32 = 1;
 
 /// The one codec of this format.
 const CODEC_ZSTD: u32 = 1;
@@ -42,13 +42,13 @@ const CODEC_ZSTD: u32 = 1;
 const PRUNED: u32 = u32::MAX;
 
 /// The same, and its digest follows.
-const DIGESTED: u32 = u32::MAX - 1;
+const PRUNED_WITH_DIGEST: u32 = u32::MAX - 1;
 
 /// Bytes in front of each record inside a block.
 pub(super) const RECORD_OVERHEAD: usize = 36;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct BlockHeader {
     /// Whether pruned records may have digests.
     has_digests: bool,
     pub(super) crc: u32,
@@ -60,12 +60,12 @@ pub(super) struct Header {
     pub(super) previous: Hash,
 }
 
-impl Header {
+impl BlockHeader {
     /// Reads a header; `None` if these bytes cannot be one.
-    pub(super) fn read(bytes: &[u8; HEADER_BYTES]) -> Option<Header> {
+    pub(super) fn read(bytes: &[u8; HEADER_BYTES]) -> Option<BlockHeader> {
         let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
         let long = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
-        let header = Header {
+        let header = BlockHeader {
             has_digests: bytes[3] == FORMATS[1],
             crc: word(4),
             first: long(8),
@@ -88,7 +88,7 @@ impl Header {
         sane.then_some(header)
     }
 
-    fn write(&self) -> [u8; HEADER_BYTES] {
+    fn to_bytes(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         let mut put = |at: usize, value: &[u8]| bytes[at..at + value.len()].copy_from_slice(value);
         put(0, MAGIC);
@@ -104,20 +104,20 @@ impl Header {
         bytes
     }
 
-    fn sum(&self, stored: &[u8]) -> u32 {
-        crc32c::crc32c_append(crc32c::crc32c(&self.write()[8..]), stored)
+    fn checksum(&self, stored: &[u8]) -> u32 {
+        crc32c::crc32c_append(crc32c::crc32c(&self.to_bytes()[8..]), stored)
     }
 
     /// The header of the same block in another file, everything before which is synced.
-    pub(super) fn moved(&self, offset: u64, stored: &[u8]) -> [u8; HEADER_BYTES] {
-        let mut header = Header { durable_to: offset, ..self.clone() };
-        header.crc = header.sum(stored);
-        header.write()
+    pub(super) fn encode_at_offset(&self, offset: u64, stored: &[u8]) -> [u8; HEADER_BYTES] {
+        let mut header = BlockHeader { durable_to: offset, ..self.clone() };
+        header.crc = header.checksum(stored);
+        header.to_bytes()
     }
 
     /// Whether header and stored bytes are what was written.
-    pub(super) fn holds(&self, stored: &[u8]) -> bool {
-        stored.len() == self.stored_bytes as usize && self.sum(stored) == self.crc
+    pub(super) fn is_valid_for(&self, stored: &[u8]) -> bool {
+        stored.len() == self.stored_bytes as usize && self.checksum(stored) == self.crc
     }
 
     /// Index of the last record.
@@ -133,7 +133,7 @@ impl Header {
 
 /// A decoded block.
 #[derive(Debug)]
-pub(super) struct Block {
+pub(super) struct RecordBlock {
     pub(super) first: u64,
     previous: Hash,
     raw: Vec<u8>,
@@ -145,16 +145,16 @@ pub(super) struct Block {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordBody<'a> {
     /// Its canonical JSON.
-    Whole(&'a [u8]),
+    Full(&'a [u8]),
     /// It was pruned: its digest, if the second chain has it.
     Pruned(Option<Hash>),
 }
 
 impl<'a> RecordBody<'a> {
     /// The canonical JSON.
-    pub(super) fn whole(self) -> Option<&'a [u8]> {
+    pub(super) fn canonical(self) -> Option<&'a [u8]> {
         match self {
-            RecordBody::Whole(canonical) => Some(canonical),
+            RecordBody::Full(canonical) => Some(canonical),
             RecordBody::Pruned(_) => None,
         }
     }
@@ -162,7 +162,7 @@ impl<'a> RecordBody<'a> {
 
 impl<'a> From<Option<&'a [u8]>> for RecordBody<'a> {
     fn from(canonical: Option<&'a [u8]>) -> RecordBody<'a> {
-        canonical.map_or(RecordBody::Pruned(None), RecordBody::Whole)
+        canonical.map_or(RecordBody::Pruned(None), RecordBody::Full)
     }
 }
 
@@ -180,7 +180,7 @@ pub(super) struct StoredRecord<'a> {
 impl<'a> StoredRecord<'a> {
     /// The record's stored form.
     pub(super) fn body(&self) -> RecordBody<'a> {
-        self.canonical.map_or(RecordBody::Pruned(self.digest), RecordBody::Whole)
+        self.canonical.map_or(RecordBody::Pruned(self.digest), RecordBody::Full)
     }
 
     /// The record as everybody else knows it; `None` if it was pruned.
@@ -198,29 +198,29 @@ impl<'a> StoredRecord<'a> {
     }
 }
 
-impl Block {
+impl RecordBlock {
     /// A block of the records that follow `previous`, the first of them with index `first`.
     /// `None` stands for a pruned record.
-    pub(super) fn of<'a, B: Into<RecordBody<'a>>>(
+    pub(super) fn from_records<'a, B: Into<RecordBody<'a>>>(
         first: u64,
         previous: Hash,
         records: impl IntoIterator<Item = (Hash, B)>,
-    ) -> Block {
+    ) -> RecordBlock {
         let (raw, starts, has_digests) = (Vec::new(), Vec::new(), false);
-        let mut block = Block { first, previous, raw, starts, has_digests };
+        let mut block = RecordBlock { first, previous, raw, starts, has_digests };
         for (this, body) in records {
             assert!(block.raw.len() < RAW_BYTES_MAX as usize, "a block is over its limit");
             block.starts.push(block.raw.len() as u32);
             let digest;
             let (length, rest): (u32, &[u8]) = match body.into() {
-                RecordBody::Whole(canonical) => (canonical.len() as u32, canonical),
+                RecordBody::Full(canonical) => (canonical.len() as u32, canonical),
                 RecordBody::Pruned(None) => (PRUNED, &[]),
                 RecordBody::Pruned(Some(left)) => {
                     digest = left;
-                    (DIGESTED, &digest)
+                    (PRUNED_WITH_DIGEST, &digest)
                 }
             };
-            block.has_digests |= length == DIGESTED;
+            block.has_digests |= length == PRUNED_WITH_DIGEST;
             block.raw.extend_from_slice(&length.to_le_bytes());
             block.raw.extend_from_slice(&this);
             block.raw.extend_from_slice(rest);
@@ -238,7 +238,7 @@ impl Block {
         compressor: &mut zstd::bulk::Compressor<'_>,
     ) -> std::io::Result<Vec<u8>> {
         let stored = compressor.compress(&self.raw)?;
-        let mut header = Header {
+        let mut header = BlockHeader {
             has_digests: self.has_digests,
             crc: 0,
             first: self.first,
@@ -248,15 +248,15 @@ impl Block {
             durable_to,
             previous: self.previous,
         };
-        header.crc = header.sum(&stored);
-        let mut bytes = header.write().to_vec();
+        header.crc = header.checksum(&stored);
+        let mut bytes = header.to_bytes().to_vec();
         bytes.extend_from_slice(&stored);
         Ok(bytes)
     }
 
     /// Decodes a block; the error says in words what is wrong with it.
-    pub(super) fn decode(header: &Header, stored: &[u8]) -> Result<Block, &'static str> {
-        if !header.holds(stored) {
+    pub(super) fn decode(header: &BlockHeader, stored: &[u8]) -> Result<RecordBlock, &'static str> {
+        if !header.is_valid_for(stored) {
             return Err("the checksum of a block does not match");
         }
         let raw = zstd::bulk::decompress(stored, header.raw_bytes as usize)
@@ -265,10 +265,10 @@ impl Block {
         let mut at = 0;
         while at < raw.len() {
             starts.push(at as u32);
-            let (_, body) = split(&raw[at..]).ok_or("a record runs over its block's end")?;
+            let (_, body) = parse_record(&raw[at..]).ok_or("a record runs over its block's end")?;
             at += RECORD_OVERHEAD
                 + match body {
-                    RecordBody::Whole(canonical) => canonical.len(),
+                    RecordBody::Full(canonical) => canonical.len(),
                     RecordBody::Pruned(digest) => digest.map_or(0, |digest| digest.len()),
                 };
         }
@@ -276,7 +276,7 @@ impl Block {
             return Err("a block holds another number of records than it says");
         }
         let (first, previous, has_digests) = (header.first, header.previous, header.has_digests);
-        Ok(Block { first, previous, raw, starts, has_digests })
+        Ok(RecordBlock { first, previous, raw, starts, has_digests })
     }
 
     /// Index of the last record.
@@ -285,26 +285,27 @@ impl Block {
     }
 
     /// Bytes in memory, about.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         self.raw.len() + 4 * self.starts.len()
     }
 
     /// The hash of the last record.
     pub(super) fn head(&self) -> Hash {
-        self.stored_record(self.last()).map_or(self.previous, |kept| kept.this)
+        self.stored_record(self.last()).map_or(self.previous, |record| record.this)
     }
 
     /// The record with this index, if it is in this block.
     pub(super) fn stored_record(&self, index: u64) -> Option<StoredRecord<'_>> {
         let nth = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        let at = |nth: usize| self.raw.get(*self.starts.get(nth)? as usize..).and_then(split);
+        let at =
+            |nth: usize| self.raw.get(*self.starts.get(nth)? as usize..).and_then(parse_record);
         let (this, body) = at(nth)?;
         let previous = match nth.checked_sub(1) {
             None => self.previous,
             Some(before) => at(before)?.0,
         };
         let digest = if let RecordBody::Pruned(digest) = body { digest } else { None };
-        Some(StoredRecord { index, previous, this, canonical: body.whole(), digest })
+        Some(StoredRecord { index, previous, this, canonical: body.canonical(), digest })
     }
 
     /// All records, oldest first.
@@ -314,13 +315,13 @@ impl Block {
 }
 
 /// The record at the start of these bytes: its hash, and what is there of it.
-fn split(raw: &[u8]) -> Option<(Hash, RecordBody<'_>)> {
+fn parse_record(raw: &[u8]) -> Option<(Hash, RecordBody<'_>)> {
     let (length, rest) = raw.split_first_chunk::<4>()?;
     let (this, rest) = rest.split_first_chunk::<32>()?;
     let body = match u32::from_le_bytes(*length) {
         PRUNED => RecordBody::Pruned(None),
-        DIGESTED => RecordBody::Pruned(Some(*rest.first_chunk::<32>()?)),
-        length => RecordBody::Whole(rest.get(..length as usize)?),
+        PRUNED_WITH_DIGEST => RecordBody::Pruned(Some(*rest.first_chunk::<32>()?)),
+        length => RecordBody::Full(rest.get(..length as usize)?),
     };
     Some((*this, body))
 }
@@ -331,13 +332,13 @@ mod tests {
 
     fn encoded() -> Vec<u8> {
         let records = [([1; 32], Some(&b"{\"a\":1}"[..])), ([2; 32], None), ([3; 32], Some(b"{}"))];
-        let mut compressor = zstd::bulk::Compressor::new(LEVEL).unwrap();
-        Block::of(7, [9; 32], records).encode(5, &mut compressor).unwrap()
+        let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL).unwrap();
+        RecordBlock::from_records(7, [9; 32], records).encode(5, &mut compressor).unwrap()
     }
 
-    fn decoded(bytes: &[u8]) -> Result<Block, &'static str> {
+    fn decoded(bytes: &[u8]) -> Result<RecordBlock, &'static str> {
         let (head, stored) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or("short")?;
-        Block::decode(&Header::read(head).ok_or("no header")?, stored)
+        RecordBlock::decode(&BlockHeader::read(head).ok_or("no header")?, stored)
     }
 
     #[test]
@@ -354,10 +355,11 @@ mod tests {
         let records = [
             ([1; 32], RecordBody::Pruned(Some([5; 32]))),
             ([2; 32], RecordBody::Pruned(None)),
-            ([3; 32], RecordBody::Whole(b"{}")),
+            ([3; 32], RecordBody::Full(b"{}")),
         ];
-        let mut compressor = zstd::bulk::Compressor::new(LEVEL).unwrap();
-        let bytes = Block::of(7, [9; 32], records).encode(5, &mut compressor).unwrap();
+        let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL).unwrap();
+        let bytes =
+            RecordBlock::from_records(7, [9; 32], records).encode(5, &mut compressor).unwrap();
         assert!(bytes.starts_with(b"TBH2") && encoded().starts_with(b"TBH1"));
         let block = decoded(&bytes).unwrap();
         let kept: Vec<_> = block.records().map(|kept| (kept.digest, kept.canonical)).collect();
@@ -369,7 +371,7 @@ mod tests {
     fn a_block_has_no_more_records_than_its_bytes_can_hold() {
         let claims = |count: u32| {
             let (first, raw_bytes, previous) = (1, 3 * RECORD_OVERHEAD as u32, [0; 32]);
-            let header = Header {
+            let header = BlockHeader {
                 has_digests: false,
                 crc: 0,
                 first,
@@ -379,16 +381,16 @@ mod tests {
                 durable_to: 0,
                 previous,
             };
-            Header::read(&header.write()).is_some()
+            BlockHeader::read(&header.to_bytes()).is_some()
         };
         assert!(claims(3) && !claims(4) && !claims(u32::MAX));
     }
 
     #[test]
-    fn every_flipped_bit_is_seen() {
-        let whole = encoded();
-        for bit in 0..whole.len() * 8 {
-            let mut bytes = whole.clone();
+    fn every_flipped_bit_is_detected() {
+        let intact = encoded();
+        for bit in 0..intact.len() * 8 {
+            let mut bytes = intact.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(decoded(&bytes).is_err(), "bit {bit}");
         }

@@ -5,12 +5,12 @@
 //! summary in the hot index, a sealed segment has block summaries of about 512 records in its index
 //! file. Pure; bytes that are no block summary give `None`.
 
-use super::index_fields::{IndexFields, JobId, Subject};
+use super::index_fields::{IndexFields, JobId, RecordSubject};
 use std::collections::BTreeMap;
 use tiebeam_proto::{Kind, Outcome};
 
 /// Appends an integer, 7 bits to the byte, lowest first.
-pub(super) fn put_int(out: &mut Vec<u8>, mut value: u64) {
+pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -20,21 +20,21 @@ pub(super) fn put_int(out: &mut Vec<u8>, mut value: u64) {
 
 /// Appends a signed integer; near zero is short.
 fn put_signed(out: &mut Vec<u8>, value: i64) {
-    put_int(out, ((value << 1) ^ (value >> 63)) as u64);
+    put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
 }
 
 /// Appends a length and the bytes.
 pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_int(out, bytes.len() as u64);
+    put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
 /// Takes values from the front of packed bytes.
-pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+pub(super) struct VarintReader<'a>(pub(super) &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> VarintReader<'a> {
     /// The next integer.
-    pub(super) fn int(&mut self) -> Option<u64> {
+    pub(super) fn read_varint(&mut self) -> Option<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
             let (byte, rest) = self.0.split_first()?;
@@ -47,21 +47,22 @@ impl<'a> Reader<'a> {
         None
     }
 
-    fn signed(&mut self) -> Option<i64> {
-        let value = self.int()?;
+    fn read_signed(&mut self) -> Option<i64> {
+        let value = self.read_varint()?;
         Some((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
     /// The next length and that many bytes.
-    pub(super) fn bytes(&mut self) -> Option<&'a [u8]> {
-        let length = usize::try_from(self.int()?).ok()?;
+    pub(super) fn read_bytes(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.read_varint()?).ok()?;
         let (bytes, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
         Some(bytes)
     }
 
-    fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        let count = usize::try_from(self.int()?).ok().filter(|count| *count <= self.0.len())?;
+    fn read_list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let count =
+            usize::try_from(self.read_varint()?).ok().filter(|count| *count <= self.0.len())?;
         (0..count).map(|_| item(self)).collect()
     }
 }
@@ -79,11 +80,11 @@ pub(super) struct BlockSummary<'a> {
 }
 
 /// Gives every distinct value a number, in the order of their first occurrence.
-struct Codes<T>(BTreeMap<T, u64>, Vec<T>);
+struct DictionaryEncoder<T>(BTreeMap<T, u64>, Vec<T>);
 
-impl<T: Ord + Clone> Codes<T> {
-    fn new() -> Codes<T> {
-        Codes(BTreeMap::new(), Vec::new())
+impl<T: Ord + Clone> DictionaryEncoder<T> {
+    fn new() -> DictionaryEncoder<T> {
+        DictionaryEncoder(BTreeMap::new(), Vec::new())
     }
 
     fn code(&mut self, value: &T) -> u64 {
@@ -98,46 +99,47 @@ impl<T: Ord + Clone> Codes<T> {
 }
 
 /// Packs the facts of consecutive records, of which the first has index `first`.
-pub(super) fn pack<'a>(
+pub(super) fn encode_summary<'a>(
     first: u64,
     facts: impl ExactSizeIterator<Item = &'a IndexFields>,
 ) -> Vec<u8> {
     let count = facts.len() as u64;
-    let (mut names, mut users) = (Codes::<&str>::new(), Codes::<&str>::new());
-    let mut nodes = Codes::<&[u32]>::new();
+    let (mut names, mut users) =
+        (DictionaryEncoder::<&str>::new(), DictionaryEncoder::<&str>::new());
+    let mut nodes = DictionaryEncoder::<&[u32]>::new();
     let mut rows = Vec::new();
     let (mut times, mut before, mut sequence) = ((i64::MAX, i64::MIN), 0i64, 0i64);
     for fact in facts {
-        let ended = fact.ended_by_master();
+        let ended = fact.master_end_time();
         times = (times.0.min(ended), times.1.max(ended));
-        rows.push(flags(fact));
-        if let Subject::Job(id) | Subject::Addendum(id) = fact.subject {
-            put_int(&mut rows, u64::from(id.node));
+        rows.push(encode_flags(fact));
+        if let RecordSubject::Job(id) | RecordSubject::Addendum(id) = fact.subject {
+            put_varint(&mut rows, u64::from(id.node));
             put_signed(&mut rows, (id.sequence as i64).wrapping_sub(sequence));
             sequence = id.sequence as i64;
         }
-        put_int(&mut rows, names.code(&fact.word()));
-        put_int(&mut rows, users.code(&fact.user.as_str()));
-        put_int(&mut rows, nodes.code(&fact.nodes.as_slice()));
+        put_varint(&mut rows, names.code(&fact.indexed_name()));
+        put_varint(&mut rows, users.code(&fact.user.as_str()));
+        put_varint(&mut rows, nodes.code(&fact.nodes.as_slice()));
         put_signed(&mut rows, fact.begun.wrapping_sub(before));
         put_signed(&mut rows, ended.wrapping_sub(fact.begun));
-        put_int(&mut rows, fact.revision.map_or(0, |revision| revision.saturating_add(1)));
+        put_varint(&mut rows, fact.revision.map_or(0, |revision| revision.saturating_add(1)));
         put_bytes(&mut rows, fact.note.as_bytes());
         before = fact.begun;
     }
     let mut out = Vec::with_capacity(rows.len() + 256);
-    put_int(&mut out, first);
-    put_int(&mut out, count);
+    put_varint(&mut out, first);
+    put_varint(&mut out, count);
     put_signed(&mut out, times.0);
     put_signed(&mut out, times.1);
     for codes in [&names, &users] {
-        put_int(&mut out, codes.1.len() as u64);
+        put_varint(&mut out, codes.1.len() as u64);
         codes.1.iter().for_each(|text| put_bytes(&mut out, text.as_bytes()));
     }
-    put_int(&mut out, nodes.1.len() as u64);
+    put_varint(&mut out, nodes.1.len() as u64);
     for set in &nodes.1 {
-        put_int(&mut out, set.len() as u64);
-        set.iter().for_each(|node| put_int(&mut out, u64::from(*node)));
+        put_varint(&mut out, set.len() as u64);
+        set.iter().for_each(|node| put_varint(&mut out, u64::from(*node)));
     }
     out.extend_from_slice(&rows);
     out
@@ -146,26 +148,26 @@ pub(super) fn pack<'a>(
 impl<'a> BlockSummary<'a> {
     /// Parses the header of a block summary.
     pub(super) fn read(bytes: &'a [u8]) -> Option<BlockSummary<'a>> {
-        let mut reader = Reader(bytes);
-        let (first, count) = (reader.int()?, reader.int()?);
-        let times = (reader.signed()?, reader.signed()?);
-        let text = |reader: &mut Reader<'a>| std::str::from_utf8(reader.bytes()?).ok();
-        let (names, users) = (reader.list(text)?, reader.list(text)?);
-        let node = |reader: &mut Reader<'a>| u32::try_from(reader.int()?).ok();
-        let nodes = reader.list(|reader| reader.list(node))?;
+        let mut reader = VarintReader(bytes);
+        let (first, count) = (reader.read_varint()?, reader.read_varint()?);
+        let times = (reader.read_signed()?, reader.read_signed()?);
+        let text = |reader: &mut VarintReader<'a>| std::str::from_utf8(reader.read_bytes()?).ok();
+        let (names, users) = (reader.read_list(text)?, reader.read_list(text)?);
+        let node = |reader: &mut VarintReader<'a>| u32::try_from(reader.read_varint()?).ok();
+        let nodes = reader.read_list(|reader| reader.read_list(node))?;
         Some(BlockSummary { first, count, times, names, users, nodes, rows: reader.0 })
     }
 
     /// The facts of every record, oldest first.
-    pub(super) fn facts(&self) -> Option<Vec<IndexFields>> {
-        let mut reader = Reader(self.rows);
+    pub(super) fn decode_rows(&self) -> Option<Vec<IndexFields>> {
+        let mut reader = VarintReader(self.rows);
         let (mut before, mut sequence) = (0i64, 0i64);
-        (0..self.count).map(|_| self.row(&mut reader, &mut before, &mut sequence)).collect()
+        (0..self.count).map(|_| self.decode_row(&mut reader, &mut before, &mut sequence)).collect()
     }
 
-    fn row(
+    fn decode_row(
         &self,
-        reader: &mut Reader<'a>,
+        reader: &mut VarintReader<'a>,
         before: &mut i64,
         sequence: &mut i64,
     ) -> Option<IndexFields> {
@@ -173,27 +175,30 @@ impl<'a> BlockSummary<'a> {
         reader.0 = rest;
         let mut id = JobId::default();
         if flags & 3 < 2 {
-            id.node = u32::try_from(reader.int()?).ok()?;
-            *sequence = sequence.wrapping_add(reader.signed()?);
+            id.node = u32::try_from(reader.read_varint()?).ok()?;
+            *sequence = sequence.wrapping_add(reader.read_signed()?);
             id.sequence = *sequence as u64;
         }
         let text = |texts: &[&str], code: u64| Some((*texts.get(code as usize)?).to_owned());
-        let name = text(&self.names, reader.int()?)?;
-        let user = text(&self.users, reader.int()?)?;
-        let nodes = self.nodes.get(reader.int()? as usize)?.clone();
-        *before = before.wrapping_add(reader.signed()?);
-        let ended = before.wrapping_add(reader.signed()?);
-        let revision = reader.int()?.checked_sub(1);
-        let note = std::str::from_utf8(reader.bytes()?).ok()?.to_owned();
+        let name = text(&self.names, reader.read_varint()?)?;
+        let user = text(&self.users, reader.read_varint()?)?;
+        let nodes = self.nodes.get(reader.read_varint()? as usize)?.clone();
+        *before = before.wrapping_add(reader.read_signed()?);
+        let ended = before.wrapping_add(reader.read_signed()?);
+        let revision = reader.read_varint()?.checked_sub(1);
+        let note = std::str::from_utf8(reader.read_bytes()?).ok()?.to_owned();
         let subject = match flags & 3 {
-            0 => Subject::Job(id),
-            1 => Subject::Addendum(id),
-            2 => Subject::Audit,
-            _ if flags >> 2 & 3 == 0 => Subject::Tree,
-            _ => Subject::Other,
+            0 => RecordSubject::Job(id),
+            1 => RecordSubject::Addendum(id),
+            2 => RecordSubject::Audit,
+            _ if flags >> 2 & 3 == 0 => RecordSubject::Tree,
+            _ => RecordSubject::Other,
         };
-        let (name, event) =
-            if subject == Subject::Other { (String::new(), name) } else { (name, String::new()) };
+        let (name, event) = if subject == RecordSubject::Other {
+            (String::new(), name)
+        } else {
+            (name, String::new())
+        };
         Some(IndexFields {
             subject,
             event,
@@ -218,17 +223,17 @@ impl<'a> BlockSummary<'a> {
 }
 
 /// Subject, kind, outcome and last stage in one byte.
-fn flags(facts: &IndexFields) -> u8 {
+fn encode_flags(facts: &IndexFields) -> u8 {
     let subject = match facts.subject {
-        Subject::Job(_) => 0,
-        Subject::Addendum(_) => 1,
-        Subject::Audit => 2,
-        Subject::Tree | Subject::Other => 3,
+        RecordSubject::Job(_) => 0,
+        RecordSubject::Addendum(_) => 1,
+        RecordSubject::Audit => 2,
+        RecordSubject::Tree | RecordSubject::Other => 3,
     };
     // A record that is no job has no kind, so its bits mark full trees instead.
     let kind = match facts.kind {
-        _ if facts.subject == Subject::Tree => 0,
-        _ if facts.subject == Subject::Other => 3,
+        _ if facts.subject == RecordSubject::Tree => 0,
+        _ if facts.subject == RecordSubject::Other => 3,
         Some(Kind::Read) => 0,
         Some(Kind::Modify) => 1,
         Some(Kind::Act) => 2,
@@ -243,12 +248,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packed_facts_come_back() {
+    fn summary_round_trips() {
         let mut facts = Vec::new();
         for (at, outcome) in Outcome::ALL.into_iter().enumerate() {
             let id = JobId { node: 11, sequence: u64::MAX - at as u64 * 3 };
             facts.push(IndexFields {
-                subject: if at == 3 { Subject::Addendum(id) } else { Subject::Job(id) },
+                subject: if at == 3 { RecordSubject::Addendum(id) } else { RecordSubject::Job(id) },
                 kind: [None, Some(Kind::Read), Some(Kind::Modify), Some(Kind::Act)][at % 4],
                 outcome: Some(outcome).filter(|_| at != 5),
                 committed: at % 2 == 0,
@@ -262,22 +267,22 @@ mod tests {
                 ..IndexFields::default()
             });
         }
-        facts.push(IndexFields { subject: Subject::Audit, ..IndexFields::default() });
-        facts.push(IndexFields { subject: Subject::Tree, ..IndexFields::default() });
+        facts.push(IndexFields { subject: RecordSubject::Audit, ..IndexFields::default() });
+        facts.push(IndexFields { subject: RecordSubject::Tree, ..IndexFields::default() });
         facts.push(IndexFields { event: "started".into(), ..IndexFields::default() });
-        let bytes = pack(40, facts.iter());
-        let outline = BlockSummary::read(&bytes).unwrap();
-        assert_eq!((outline.first, outline.count), (40, 10));
-        assert_eq!(outline.users, ["admin", ""]);
-        assert_eq!(outline.facts().unwrap(), facts);
+        let bytes = encode_summary(40, facts.iter());
+        let summary = BlockSummary::read(&bytes).unwrap();
+        assert_eq!((summary.first, summary.count), (40, 10));
+        assert_eq!(summary.users, ["admin", ""]);
+        assert_eq!(summary.decode_rows().unwrap(), facts);
     }
 
     #[test]
-    fn broken_bytes_are_no_outline_and_no_panic() {
+    fn truncated_summary_decodes_to_none() {
         let facts = [IndexFields { name: "x".repeat(50), ..IndexFields::default() }];
-        let whole = pack(1, facts.iter());
-        for cut in 0..whole.len() {
-            let read = BlockSummary::read(&whole[..cut]).and_then(|outline| outline.facts());
+        let intact = encode_summary(1, facts.iter());
+        for cut in 0..intact.len() {
+            let read = BlockSummary::read(&intact[..cut]).and_then(|summary| summary.decode_rows());
             assert!(read.is_none(), "{cut}");
         }
     }

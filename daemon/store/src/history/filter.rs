@@ -1,19 +1,19 @@
 //! The filter of a search, and its match against index fields and block summaries.
 
 use super::block_summary::BlockSummary;
-use super::index_fields::{IndexFields, Subject};
-use super::seal::term;
+use super::index_fields::{IndexFields, RecordSubject};
+use super::seal::encode_term;
 use super::search::PAGE_RECORDS_MAX;
 use serde_json::Value;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
 
 /// Records of a page whose caller names no limit.
-const PAGE_RECORDS: usize = 50;
+const DEFAULT_PAGE_SIZE: usize = 50;
 
 /// The sorts of records that a search is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Subjects {
+pub enum RecordSelection {
     /// Everything but events.
     #[default]
     Listed,
@@ -25,22 +25,24 @@ pub enum Subjects {
     Events(&'static [&'static str]),
 }
 
-impl Subjects {
-    fn admit(self, facts: &IndexFields) -> bool {
+impl RecordSelection {
+    fn includes(self, facts: &IndexFields) -> bool {
         match (self, facts.subject) {
-            (Subjects::Listed, subject) => subject != Subject::Other,
-            (Subjects::Notable, Subject::Other) => facts.may_be_event(),
-            (Subjects::Notable, Subject::Tree) => false,
-            (Subjects::Notable, _) => !(facts.is_read() && facts.outcome == Some(Outcome::Ok)),
-            (Subjects::Changes, _) => facts.revision.is_some(),
-            (Subjects::Events(words), _) => {
-                facts.may_be_event() && may_be_one_of(words, facts.word())
+            (RecordSelection::Listed, subject) => subject != RecordSubject::Other,
+            (RecordSelection::Notable, RecordSubject::Other) => facts.may_be_event(),
+            (RecordSelection::Notable, RecordSubject::Tree) => false,
+            (RecordSelection::Notable, _) => {
+                !(facts.is_read() && facts.outcome == Some(Outcome::Ok))
+            }
+            (RecordSelection::Changes, _) => facts.revision.is_some(),
+            (RecordSelection::Events(words), _) => {
+                facts.may_be_event() && may_match_event(words, facts.indexed_name())
             }
         }
     }
 }
 
-fn may_be_one_of(words: &[&str], word: &str) -> bool {
+fn may_match_event(words: &[&str], word: &str) -> bool {
     word.is_empty() || words.contains(&word)
 }
 
@@ -51,7 +53,7 @@ fn is_device_job(name: &str) -> bool {
 
 /// A search filter. An empty one matches everything that the caller may see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Filter {
+pub struct HistoryFilter {
     /// The job's name.
     pub name: Option<String>,
     pub user: Option<String>,
@@ -73,13 +75,13 @@ pub struct Filter {
     pub device: Option<String>,
     /// The id of a job whose child jobs are wanted. The indexes know none; the caller reads the
     /// records.
-    pub whole: Option<String>,
+    pub parent: Option<String>,
     /// The kinds of jobs that are wanted; all records if there is none.
     pub kinds: Vec<tiebeam_proto::Kind>,
     /// A word in it: refused, it comes with a later version.
     pub text: Option<String>,
     /// The sorts of records.
-    pub subjects: Subjects,
+    pub subjects: RecordSelection,
     /// The lowest record that is looked at.
     pub first_record: u64,
     /// The first job of the caller's account, if the caller sees only own jobs.
@@ -88,25 +90,25 @@ pub struct Filter {
 
 /// A filter with the place and size of the page, as `job_history` takes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Request {
-    pub filter: Filter,
+pub struct HistoryRequest {
+    pub filter: HistoryFilter,
     /// The cursor from the previous page.
     pub cursor: Option<String>,
     /// Records of the page, 1 to [`PAGE_RECORDS_MAX`].
     pub limit: usize,
 }
 
-impl Request {
+impl HistoryRequest {
     /// Reads the argument of `job_history`: an object, or nothing.
     ///
     /// # Errors
     /// `invalid_arguments` that names the key; for `text`, that it is not in this version.
-    pub fn read(argument: &Value) -> Result<Request, RpcError> {
-        let mut request = Request { limit: PAGE_RECORDS, ..Request::default() };
+    pub fn read(argument: &Value) -> Result<HistoryRequest, RpcError> {
+        let mut request = HistoryRequest { limit: DEFAULT_PAGE_SIZE, ..HistoryRequest::default() };
         let filter = match argument {
             Value::Null => return Ok(request),
             Value::Object(filter) => filter,
-            _ => return Err(wrong("filter", "an object")),
+            _ => return Err(invalid_key_value("filter", "an object")),
         };
         for (key, value) in filter {
             if !value.is_null() {
@@ -118,38 +120,42 @@ impl Request {
 
     fn set(&mut self, key: &str, value: &Value) -> Result<(), RpcError> {
         let filter = &mut self.filter;
-        let text = || value.as_str().map(str::to_owned).ok_or_else(|| wrong(key, "a string"));
-        let time = || value.as_str().and_then(Time::parse).ok_or_else(|| wrong(key, "RFC 3339"));
+        let text =
+            || value.as_str().map(str::to_owned).ok_or_else(|| invalid_key_value(key, "a string"));
+        let time = || {
+            value.as_str().and_then(Time::parse).ok_or_else(|| invalid_key_value(key, "RFC 3339"))
+        };
         let number = || {
             let digits = value.as_str().and_then(|digits| digits.parse().ok());
-            value.as_u64().or(digits).ok_or_else(|| wrong(key, "an integer"))
+            value.as_u64().or(digits).ok_or_else(|| invalid_key_value(key, "an integer"))
         };
         match key {
             "name" => filter.name = Some(text()?),
             "user" => filter.user = Some(text()?),
             "job" => filter.job = Some(text()?),
             "device" => filter.device = Some(text()?),
-            "whole" => filter.whole = Some(text()?),
+            "whole" => filter.parent = Some(text()?),
             "kind" => {
                 let list = if value.is_array() {
                     value.clone()
                 } else {
                     Value::Array(vec![value.clone()])
                 };
-                filter.kinds =
-                    serde_json::from_value(list).map_err(|_| wrong(key, "read, modify or act"))?;
+                filter.kinds = serde_json::from_value(list)
+                    .map_err(|_| invalid_key_value(key, "read, modify or act"))?;
             }
             "node" => {
-                let node = u32::try_from(number()?).map_err(|_| wrong(key, "a node id"))?;
+                let node =
+                    u32::try_from(number()?).map_err(|_| invalid_key_value(key, "a node id"))?;
                 filter.node = Some(node);
             }
             "outcome" => {
                 let word = Outcome::ALL.into_iter().find(|word| value == word.name());
-                filter.outcome = Some(word.ok_or_else(|| wrong(key, "an outcome"))?);
+                filter.outcome = Some(word.ok_or_else(|| invalid_key_value(key, "an outcome"))?);
             }
             "stage" => {
                 let stage = serde_json::from_value(value.clone());
-                filter.stage = Some(stage.map_err(|_| wrong(key, "a stage"))?);
+                filter.stage = Some(stage.map_err(|_| invalid_key_value(key, "a stage"))?);
             }
             "since" => filter.since = Some(time()?),
             "until" => filter.until = Some(time()?),
@@ -159,7 +165,7 @@ impl Request {
             "limit" => {
                 let limit = usize::try_from(number()?).unwrap_or(usize::MAX);
                 if limit == 0 || limit > PAGE_RECORDS_MAX {
-                    return Err(wrong(key, "1 to 1000"));
+                    return Err(invalid_key_value(key, "1 to 1000"));
                 }
                 self.limit = limit;
             }
@@ -176,18 +182,18 @@ impl Request {
     }
 }
 
-fn wrong(key: &str, form: &str) -> RpcError {
+fn invalid_key_value(key: &str, form: &str) -> RpcError {
     let message = format!("`{key}` has not the right form");
     RpcError::new(ErrorCode::InvalidArguments, message).field(key).hint(format!("expected: {form}"))
 }
 
-impl Filter {
-    pub(super) fn admits(&self, facts: &IndexFields, visible_to: Option<&str>) -> bool {
+impl HistoryFilter {
+    pub(super) fn matches(&self, facts: &IndexFields, visible_to: Option<&str>) -> bool {
         let own = |user: &str| {
             facts.user == user && facts.job().is_some_and(|id| id.sequence >= self.first_own_job)
         };
         visible_to.is_none_or(own)
-            && self.subjects.admit(facts)
+            && self.subjects.includes(facts)
             && self.name.as_ref().is_none_or(|name| *name == facts.name && facts.job().is_some())
             && self.user.as_ref().is_none_or(|user| *user == facts.user)
             && (self.device.is_none() || is_device_job(&facts.name) && !facts.is_read())
@@ -196,34 +202,41 @@ impl Filter {
             && self.node.is_none_or(|node| facts.nodes.contains(&node))
             && self.outcome.is_none_or(|outcome| facts.outcome == Some(outcome))
             && self.stage.is_none_or(|stage| facts.stage() == Some(stage))
-            && self.since.is_none_or(|since| facts.ended_by_master() >= since.0)
-            && self.until.is_none_or(|until| facts.ended_by_master() <= until.0)
+            && self.since.is_none_or(|since| facts.master_end_time() >= since.0)
+            && self.until.is_none_or(|until| facts.master_end_time() <= until.0)
             && self.revision.is_none_or(|revision| facts.revision == Some(revision))
     }
 
-    pub(super) fn may_hold(&self, (earliest, latest): (i64, i64)) -> bool {
+    pub(super) fn overlaps_times(&self, (earliest, latest): (i64, i64)) -> bool {
         self.since.is_none_or(|since| latest >= since.0)
             && self.until.is_none_or(|until| earliest <= until.0)
     }
 
-    pub(super) fn may_be_in(&self, outline: &BlockSummary<'_>, visible_to: Option<&str>) -> bool {
-        let user = |user: &str| outline.users.contains(&user);
+    pub(super) fn may_match_block(
+        &self,
+        summary: &BlockSummary<'_>,
+        visible_to: Option<&str>,
+    ) -> bool {
+        let user = |user: &str| summary.users.contains(&user);
         let has_events = match self.subjects {
-            Subjects::Events(words) => outline.names.iter().any(|word| may_be_one_of(words, word)),
+            RecordSelection::Events(words) => {
+                summary.names.iter().any(|word| may_match_event(words, word))
+            }
             _ => true,
         };
-        self.may_hold(outline.times)
+        self.overlaps_times(summary.times)
             && has_events
-            && self.name.as_ref().is_none_or(|name| outline.names.contains(&name.as_str()))
+            && self.name.as_ref().is_none_or(|name| summary.names.contains(&name.as_str()))
             && self.user.as_ref().is_none_or(|name| user(name))
-            && (self.device.is_none() || outline.names.iter().any(|n| is_device_job(n)))
+            && (self.device.is_none() || summary.names.iter().any(|n| is_device_job(n)))
             && visible_to.is_none_or(user)
-            && self.node.is_none_or(|node| outline.nodes.iter().any(|set| set.contains(&node)))
+            && self.node.is_none_or(|node| summary.nodes.iter().any(|set| set.contains(&node)))
     }
 
-    pub(super) fn terms(&self, visible_to: Option<&str>) -> Vec<Vec<u8>> {
-        let text = |field: u8, text: Option<&str>| text.map(|text| term(field, text.as_bytes()));
-        let node = self.node.map(|node| term(b'd', &node.to_be_bytes()));
+    pub(super) fn index_terms(&self, visible_to: Option<&str>) -> Vec<Vec<u8>> {
+        let text =
+            |field: u8, text: Option<&str>| text.map(|text| encode_term(field, text.as_bytes()));
+        let node = self.node.map(|node| encode_term(b'd', &node.to_be_bytes()));
         let outcome = text(b'o', self.outcome.map(Outcome::name));
         let name = text(b'n', self.name.as_deref());
         let user = text(b'u', self.user.as_deref());

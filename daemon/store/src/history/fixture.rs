@@ -1,6 +1,6 @@
 //! Records and folders for tests of the history.
 
-pub use crate::durable::scratch::Folder;
+pub use crate::durable::scratch::ScratchFolder;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::canonical;
@@ -9,21 +9,21 @@ use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
 
 /// Makes the records of a chain.
-pub struct Maker(pub Head);
+pub struct RecordGenerator(pub Head);
 
 /// 2026-11-20T04:05:06Z.
-pub const MORNING_US: i64 = 1_795_147_506_000_000;
+pub const BASE_TIME_US: i64 = 1_795_147_506_000_000;
 
-impl Default for Maker {
-    fn default() -> Maker {
-        Maker::new()
+impl Default for RecordGenerator {
+    fn default() -> RecordGenerator {
+        RecordGenerator::new()
     }
 }
 
-impl Maker {
+impl RecordGenerator {
     /// A chain that begins.
-    pub fn new() -> Maker {
-        Maker(Head::EMPTY)
+    pub fn new() -> RecordGenerator {
+        RecordGenerator(Head::EMPTY)
     }
 
     /// Links a record.
@@ -36,7 +36,7 @@ impl Maker {
     /// revision index / 3; names, users and nodes go round.
     pub fn job(&mut self) -> Archived {
         let index = self.0.index + 1;
-        self.link(&job(index))
+        self.link(&job_record(index))
     }
 
     /// Many jobs.
@@ -46,7 +46,7 @@ impl Maker {
 
     /// A failed login.
     pub fn audit(&mut self) -> Archived {
-        let time = Time(MORNING_US + self.0.index as i64 * 1_000_000);
+        let time = Time(BASE_TIME_US + self.0.index as i64 * 1_000_000);
         let audit = json!({"format": 1, "audit": "login_failed", "user": "bob", "count": 1,
             "time": time, "source": "10.0.0.9"});
         self.link(&audit)
@@ -54,7 +54,7 @@ impl Maker {
 
     /// Late evidence about a job.
     pub fn addendum(&mut self, job: &str) -> Archived {
-        let time = Time(MORNING_US + self.0.index as i64 * 1_000_000);
+        let time = Time(BASE_TIME_US + self.0.index as i64 * 1_000_000);
         self.link(&json!({"format": 1, "addendum": job, "time": time, "note": "it ended"}))
     }
 }
@@ -66,8 +66,8 @@ fn noise(index: u64, count: u8) -> String {
 }
 
 /// About 1.5 KB of a job's record.
-pub fn job(index: u64) -> Value {
-    let time = |us: i64| Time(MORNING_US + index as i64 * 1_000_000 + us);
+pub fn job_record(index: u64) -> Value {
+    let time = |us: i64| Time(BASE_TIME_US + index as i64 * 1_000_000 + us);
     let changes = index.is_multiple_of(3);
     let name = ["config_get", "user_list", "config_set"][(index % 3) as usize];
     let outcome = if index.is_multiple_of(7) { "failed" } else { "ok" };

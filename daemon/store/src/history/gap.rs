@@ -5,22 +5,22 @@
 //! the snapshot says where State stands. Readers and the filling use it.
 
 use super::HistoryError;
-use super::append::Segments;
-use super::query::{History, Shared};
+use super::append::SegmentWriter;
+use super::query::{History, HistoryShared};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::{Hash, Head};
 
-impl Shared {
+impl HistoryShared {
     /// The head that State jumped to last.
-    fn skipped(&self) -> Option<Head> {
+    fn skipped_head(&self) -> Option<Head> {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The missing records from `floor` on, as inclusive ranges, oldest first.
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
         // Before the segments: one that is filled in meanwhile must not look like a gap.
-        let end = self.skipped().map_or(0, |head| head.index);
+        let end = self.skipped_head().map_or(0, |head| head.index);
         let (mut gaps, mut next) = (Vec::new(), floor);
         for segment in self.segments() {
             if segment.first > next {
@@ -35,22 +35,22 @@ impl Shared {
     }
 
     /// The hash that the record at the end of a gap must have.
-    pub(super) fn anchor(&self, to: u64) -> Option<Hash> {
-        if let Some(head) = self.skipped().filter(|head| head.index == to) {
+    pub(super) fn gap_end_hash(&self, to: u64) -> Option<Hash> {
+        if let Some(head) = self.skipped_head().filter(|head| head.index == to) {
             return Some(head.hash);
         }
-        let next = self.library.segment(to + 1).filter(|segment| segment.first == to + 1)?;
+        let next = self.segment_set.segment(to + 1).filter(|segment| segment.first == to + 1)?;
         let previous = next.extent().previous;
         Some(previous)
     }
 }
 
-impl Segments {
+impl SegmentWriter {
     /// Goes on behind `head`, if it lies beyond the newest record; gives whether it does. What was
     /// appended is durable already: the caller has synced it.
     pub(super) fn skip_to(&mut self, head: Head) -> Result<bool, HistoryError> {
         if head.index <= self.head.map_or(0, |head| head.index) {
-            self.same(head.index, &head.hash)?;
+            self.check_hash(head.index, &head.hash)?;
             return Ok(false);
         }
         self.open = None;
@@ -91,7 +91,7 @@ impl History {
     }
 
     /// The number of records above State's floor that are neither stored nor fetched.
-    pub fn gap_records(&self) -> u64 {
+    pub fn missing_record_count(&self) -> u64 {
         let gaps = self.shared.gaps(self.floor());
         let missing: u64 = gaps.iter().map(|(from, to)| to + 1 - from).sum();
         missing.saturating_sub(self.shared.metrics.collected.load(Relaxed))

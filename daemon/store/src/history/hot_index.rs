@@ -40,15 +40,15 @@ pub enum IndexError {
     Sync(PathBuf, #[source] std::io::Error),
     /// A row is not what was written.
     #[error("a row is not what was written")]
-    Row,
+    CorruptRow,
     /// It could not be made again and is out of use.
     #[error("it is out of use")]
-    OutOfUse,
+    Disabled,
 }
 
 /// Rows to put and to remove, all of them or none.
 #[derive(Clone, Debug, Default)]
-pub struct Batch {
+pub struct IndexBatch {
     /// Keys and values to put.
     pub puts: Vec<(Vec<u8>, Vec<u8>)>,
     /// Keys to remove.
@@ -56,7 +56,7 @@ pub struct Batch {
 }
 
 /// A row: its key and its value.
-pub type Row = (Vec<u8>, Vec<u8>);
+pub type IndexRow = (Vec<u8>, Vec<u8>);
 
 /// A sorted map of small rows that survives a restart.
 pub trait HotIndex: Send + Sync {
@@ -64,7 +64,7 @@ pub trait HotIndex: Send + Sync {
     ///
     /// # Errors
     /// The engine's.
-    fn write(&self, batch: Batch) -> Result<(), IndexError>;
+    fn write(&self, batch: IndexBatch) -> Result<(), IndexError>;
 
     /// The value of a key.
     ///
@@ -80,9 +80,9 @@ pub trait HotIndex: Send + Sync {
         &self,
         from: &[u8],
         to: &[u8],
-        down: bool,
+        descending: bool,
         limit: usize,
-    ) -> Result<Vec<Row>, IndexError>;
+    ) -> Result<Vec<IndexRow>, IndexError>;
 
     /// Makes everything written durable.
     ///
@@ -104,9 +104,9 @@ impl SledIndex {
     /// [`IndexError::Panicked`] if sled cannot live with its files, else sled's or the operating
     /// system's error.
     pub fn open(folder: &Path) -> Result<SledIndex, IndexError> {
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-        made.map_err(|error| IndexError::Sync(folder.to_owned(), error))?;
-        let db = shield(|| {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+        created.map_err(|error| IndexError::Sync(folder.to_owned(), error))?;
+        let db = catch_panic(|| {
             sled::Config::default()
                 .path(folder)
                 .cache_capacity(CACHE_BYTES)
@@ -123,7 +123,7 @@ impl SledIndex {
 }
 
 /// Calls the engine and turns a panic of it into an error.
-fn shield<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, IndexError> {
+fn catch_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, IndexError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(result) => result.map_err(IndexError::Engine),
         Err(_) => Err(IndexError::Panicked),
@@ -143,30 +143,30 @@ fn sync_path(path: &Path) -> Result<(), IndexError> {
 }
 
 impl HotIndex for SledIndex {
-    fn write(&self, batch: Batch) -> Result<(), IndexError> {
+    fn write(&self, batch: IndexBatch) -> Result<(), IndexError> {
         let mut rows = sled::Batch::default();
         batch.removes.into_iter().for_each(|key| rows.remove(key));
         batch.puts.into_iter().for_each(|(key, value)| rows.insert(key, value));
-        shield(|| self.db.apply_batch(rows))
+        catch_panic(|| self.db.apply_batch(rows))
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError> {
-        shield(|| Ok(self.db.get(key)?.map(|value| value.to_vec())))
+        catch_panic(|| Ok(self.db.get(key)?.map(|value| value.to_vec())))
     }
 
     fn scan(
         &self,
         from: &[u8],
         to: &[u8],
-        down: bool,
+        descending: bool,
         limit: usize,
-    ) -> Result<Vec<Row>, IndexError> {
+    ) -> Result<Vec<IndexRow>, IndexError> {
         let owned = |row: sled::Result<(sled::IVec, sled::IVec)>| {
             row.map(|(key, value)| (key.to_vec(), value.to_vec()))
         };
-        shield(|| {
+        catch_panic(|| {
             let rows = self.db.range(from..=to);
-            if down {
+            if descending {
                 rows.rev().take(limit).map(owned).collect()
             } else {
                 rows.take(limit).map(owned).collect()
@@ -175,13 +175,13 @@ impl HotIndex for SledIndex {
     }
 
     fn sync(&self) -> Result<(), IndexError> {
-        shield(|| self.db.flush())?;
+        catch_panic(|| self.db.flush())?;
         sync_path(&self.file)
     }
 }
 
 /// The key of the block summary of the block that begins with this record.
-pub(super) fn outline_key(first: u64) -> Vec<u8> {
+pub(super) fn summary_key(first: u64) -> Vec<u8> {
     key(b'b', &[&first.to_be_bytes()])
 }
 
@@ -190,40 +190,41 @@ const SHARED_BITS: u32 = 6;
 
 /// A number's row, and its place in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Shared {
+pub(super) struct RowSlot {
     pub(super) key: Vec<u8>,
     pub(super) low: u8,
 }
 
-impl Shared {
+impl RowSlot {
     /// The key of a job's record.
-    pub(super) fn job(id: JobId) -> Shared {
+    pub(super) fn job(id: JobId) -> RowSlot {
         let high = id.sequence >> SHARED_BITS;
         let key = key(b'j', &[&id.node.to_be_bytes(), &high.to_be_bytes()]);
-        Shared { key, low: low(id.sequence) }
+        RowSlot { key, low: low_bits(id.sequence) }
     }
 
     /// The key of the record that made a revision.
-    pub(super) fn revision(revision: u64) -> Shared {
+    pub(super) fn revision(revision: u64) -> RowSlot {
         let high = revision >> SHARED_BITS;
-        Shared { key: key(b'r', &[&high.to_be_bytes()]), low: low(revision) }
+        RowSlot { key: key(b'r', &[&high.to_be_bytes()]), low: low_bits(revision) }
     }
 }
 
-fn low(number: u64) -> u8 {
+fn low_bits(number: u64) -> u8 {
     (number & ((1 << SHARED_BITS) - 1)) as u8
 }
 
 /// The records noted in a shared row, by the low bits of their number.
-pub(super) fn shared_row(row: &[u8]) -> BTreeMap<u8, u64> {
-    let note = |note: &[u8]| Some((*note.first()?, last_number(note).ok()?));
-    row.chunks_exact(9).filter_map(note).collect()
+pub(super) fn decode_shared_row(row: &[u8]) -> BTreeMap<u8, u64> {
+    let decode_entry =
+        |decode_entry: &[u8]| Some((*decode_entry.first()?, trailing_u64(decode_entry).ok()?));
+    row.chunks_exact(9).filter_map(decode_entry).collect()
 }
 
 /// A shared row with these records.
-pub(super) fn to_shared_row(notes: &BTreeMap<u8, u64>) -> Vec<u8> {
-    let mut row = Vec::with_capacity(notes.len() * 9);
-    for (low, index) in notes {
+pub(super) fn encode_shared_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
+    let mut row = Vec::with_capacity(entries.len() * 9);
+    for (low, index) in entries {
         row.push(*low);
         row.extend_from_slice(&index.to_be_bytes());
     }
@@ -231,8 +232,8 @@ pub(super) fn to_shared_row(notes: &BTreeMap<u8, u64>) -> Vec<u8> {
 }
 
 /// The revision that a shared row's key and low bits stand for.
-pub(super) fn revision_of(key: &[u8], low: u8) -> Result<u64, IndexError> {
-    Ok(last_number(key)? << SHARED_BITS | u64::from(low))
+pub(super) fn decode_revision(key: &[u8], low: u8) -> Result<u64, IndexError> {
+    Ok(trailing_u64(key)? << SHARED_BITS | u64::from(low))
 }
 
 /// The key of an addendum.
@@ -241,7 +242,7 @@ pub(super) fn addendum_key(id: JobId, index: u64) -> Vec<u8> {
 }
 
 /// The key of a watermark.
-pub(super) fn mark_key(name: &str) -> Vec<u8> {
+pub(super) fn watermark_key(name: &str) -> Vec<u8> {
     key(b'm', &[name.as_bytes()])
 }
 
@@ -253,6 +254,6 @@ fn key(table: u8, parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The number at the end of a key or value.
-pub(super) fn last_number(bytes: &[u8]) -> Result<u64, IndexError> {
-    bytes.last_chunk().map(|chunk| u64::from_be_bytes(*chunk)).ok_or(IndexError::Row)
+pub(super) fn trailing_u64(bytes: &[u8]) -> Result<u64, IndexError> {
+    bytes.last_chunk().map(|chunk| u64::from_be_bytes(*chunk)).ok_or(IndexError::CorruptRow)
 }

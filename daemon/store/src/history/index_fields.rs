@@ -28,11 +28,11 @@ impl JobId {
     /// Reads the text form; `None` if it is not exactly what [`JobId`] displays.
     pub fn parse(text: &str) -> Option<JobId> {
         let (node, sequence) = text.split_once('.')?;
-        let plain = |digits: &str| {
+        let is_canonical = |digits: &str| {
             digits.bytes().all(|b| b.is_ascii_digit())
                 && (digits == "0" || !digits.starts_with('0'))
         };
-        if !plain(node) || !plain(sequence) {
+        if !is_canonical(node) || !is_canonical(sequence) {
             return None;
         }
         Some(JobId { node: node.parse().ok()?, sequence: sequence.parse().ok()? })
@@ -46,7 +46,7 @@ impl std::fmt::Display for JobId {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Subject {
+pub enum RecordSubject {
     /// It is the record of this job.
     Job(JobId),
     /// It adds to the record of this job.
@@ -63,7 +63,7 @@ pub enum Subject {
 /// By what a record is found, and what a list shows of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexFields {
-    pub subject: Subject,
+    pub subject: RecordSubject,
     pub kind: Option<Kind>,
     pub outcome: Option<Outcome>,
     /// Whether its last stage is `committed`; else it is `finished`.
@@ -95,7 +95,7 @@ struct RecordFields {
     audit: Option<String>,
     event: Option<String>,
     clock_offset_us: Option<i64>,
-    tree: Option<SeenTree>,
+    tree: Option<TreeFields>,
     name: Option<String>,
     user: Option<String>,
     reason: Option<String>,
@@ -103,93 +103,95 @@ struct RecordFields {
     object: Option<String>,
     kind: Option<Kind>,
     outcome: Option<Outcome>,
-    scheduling: Option<SeenScheduling>,
-    stages: Option<SeenStages>,
+    scheduling: Option<SchedulingFields>,
+    stages: Option<StageFields>,
     #[serde(default)]
-    commands: Vec<SeenCommand>,
-    result: Option<SeenResult>,
+    commands: Vec<CommandFields>,
+    result: Option<ResultFields>,
     time: Option<Time>,
 }
 
 #[derive(Deserialize)]
-struct SeenTree {
+struct TreeFields {
     revision: u64,
 }
 
 #[derive(Deserialize)]
-struct SeenScheduling {
+struct SchedulingFields {
     master: u32,
 }
 
 #[derive(Deserialize)]
-struct SeenStages {
+struct StageFields {
     submitted: Option<Time>,
     finished: Option<Time>,
     committed: Option<Time>,
 }
 
 #[derive(Deserialize)]
-struct SeenCommand {
+struct CommandFields {
     node: u32,
 }
 
 #[derive(Deserialize)]
-struct SeenResult {
+struct ResultFields {
     result_revision: Option<u64>,
 }
 
 impl IndexFields {
     /// Reads them from a record's canonical JSON.
-    pub fn of(canonical: &[u8]) -> IndexFields {
+    pub fn from_json(canonical: &[u8]) -> IndexFields {
         // One check of the whole is cheaper than the parser's check of each text.
-        let seen =
+        let parsed =
             std::str::from_utf8(canonical).ok().and_then(|text| serde_json::from_str(text).ok());
-        seen.map(IndexFields::of_seen).unwrap_or_default()
+        parsed.map(IndexFields::from_parsed).unwrap_or_default()
     }
 
     /// The facts of a record that is parsed already.
-    pub fn of_value(record: &Value) -> IndexFields {
-        RecordFields::deserialize(record).map(IndexFields::of_seen).unwrap_or_default()
+    pub fn from_value(record: &Value) -> IndexFields {
+        RecordFields::deserialize(record).map(IndexFields::from_parsed).unwrap_or_default()
     }
 
-    fn of_seen(seen: RecordFields) -> IndexFields {
-        let stages = seen.stages.as_ref();
+    fn from_parsed(parsed: RecordFields) -> IndexFields {
+        let stages = parsed.stages.as_ref();
         let committed = stages.and_then(|stages| stages.committed);
-        let time = seen.time.unwrap_or_default();
+        let time = parsed.time.unwrap_or_default();
         let begun = stages.and_then(|stages| stages.submitted).unwrap_or(time);
         let ended = committed.or(stages.and_then(|stages| stages.finished)).unwrap_or(begun);
-        let mut nodes: Vec<u32> = seen.commands.iter().map(|command| command.node).collect();
-        nodes.extend(seen.scheduling.map(|scheduling| scheduling.master));
+        let mut nodes: Vec<u32> = parsed.commands.iter().map(|command| command.node).collect();
+        nodes.extend(parsed.scheduling.map(|scheduling| scheduling.master));
         nodes.sort_unstable();
         nodes.dedup();
         IndexFields {
-            subject: match &seen.tree {
-                Some(_) => Subject::Tree,
+            subject: match &parsed.tree {
+                Some(_) => RecordSubject::Tree,
                 None => {
-                    let (job, addendum) = (seen.job.as_deref(), seen.addendum.as_deref());
-                    subject(job, addendum, seen.audit.is_some())
+                    let (job, addendum) = (parsed.job.as_deref(), parsed.addendum.as_deref());
+                    subject(job, addendum, parsed.audit.is_some())
                 }
             },
-            kind: seen.kind,
-            outcome: seen.outcome,
+            kind: parsed.kind,
+            outcome: parsed.outcome,
             committed: committed.is_some(),
-            name: seen.name.or(seen.audit).unwrap_or_default(),
-            user: seen.user.unwrap_or_default(),
+            name: parsed.name.or(parsed.audit).unwrap_or_default(),
+            user: parsed.user.unwrap_or_default(),
             nodes,
             begun: begun.0,
             ended: ended.0,
-            revision: seen.result.and_then(|result| result.result_revision),
-            note: match seen.tree {
+            revision: parsed.result.and_then(|result| result.result_revision),
+            note: match parsed.tree {
                 Some(tree) => format!("the configuration at revision {}", tree.revision),
-                None => cut(seen.reason.or(seen.object).or(seen.note).unwrap_or_default()),
+                None => truncate_note(
+                    parsed.reason.or(parsed.object).or(parsed.note).unwrap_or_default(),
+                ),
             },
-            event: seen.event.unwrap_or_default(),
-            clock_offset_us: seen.clock_offset_us.unwrap_or(0),
+            event: parsed.event.unwrap_or_default(),
+            clock_offset_us: parsed.clock_offset_us.unwrap_or(0),
         }
     }
 
     /// Extracts the fields from a job's typed record, which spares apply the parsing.
-    pub fn of_job(record: &JobRecord) -> IndexFields {
+    pub fn from_job(record: &JobRecord) -> IndexFields {
         let stages = &record.stages;
         let begun = stages.submitted.unwrap_or_default();
         let ended = stages.committed.or(stages.finished).unwrap_or(begun);
@@ -208,35 +210,38 @@ impl IndexFields {
             begun: begun.0,
             ended: ended.0,
             revision: record.result.result_revision,
-            note: cut(record.reason.clone().unwrap_or_default()),
+            note: truncate_note(record.reason.clone().unwrap_or_default()),
             ..IndexFields::default()
         }
     }
 
     /// The time of the last stage by the master's clock.
-    pub fn ended_by_master(&self) -> i64 {
+    pub fn master_end_time(&self) -> i64 {
         self.ended.saturating_sub(self.clock_offset_us)
     }
 
     /// The name under which the indexes have the record.
-    pub(super) fn word(&self) -> &str {
+    pub(super) fn indexed_name(&self) -> &str {
         match self.subject {
-            Subject::Other if self.kind == Some(Kind::Read) => PRUNED,
-            Subject::Other => &self.event,
+            RecordSubject::Other if self.kind == Some(Kind::Read) => PRUNED,
+            RecordSubject::Other => &self.event,
             _ => &self.name,
         }
     }
 
     /// Whether this is an event, or may be one: earlier versions indexed no event name.
     pub(super) fn may_be_event(&self) -> bool {
-        self.subject == Subject::Other && self.word() != PRUNED
+        self.subject == RecordSubject::Other && self.indexed_name() != PRUNED
     }
 
     /// The job that this is the record of.
     pub fn job(&self) -> Option<JobId> {
         match self.subject {
-            Subject::Job(id) => Some(id),
-            Subject::Addendum(_) | Subject::Audit | Subject::Tree | Subject::Other => None,
+            RecordSubject::Job(id) => Some(id),
+            RecordSubject::Addendum(_)
+            | RecordSubject::Audit
+            | RecordSubject::Tree
+            | RecordSubject::Other => None,
         }
     }
 
@@ -252,10 +257,10 @@ impl IndexFields {
     }
 
     /// The job that this is the record of, or adds to.
-    pub fn about(&self) -> Option<JobId> {
+    pub fn related_job(&self) -> Option<JobId> {
         match self.subject {
-            Subject::Job(id) | Subject::Addendum(id) => Some(id),
-            Subject::Audit | Subject::Tree | Subject::Other => None,
+            RecordSubject::Job(id) | RecordSubject::Addendum(id) => Some(id),
+            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => None,
         }
     }
 
@@ -268,10 +273,10 @@ impl IndexFields {
     /// The `kind` of its line in `chain.jsonl`.
     pub fn line_kind(&self) -> &'static str {
         match self.subject {
-            Subject::Addendum(_) => "addendum",
-            Subject::Audit => "audit",
-            Subject::Tree => "tree",
-            Subject::Job(_) | Subject::Other => self.kind.map_or("unknown", Kind::name),
+            RecordSubject::Addendum(_) => "addendum",
+            RecordSubject::Audit => "audit",
+            RecordSubject::Tree => "tree",
+            RecordSubject::Job(_) | RecordSubject::Other => self.kind.map_or("unknown", Kind::name),
         }
     }
 
@@ -287,10 +292,12 @@ impl IndexFields {
         put("index", json!(index));
         put("kind", json!(self.line_kind()));
         match self.subject {
-            Subject::Job(id) | Subject::Addendum(id) => put("job", json!(id.to_string())),
-            Subject::Audit | Subject::Tree | Subject::Other => {}
+            RecordSubject::Job(id) | RecordSubject::Addendum(id) => {
+                put("job", json!(id.to_string()))
+            }
+            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
         }
-        let audit = self.subject == Subject::Audit;
+        let audit = self.subject == RecordSubject::Audit;
         put(if audit { "audit" } else { "name" }, json!(self.name));
         put("user", json!(self.user));
         put("outcome", json!(self.outcome));
@@ -309,16 +316,16 @@ impl IndexFields {
     }
 }
 
-fn subject(job: Option<&str>, addendum: Option<&str>, audit: bool) -> Subject {
+fn subject(job: Option<&str>, addendum: Option<&str>, audit: bool) -> RecordSubject {
     match (job.and_then(JobId::parse), addendum.and_then(JobId::parse)) {
-        (Some(id), _) => Subject::Job(id),
-        (None, Some(id)) => Subject::Addendum(id),
-        (None, None) if audit => Subject::Audit,
-        (None, None) => Subject::Other,
+        (Some(id), _) => RecordSubject::Job(id),
+        (None, Some(id)) => RecordSubject::Addendum(id),
+        (None, None) if audit => RecordSubject::Audit,
+        (None, None) => RecordSubject::Other,
     }
 }
 
-fn cut(mut text: String) -> String {
+fn truncate_note(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(NOTE_BYTES_MAX));
     text
 }
@@ -337,23 +344,23 @@ mod tests {
     }
 
     #[test]
-    fn the_record_and_its_bytes_tell_the_same() {
+    fn typed_record_and_json_yield_the_same_fields() {
         for number in 1..40 {
-            let mut job = crate::history::fixture::job(number);
+            let mut job = crate::history::fixture::job_record(number);
             job["reason"] = json!("é".repeat(number as usize * 3));
             let record: JobRecord = serde_json::from_value(job).unwrap();
             let canonical = tiebeam_proto::canonical::of_sorted(&record);
-            assert_eq!(IndexFields::of_job(&record), IndexFields::of(&canonical));
+            assert_eq!(IndexFields::from_job(&record), IndexFields::from_json(&canonical));
         }
     }
 
     #[test]
-    fn any_bytes_have_facts() {
-        assert_eq!(IndexFields::of(b"\xff"), IndexFields::default());
-        assert_eq!(IndexFields::of(b"{\"name\":7}").subject, Subject::Other);
+    fn any_bytes_yield_index_fields() {
+        assert_eq!(IndexFields::from_json(b"\xff"), IndexFields::default());
+        assert_eq!(IndexFields::from_json(b"{\"name\":7}").subject, RecordSubject::Other);
         let long = format!("{{\"addendum\":\"1.2\",\"note\":\"{}\"}}", "é".repeat(100));
-        let facts = IndexFields::of(long.as_bytes());
-        assert_eq!(facts.subject, Subject::Addendum(JobId { node: 1, sequence: 2 }));
-        assert_eq!(facts.note.len(), 120);
+        let fields = IndexFields::from_json(long.as_bytes());
+        assert_eq!(fields.subject, RecordSubject::Addendum(JobId { node: 1, sequence: 2 }));
+        assert_eq!(fields.note.len(), 120);
     }
 }

@@ -38,9 +38,9 @@
 
 mod append;
 mod backfill;
+pub mod backup_files;
 mod block;
 mod block_summary;
-pub mod export;
 mod filter;
 mod gap;
 mod hot_index;
@@ -66,17 +66,19 @@ pub mod fixture;
 #[cfg(test)]
 mod tests;
 
-pub use append::Opened;
+pub use append::HistoryOpenReport;
 pub use backfill::{BackfillError, BackfillOutcome};
-pub use filter::{Filter, Request, Subjects};
-pub use hot_index::{Batch, HotIndex, IndexError, Row, SledIndex};
-pub use index_fields::{IndexFields, JobId, Subject};
+pub use filter::{HistoryFilter, HistoryRequest, RecordSelection};
+pub use hot_index::{HotIndex, IndexBatch, IndexError, IndexRow, SledIndex};
+pub use index_fields::{IndexFields, JobId, RecordSubject};
 pub use options::HistoryOptions;
-pub use query::{History, Linked, Revisions, changes_path};
-pub use search::{Found, PAGE_RECORDS_MAX, Page};
+pub use query::{ChainedRecord, History, RevisionPage, changes_path};
+pub use search::{PAGE_RECORDS_MAX, SearchHits, SearchPage};
 pub use transfer::{BATCH_BYTES, RecordBatch, RecordBatchError};
-pub use verify::{Problem, Proven, Report, verify_behind, verify_segments};
-pub use writer::{HistoryHandle, HistoryThread, Metrics};
+pub use verify::{
+    HistoryProblem, HistoryVerifyReport, SecondChainBounds, verify_against_state, verify_segments,
+};
+pub use writer::{HistoryHandle, HistoryMetrics, HistoryThread};
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -104,14 +106,14 @@ pub enum HistoryError {
         source: std::io::Error,
     },
     /// A file does not hold what was written to it.
-    #[error("{} is damaged at byte {offset}: {what}", path.display())]
+    #[error("{} is damaged at byte {offset}: {reason}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
         /// Where in it.
         offset: u64,
         /// What is wrong there.
-        what: String,
+        reason: String,
     },
     /// A record that is here already has another hash: two histories, or damage in State.
     #[error("record {index} is in the history with another hash")]
@@ -129,7 +131,7 @@ pub enum HistoryError {
     },
     /// A record's link is not two hashes in their text form.
     #[error("the link of record {index} holds something that is no hash")]
-    NoLink {
+    InvalidLink {
         /// The record.
         index: u64,
     },
@@ -171,7 +173,7 @@ impl HistoryError {
         matches!(source.kind(), StorageFull | QuotaExceeded)
     }
 
-    fn damaged(path: &Path, offset: u64, what: impl Into<String>) -> HistoryError {
-        HistoryError::Damaged { path: path.to_owned(), offset, what: what.into() }
+    fn damaged(path: &Path, offset: u64, reason: impl Into<String>) -> HistoryError {
+        HistoryError::Damaged { path: path.to_owned(), offset, reason: reason.into() }
     }
 }

@@ -21,7 +21,7 @@ pub struct HistoryOptions {
 
 impl HistoryOptions {
     /// A history in `<data>/history` and `<data>/index` with the usual sizes.
-    pub fn at(data_folder: &std::path::Path, expected: Option<Head>) -> HistoryOptions {
+    pub fn in_data_dir(data_folder: &std::path::Path, expected: Option<Head>) -> HistoryOptions {
         HistoryOptions {
             folder: data_folder.join("history"),
             index_folder: data_folder.join("index"),
@@ -33,7 +33,7 @@ impl HistoryOptions {
 
     /// The history of a node that recovers from a snapshot with this chain head. What is missing
     /// below the head is a gap, for the snapshot may be a peer's; what lies beyond it stays.
-    pub fn behind(data_folder: &std::path::Path, head: Head) -> HistoryOptions {
-        HistoryOptions { keep_beyond: true, ..HistoryOptions::at(data_folder, Some(head)) }
+    pub fn for_recovery(data_folder: &std::path::Path, head: Head) -> HistoryOptions {
+        HistoryOptions { keep_beyond: true, ..HistoryOptions::in_data_dir(data_folder, Some(head)) }
     }
 }

@@ -10,13 +10,13 @@
 //! never a segment with the index file of the other. It runs on the sealing thread.
 
 use super::HistoryError;
-use super::append::remove;
-use super::block::{Block, LEVEL, RECORD_OVERHEAD, RecordBody, StoredRecord};
+use super::append::remove_if_exists;
+use super::block::{RECORD_OVERHEAD, RecordBlock, RecordBody, StoredRecord, ZSTD_LEVEL};
 use super::index_fields::IndexFields;
-use super::query::Shared;
+use super::query::HistoryShared;
 use super::queue::WriterCommand;
 use super::seal::{self, sync_folder};
-use super::segment::{BlockLocation, Extent, Segment, index_path};
+use super::segment::{BlockLocation, Segment, SegmentExtent, index_path};
 use super::segment_index::SegmentIndex;
 use super::segment_set::SegmentSet;
 use super::{BLOCK_RAW_BYTES, History, HistoryHandle};
@@ -32,10 +32,10 @@ use tiebeam_proto::proof::digest;
 use tiebeam_proto::record::Archived;
 
 /// Pause between two attempts to find a moment without a reader: a search takes up to 30 ms.
-const PAUSE: Duration = Duration::from_millis(5);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Attempts before the segment is left as it is for now.
-const ATTEMPTS: u32 = 6_000;
+const LOCK_ATTEMPTS: u32 = 6_000;
 
 /// State's bounds for pruned records. The indexes only rise.
 #[derive(Debug, Default)]
@@ -64,13 +64,13 @@ impl PruneState {
 
     /// The start of the second chain: its first record, and the link before it. 0 if there is no
     /// second chain.
-    pub(super) fn proof(&self) -> (u64, Hash) {
+    pub(super) fn second_chain_start(&self) -> (u64, Hash) {
         *self.proof.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether this record is hidden.
-    pub(super) fn hide(&self, record: &Archived) -> bool {
-        record.link.index < self.below() && IndexFields::of(&record.canonical).is_read()
+    pub(super) fn is_hidden(&self, record: &Archived) -> bool {
+        record.link.index < self.below() && IndexFields::from_json(&record.canonical).is_read()
     }
 }
 
@@ -83,7 +83,7 @@ impl HistoryHandle {
 
     /// Tells where the second chain begins: with which record, and behind which link. From there on
     /// a pruned record leaves its digest.
-    pub fn set_proof(&self, first: u64, begin: Hash) {
+    pub fn set_second_chain(&self, first: u64, begin: Hash) {
         let mut proof = self.shared.reads.proof.lock().unwrap_or_else(PoisonError::into_inner);
         *proof = (first, begin);
     }
@@ -93,22 +93,22 @@ impl HistoryHandle {
     pub fn prune_below(&self, index: u64) {
         self.set_reads_below(index);
         if self.shared.reads.durable_below.fetch_max(index, Relaxed) < index {
-            look(&self.shared);
+            wake_writer(&self.shared);
         }
     }
 
     /// Allows pruning up to this record, because its chain lines are durably stored elsewhere.
     /// Nothing is pruned without this call.
-    pub fn release_to(&self, index: u64) {
+    pub fn allow_pruning_to(&self, index: u64) {
         if self.shared.reads.released.fetch_max(index, Relaxed) < index {
-            look(&self.shared);
+            wake_writer(&self.shared);
         }
     }
 }
 
 /// Has the history's thread look for work. One that has stopped finds it after the next start.
-fn look(shared: &Shared) {
-    let _ = shared.queue.push_command(WriterCommand::Look);
+fn wake_writer(shared: &HistoryShared) {
+    let _ = shared.queue.push_command(WriterCommand::Wake);
 }
 
 impl History {
@@ -119,7 +119,7 @@ impl History {
 }
 
 /// Whether the segment lies below this record and may hold records of reads.
-pub(super) fn is_due(segment: &Segment, below: u64) -> bool {
+pub(super) fn needs_pruning(segment: &Segment, below: u64) -> bool {
     segment.last() < below && segment.sealed().is_some_and(|sealed| sealed.footer.reads != Some(0))
 }
 
@@ -130,21 +130,21 @@ pub(super) fn is_due(segment: &Segment, below: u64) -> bool {
 /// there was no moment without a reader; then the segment is what it was. If only the index file
 /// could not be put in place the segment is an unsealed one, and is sealed again.
 pub(super) fn prune(
-    library: &SegmentSet,
+    segment_set: &SegmentSet,
     segment: &Segment,
     digests_from: u64,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {
-    let drafts = Drafts::beside(segment);
+    let drafts = PruneTempFiles::for_segment(segment);
     let pruned = drafts.write(segment, digests_from, stop)?;
-    let Some(_changing) = moment(library, stop) else {
+    let Some(_changing) = wait_for_lock(segment_set, stop) else {
         drafts.discard();
         let busy = std::io::ErrorKind::WouldBlock.into();
         return Err(HistoryError::io("exchange", &segment.path)(busy));
     };
     let before = segment.extent().bytes;
     let bytes = pruned.extent().bytes;
-    drafts.exchange(library, pruned)?;
+    drafts.swap_in(segment_set, pruned)?;
     tracing::info!(
         first = segment.first,
         last = segment.last(),
@@ -156,31 +156,35 @@ pub(super) fn prune(
 }
 
 /// A moment without a reader; `None` if none comes, or there is no more time for it.
-fn moment<'a>(library: &'a SegmentSet, stop: &AtomicBool) -> Option<RwLockWriteGuard<'a, ()>> {
-    for _ in 0..ATTEMPTS {
+fn wait_for_lock<'a>(
+    segment_set: &'a SegmentSet,
+    stop: &AtomicBool,
+) -> Option<RwLockWriteGuard<'a, ()>> {
+    for _ in 0..LOCK_ATTEMPTS {
         if stop.load(Relaxed) {
             return None;
         }
-        if let Some(changing) = library.try_changing() {
+        if let Some(changing) = segment_set.try_lock_files() {
             return Some(changing);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(LOCK_RETRY_DELAY);
     }
     None
 }
 
 /// The new files while they are made.
-struct Drafts {
+struct PruneTempFiles {
     segment: Segment,
     index: PathBuf,
 }
 
-impl Drafts {
-    fn beside(segment: &Segment) -> Drafts {
+impl PruneTempFiles {
+    fn for_segment(segment: &Segment) -> PruneTempFiles {
         let extent = segment.extent().clone();
-        let extent = Extent { places: Vec::new(), sealed: None, bytes: 0, ..extent };
-        let draft = Segment::at(segment.path.with_extension("seg.tmp"), segment.first, extent);
-        Drafts { segment: draft, index: segment.path.with_extension("pruned.tmp") }
+        let extent = SegmentExtent { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
+        let draft =
+            Segment::with_path(segment.path.with_extension("seg.tmp"), segment.first, extent);
+        PruneTempFiles { segment: draft, index: segment.path.with_extension("pruned.tmp") }
     }
 
     fn discard(&self) {
@@ -198,8 +202,8 @@ impl Drafts {
     ) -> Result<Segment, HistoryError> {
         let since_us = old.sealed().map_or(0, |sealed| sealed.footer.times.0);
         let written = rewrite(old, &self.segment, digests_from, stop).and_then(|()| {
-            let places = self.segment.places()?;
-            seal::write(&self.segment, &places, &self.index, since_us, stop)
+            let locations = self.segment.block_locations()?;
+            seal::write(&self.segment, &locations, &self.index, since_us, stop)
         });
         if let Err(error) = written {
             self.discard();
@@ -211,12 +215,12 @@ impl Drafts {
 
     /// Replaces a segment's files with the pruned ones. After a crash at any point, an index file
     /// either matches its segment or is absent.
-    fn exchange(self, library: &SegmentSet, pruned: Segment) -> Result<(), HistoryError> {
-        let index = index_path(&library.folder, pruned.first);
+    fn swap_in(self, segment_set: &SegmentSet, pruned: Segment) -> Result<(), HistoryError> {
+        let index = index_path(&segment_set.folder, pruned.first);
         let aside = index.with_extension("old.tmp");
         rename(&index, &aside)?;
-        let replaced =
-            sync_folder(&library.folder).and_then(|()| rename(&self.segment.path, &pruned.path));
+        let replaced = sync_folder(&segment_set.folder)
+            .and_then(|()| rename(&self.segment.path, &pruned.path));
         if let Err(error) = replaced {
             self.discard();
             // Without it the segment is sealed again at the next start.
@@ -224,20 +228,20 @@ impl Drafts {
             return Err(error);
         }
         // From here on readers need the new segment, whatever else fails.
-        let placed = sync_folder(&library.folder)
+        let installed = sync_folder(&segment_set.folder)
             .and_then(|()| rename(&self.index, &index))
-            .and_then(|()| remove(&aside))
-            .and_then(|()| sync_folder(&library.folder))
+            .and_then(|()| remove_if_exists(&aside))
+            .and_then(|()| sync_folder(&segment_set.folder))
             .and_then(|()| SegmentIndex::open(&index, pruned.extent().bytes))
             .map(|sealed| sealed.map(Arc::new));
-        if let Ok(Some(sealed)) = &placed {
+        if let Ok(Some(sealed)) = &installed {
             pruned.update(|extent| {
                 extent.sealed = Some(Arc::clone(sealed));
-                extent.places = Vec::new();
+                extent.locations = Vec::new();
             });
         }
         let pruned = Arc::new(pruned);
-        library.update(
+        segment_set.update(
             |list| {
                 let at = list.iter().position(|segment| segment.first == pruned.first);
                 if let Some(place) = at.and_then(|at| list.get_mut(at)) {
@@ -246,7 +250,7 @@ impl Drafts {
             },
             true,
         );
-        placed.map(drop)
+        installed.map(drop)
     }
 }
 
@@ -255,28 +259,30 @@ fn rename(from: &Path, to: &Path) -> Result<(), HistoryError> {
 }
 
 /// A record, or the digest that it left if it had one.
-type Content = Result<Vec<u8>, Option<Hash>>;
+type RecordOrDigest = Result<Vec<u8>, Option<Hash>>;
 
 /// Records of a block to be, with their bytes.
 #[derive(Default)]
-struct Gathered {
+struct PrunedBlockBuilder {
     first: u64,
     previous: Hash,
-    records: Vec<(Hash, Content)>,
+    records: Vec<(Hash, RecordOrDigest)>,
     bytes: usize,
 }
 
-impl Gathered {
+impl PrunedBlockBuilder {
     /// Adds a record, or what is to be left of one. With `digests` a record that goes now leaves
     /// its digest.
-    fn add(&mut self, kept: &StoredRecord<'_>, digests: bool) {
+    fn add(&mut self, stored: &StoredRecord<'_>, digests: bool) {
         if self.records.is_empty() {
-            (self.first, self.previous) = (kept.index, kept.previous);
+            (self.first, self.previous) = (stored.index, stored.previous);
         }
-        let stays = kept.canonical.filter(|canonical| !IndexFields::of(canonical).is_read());
-        self.bytes += RECORD_OVERHEAD + stays.map_or(0, <[u8]>::len);
-        let left = || kept.digest.or_else(|| kept.canonical.filter(|_| digests).map(digest));
-        self.records.push((kept.this, stays.map(<[u8]>::to_vec).ok_or_else(left)));
+        let retained =
+            stored.canonical.filter(|canonical| !IndexFields::from_json(canonical).is_read());
+        self.bytes += RECORD_OVERHEAD + retained.map_or(0, <[u8]>::len);
+        let pruned_digest =
+            || stored.digest.or_else(|| stored.canonical.filter(|_| digests).map(digest));
+        self.records.push((stored.this, retained.map(<[u8]>::to_vec).ok_or_else(pruned_digest)));
     }
 
     /// Appends what was gathered as one block.
@@ -290,10 +296,10 @@ impl Gathered {
             return Ok(());
         }
         let records = self.records.iter().map(|(this, body)| match body {
-            Ok(canonical) => (*this, RecordBody::Whole(canonical)),
+            Ok(canonical) => (*this, RecordBody::Full(canonical)),
             Err(digest) => (*this, RecordBody::Pruned(*digest)),
         });
-        let block = Block::of(self.first, self.previous, records);
+        let block = RecordBlock::from_records(self.first, self.previous, records);
         let offset = draft.extent().bytes;
         // The file gets its name when all of it is durable: every block before this one is.
         let bytes = block
@@ -301,10 +307,10 @@ impl Gathered {
             .map_err(HistoryError::io("compress for", &draft.path))?;
         out.write_all(&bytes).map_err(HistoryError::io("write", &draft.path))?;
         draft.update(|extent| {
-            extent.places.push(BlockLocation { first: self.first, offset });
+            extent.locations.push(BlockLocation { first: self.first, offset });
             extent.bytes = offset + bytes.len() as u64;
         });
-        *self = Gathered::default();
+        *self = PrunedBlockBuilder::default();
         Ok(())
     }
 }
@@ -324,25 +330,25 @@ fn rewrite(
         .open(&draft.path)
         .map_err(HistoryError::io("create", &draft.path))?;
     let mut out = BufWriter::new(file);
-    let mut compressor = zstd::bulk::Compressor::new(LEVEL)
+    let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
         .map_err(HistoryError::io("compress for", &draft.path))?;
-    let (source, mut gathered) = (old.open()?, Gathered::default());
+    let (source, mut builder) = (old.open()?, PrunedBlockBuilder::default());
     let mut head = (old.first.saturating_sub(1), GENESIS);
-    for place in old.places()? {
+    for location in old.block_locations()? {
         if stop.load(Relaxed) {
             let source = std::io::ErrorKind::Interrupted.into();
             return Err(HistoryError::io("prune", &old.path)(source));
         }
-        let block = old.block(&source, place)?;
-        for kept in block.records() {
-            head = (kept.index, kept.this);
-            gathered.add(&kept, digests_from > 0 && kept.index >= digests_from);
-            if gathered.bytes >= BLOCK_RAW_BYTES {
-                gathered.flush(&mut out, draft, &mut compressor)?;
+        let block = old.read_block(&source, location)?;
+        for stored in block.records() {
+            head = (stored.index, stored.this);
+            builder.add(&stored, digests_from > 0 && stored.index >= digests_from);
+            if builder.bytes >= BLOCK_RAW_BYTES {
+                builder.flush(&mut out, draft, &mut compressor)?;
             }
         }
     }
-    gathered.flush(&mut out, draft, &mut compressor)?;
+    builder.flush(&mut out, draft, &mut compressor)?;
     let (last, hash) = (draft.extent().last, draft.extent().head);
     if head != (last, hash) {
         return Err(HistoryError::damaged(&old.path, 0, "it does not end with its last record"));

@@ -9,18 +9,18 @@
 use super::HistoryError;
 use super::backfill::Backfill;
 use super::hot_index::{
-    HotIndex, IndexError, Shared as SharedRow, addendum_key, last_number, mark_key, revision_of,
-    shared_row,
+    HotIndex, IndexError, RowSlot as SharedRow, addendum_key, decode_revision, decode_shared_row,
+    trailing_u64, watermark_key,
 };
 use super::index_fields::{IndexFields, JobId};
 use super::indexer::Indexer;
 use super::prune::PruneState;
-use super::queue::{Pending, Queue};
+use super::queue::{PendingRecord, WriteQueue};
 use super::segment::Segment;
-use super::segment_index::Section;
+use super::segment_index::IndexSection;
 use super::segment_set::SegmentSet;
-use super::verify::{Proven, Report, Walk, verify_while};
-use super::writer::Metrics;
+use super::verify::{HistoryVerifyReport, SecondChainBounds, VerifyCursor, verify_with_lock};
+use super::writer::HistoryMetrics;
 use serde::Deserialize;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,11 +39,11 @@ const LINK_BYTES: usize = 100;
 /// Records that one page of [`History::revisions`] looks at: each costs a block.
 const REVISIONS_SCANNED_MAX: usize = 2_000;
 
-pub(super) struct Shared {
-    pub(super) library: Arc<SegmentSet>,
+pub(super) struct HistoryShared {
+    pub(super) segment_set: Arc<SegmentSet>,
     pub(super) hot: RwLock<Option<Indexer>>,
-    pub(super) queue: Queue,
-    pub(super) metrics: Metrics,
+    pub(super) queue: WriteQueue,
+    pub(super) metrics: HistoryMetrics,
     /// State's floor: readers see nothing below it, whether it was removed yet or not.
     pub(super) floor: AtomicU64,
     /// The pruned records of reads, and how far they may be removed from disk.
@@ -51,12 +51,12 @@ pub(super) struct Shared {
     /// The head that State jumped to last; what lies below it may be missing.
     pub(super) skipped: Mutex<Option<Head>>,
     /// The batches that were fetched for a gap.
-    pub(super) filler: Mutex<Backfill>,
+    pub(super) backfill: Mutex<Backfill>,
 }
 
 /// A record, or what is left of a pruned one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Linked {
+pub struct ChainedRecord {
     /// Its place in the chain.
     pub link: ChainLink,
     /// Its canonical JSON; `None` if it was pruned.
@@ -68,24 +68,24 @@ pub struct Linked {
     pub since_us: i64,
 }
 
-impl Linked {
+impl ChainedRecord {
     /// The facts of the record, as far as they are known.
-    pub fn facts(&self) -> IndexFields {
+    pub fn index_fields(&self) -> IndexFields {
         self.canonical
             .as_ref()
-            .map_or_else(|| IndexFields::pruned(self.since_us), |c| IndexFields::of(c))
+            .map_or_else(|| IndexFields::pruned(self.since_us), |c| IndexFields::from_json(c))
     }
 }
 
 /// Reads the history; cheap to clone.
 #[derive(Clone)]
 pub struct History {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<HistoryShared>,
 }
 
 /// A page of records that made revisions, newest first.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Revisions {
+pub struct RevisionPage {
     /// The records, each with the revision it made.
     pub records: Vec<(u64, Archived)>,
     /// The revision to go on with; `None` at the end.
@@ -93,27 +93,27 @@ pub struct Revisions {
 }
 
 #[derive(Deserialize)]
-struct SeenChange {
+struct ChangedPaths {
     #[serde(default)]
-    change: Vec<SeenPath>,
+    change: Vec<ChangedPathField>,
 }
 
 #[derive(Deserialize)]
-struct SeenPath {
+struct ChangedPathField {
     path: String,
 }
 
 impl History {
-    pub(super) fn new(shared: Arc<Shared>) -> History {
+    pub(super) fn new(shared: Arc<HistoryShared>) -> History {
         History { shared }
     }
 
-    pub(super) fn on_index<T>(
+    pub(super) fn with_hot_index<T>(
         &self,
         read: impl FnOnce(&dyn HotIndex) -> Result<T, IndexError>,
     ) -> Result<T, HistoryError> {
         let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
-        let hot = slot.as_ref().ok_or(IndexError::OutOfUse);
+        let hot = slot.as_ref().ok_or(IndexError::Disabled);
         hot.and_then(|hot| read(&*hot.index)).map_err(HistoryError::Index)
     }
 
@@ -127,9 +127,9 @@ impl History {
         }
         let record = match self.shared.queue.record(index) {
             Some(pending) => Some(pending.record),
-            None => self.shared.library.record(index)?,
+            None => self.shared.segment_set.record(index)?,
         };
-        Ok(record.filter(|record| !self.shared.reads.hide(record)))
+        Ok(record.filter(|record| !self.shared.reads.is_hidden(record)))
     }
 
     /// The record of a job; `None` if the job is not archived, or there is none with this id.
@@ -141,7 +141,7 @@ impl History {
             return Ok(None);
         };
         if let Some(record) = self.shared.queue.job(id) {
-            return Ok(Some(record).filter(|record| !self.shared.reads.hide(record)));
+            return Ok(Some(record).filter(|record| !self.shared.reads.is_hidden(record)));
         }
         match self.job_index(id)? {
             Some(index) => self.record(index),
@@ -150,23 +150,25 @@ impl History {
     }
 
     fn job_index(&self, id: JobId) -> Result<Option<u64>, HistoryError> {
-        let place = SharedRow::job(id);
-        let note = self.on_index(|index| {
-            Ok(index.get(&place.key)?.and_then(|row| shared_row(&row).get(&place.low).copied()))
+        let slot = SharedRow::job(id);
+        let hot_result = self.with_hot_index(|index| {
+            Ok(index
+                .get(&slot.key)?
+                .and_then(|row| decode_shared_row(&row).get(&slot.low).copied()))
         });
-        if let Ok(Some(index)) = note {
+        if let Ok(Some(index)) = hot_result {
             return Ok(Some(index));
         }
-        let _reading = self.shared.library.reading();
+        let _reading = self.shared.segment_set.lock_files_shared();
         for segment in self.shared.segments().iter().rev() {
-            if let Some(sealed) = segment.index()?
-                && let Some(index) = sealed.of_job(Section::Jobs, id)?.pop()
+            if let Some(sealed) = segment.verified_index()?
+                && let Some(index) = sealed.job_records(IndexSection::Jobs, id)?.pop()
             {
                 return Ok(Some(index));
             }
         }
         // A job that no index file has may be a recent one, which only the hot index could find.
-        note
+        hot_result
     }
 
     /// The facts that were added after the job's record was final, oldest first.
@@ -179,16 +181,17 @@ impl History {
         };
         let pending = self.shared.queue.addenda(id);
         let keys = (addendum_key(id, 0), addendum_key(id, u64::MAX));
-        let rows = self.on_index(|index| index.scan(&keys.0, &keys.1, false, 1000))?;
+        let rows = self.with_hot_index(|index| index.scan(&keys.0, &keys.1, false, 1000))?;
         let mut found = self.sealed_addenda(id)?;
         for (key, _) in &rows {
-            found.push(last_number(key).map_err(HistoryError::Index)?);
+            found.push(trailing_u64(key).map_err(HistoryError::Index)?);
         }
         found.sort_unstable();
         found.dedup();
-        let waits = |index: &u64| !pending.iter().any(|record| record.link.index == *index);
+        let is_not_pending =
+            |index: &u64| !pending.iter().any(|record| record.link.index == *index);
         let mut records = Vec::new();
-        for index in found.into_iter().filter(waits) {
+        for index in found.into_iter().filter(is_not_pending) {
             records.extend(self.record(index)?);
         }
         records.extend(pending);
@@ -196,11 +199,11 @@ impl History {
     }
 
     fn sealed_addenda(&self, id: JobId) -> Result<Vec<u64>, HistoryError> {
-        let _reading = self.shared.library.reading();
+        let _reading = self.shared.segment_set.lock_files_shared();
         let mut found = Vec::new();
         for segment in self.shared.segments() {
-            if let Some(sealed) = segment.index()? {
-                found.extend(sealed.of_job(Section::Addenda, id)?);
+            if let Some(sealed) = segment.verified_index()? {
+                found.extend(sealed.job_records(IndexSection::Addenda, id)?);
             }
         }
         Ok(found)
@@ -212,35 +215,35 @@ impl History {
     /// # Errors
     /// Damage, or what the operating system or the index said.
     pub fn revision(&self, revision: u64) -> Result<Option<Archived>, HistoryError> {
-        match self.revision_to(revision)? {
+        match self.revision_at_most(revision)? {
             Some((found, index)) if found == revision => self.record(index),
             Some(_) | None => Ok(None),
         }
     }
 
     /// The highest revision up to this one whose record is here, with the record's number.
-    fn revision_to(&self, revision: u64) -> Result<Option<(u64, u64)>, HistoryError> {
-        let mut best = self.shared.queue.revision_to(revision);
-        let (first, place) = (SharedRow::revision(0), SharedRow::revision(revision));
+    fn revision_at_most(&self, revision: u64) -> Result<Option<(u64, u64)>, HistoryError> {
+        let mut best = self.shared.queue.revision_at_most(revision);
+        let (first, slot) = (SharedRow::revision(0), SharedRow::revision(revision));
         // The row of the revision may hold higher ones only; then it is the row before.
-        let rows = self.on_index(|index| index.scan(&first.key, &place.key, true, 2))?;
+        let rows = self.with_hot_index(|index| index.scan(&first.key, &slot.key, true, 2))?;
         for (key, row) in &rows {
-            let top = if *key == place.key { place.low } else { u8::MAX };
-            if let Some((low, index)) = shared_row(row).range(..=top).next_back() {
-                let made = revision_of(key, *low).map_err(HistoryError::Index)?;
-                best = best.max(Some((made, *index)));
+            let top = if *key == slot.key { slot.low } else { u8::MAX };
+            if let Some((low, index)) = decode_shared_row(row).range(..=top).next_back() {
+                let found = decode_revision(key, *low).map_err(HistoryError::Index)?;
+                best = best.max(Some((found, *index)));
             }
         }
-        let _reading = self.shared.library.reading();
+        let _reading = self.shared.segment_set.lock_files_shared();
         for segment in self.shared.segments().iter().rev() {
-            let worth =
+            let can_improve =
                 |low: u64, high: u64| low <= revision && best.is_none_or(|(made, _)| high > made);
-            let worth = segment.sealed().is_some_and(|sealed| {
+            let is_candidate = segment.sealed().is_some_and(|sealed| {
                 let (low, high) = sealed.footer.revisions;
-                worth(low, high)
+                can_improve(low, high)
             });
-            if worth && let Some(sealed) = segment.index()? {
-                best = best.max(sealed.revision_to(revision)?);
+            if is_candidate && let Some(sealed) = segment.verified_index()? {
+                best = best.max(sealed.revision_at_most(revision)?);
             }
         }
         Ok(best)
@@ -258,26 +261,26 @@ impl History {
         path: Option<&str>,
         since: Option<Time>,
         limit: usize,
-    ) -> Result<Revisions, HistoryError> {
-        let mut page = Revisions { records: Vec::new(), next: None };
+    ) -> Result<RevisionPage, HistoryError> {
+        let mut page = RevisionPage { records: Vec::new(), next: None };
         let mut below = Some(upto);
         for _ in 0..REVISIONS_SCANNED_MAX {
             let Some(upto) = below else {
                 return Ok(page);
             };
-            let Some((made, index)) = self.revision_to(upto)? else {
+            let Some((revision, index)) = self.revision_at_most(upto)? else {
                 return Ok(page);
             };
             if page.records.len() >= limit {
-                page.next = Some(made);
+                page.next = Some(revision);
                 return Ok(page);
             }
-            below = made.checked_sub(1);
+            below = revision.checked_sub(1);
             if let Some(record) = self.record(index)? {
-                let late =
-                    since.is_none_or(|since| IndexFields::of(&record.canonical).ended >= since.0);
-                if late && path.is_none_or(|path| changes_path(&record.canonical, path)) {
-                    page.records.push((made, record));
+                let is_recent = since
+                    .is_none_or(|since| IndexFields::from_json(&record.canonical).ended >= since.0);
+                if is_recent && path.is_none_or(|path| changes_path(&record.canonical, path)) {
+                    page.records.push((revision, record));
                 }
             }
         }
@@ -309,12 +312,12 @@ impl History {
     ///
     /// # Errors
     /// Damage, or what the operating system said.
-    pub fn links(&self, from: u64, to: u64) -> Result<Vec<Linked>, HistoryError> {
+    pub fn links(&self, from: u64, to: u64) -> Result<Vec<ChainedRecord>, HistoryError> {
         let (mut links, mut bytes) = (Vec::new(), 0);
         let to = to.min(self.shared.newest().unwrap_or(0));
         let mut index = self.skip_gap(from.max(self.shared.floor()));
         while index <= to && bytes < RANGE_BYTES_MAX {
-            if let Some(linked) = self.linked(index)? {
+            if let Some(linked) = self.linked_record(index)? {
                 bytes += LINK_BYTES + linked.canonical.as_ref().map_or(0, |bytes| bytes.len());
                 links.push(linked);
             }
@@ -329,15 +332,15 @@ impl History {
     /// # Errors
     /// Damage, or what the operating system said.
     pub fn link_before(&self, index: u64) -> Result<Option<Hash>, HistoryError> {
-        let (first, mut link) = self.proof();
+        let (first, mut link) = self.second_chain_start();
         let mut next = first;
         if first == 0 || index <= first {
             return Ok(None);
         }
         while next < index {
-            let Some(block) = self.shared.library.block(next)? else { return Ok(None) };
-            for kept in block.records().filter(|kept| (next..index).contains(&kept.index)) {
-                let digest = kept.canonical.map(proof::digest).or(kept.digest);
+            let Some(block) = self.shared.segment_set.block(next)? else { return Ok(None) };
+            for stored in block.records().filter(|stored| (next..index).contains(&stored.index)) {
+                let digest = stored.canonical.map(proof::digest).or(stored.digest);
                 let Some(digest) = digest else { return Ok(None) };
                 link = proof::link(&link, &digest);
             }
@@ -346,19 +349,21 @@ impl History {
         Ok(Some(link))
     }
 
-    fn linked(&self, index: u64) -> Result<Option<Linked>, HistoryError> {
+    fn linked_record(&self, index: u64) -> Result<Option<ChainedRecord>, HistoryError> {
         let since = |segment: Arc<Segment>| segment.sealed().map(|sealed| sealed.footer.times.0);
-        let since_us = || self.shared.library.segment(index).and_then(since).unwrap_or(0);
-        if let Some(Pending { record, .. }) = self.shared.queue.record(index) {
+        let since_us = || self.shared.segment_set.segment(index).and_then(since).unwrap_or(0);
+        if let Some(PendingRecord { record, .. }) = self.shared.queue.record(index) {
             let (link, canonical) = (record.link, Some(record.canonical));
-            return Ok(Some(Linked { link, canonical, digest: None, since_us: 0 }));
+            return Ok(Some(ChainedRecord { link, canonical, digest: None, since_us: 0 }));
         }
-        let block = self.shared.library.block(index)?;
-        Ok(block.as_ref().and_then(|block| block.stored_record(index)).map(|kept| Linked {
-            link: kept.link(),
-            canonical: kept.canonical.map(Arc::from),
-            digest: kept.digest,
-            since_us: if kept.canonical.is_none() { since_us() } else { 0 },
+        let block = self.shared.segment_set.block(index)?;
+        Ok(block.as_ref().and_then(|block| block.stored_record(index)).map(|stored| {
+            ChainedRecord {
+                link: stored.link(),
+                canonical: stored.canonical.map(Arc::from),
+                digest: stored.digest,
+                since_us: if stored.canonical.is_none() { since_us() } else { 0 },
+            }
         }))
     }
 
@@ -366,7 +371,7 @@ impl History {
     fn skip_gap(&self, index: u64) -> u64 {
         // Read the memory first, because a record is in a segment before it leaves the memory.
         let pending = self.shared.queue.oldest_from(index);
-        let inside = || self.shared.library.segment(index).is_some_and(|s| index <= s.last());
+        let inside = || self.shared.segment_set.segment(index).is_some_and(|s| index <= s.last());
         if pending == Some(index) || inside() {
             return index;
         }
@@ -377,13 +382,13 @@ impl History {
 
     /// The start of the second chain: its first record, and the link before it. 0 if there is no
     /// second chain.
-    pub fn proof(&self) -> (u64, Hash) {
-        self.shared.reads.proof()
+    pub fn second_chain_start(&self) -> (u64, Hash) {
+        self.shared.reads.second_chain_start()
     }
 
     /// The directory of the segments.
     pub fn folder(&self) -> &Path {
-        &self.shared.library.folder
+        &self.shared.segment_set.folder
     }
 
     /// The newest record that was handed over; 0 if there is none.
@@ -403,23 +408,25 @@ impl History {
         self.shared.gaps(floor)
     }
 
-    /// A watermark that [`super::HistoryHandle::keep_mark`] kept.
+    /// A watermark that [`super::HistoryHandle::set_watermark`] kept.
     ///
     /// # Errors
     /// What the index said.
-    pub fn mark(&self, name: &str) -> Result<Option<u64>, HistoryError> {
-        let value = self.on_index(|index| index.get(&mark_key(name)))?;
-        value.map(|value| last_number(&value).map_err(HistoryError::Index)).transpose()
+    pub fn watermark(&self, name: &str) -> Result<Option<u64>, HistoryError> {
+        let value = self.with_hot_index(|index| index.get(&watermark_key(name)))?;
+        value.map(|value| trailing_u64(&value).map_err(HistoryError::Index)).transpose()
     }
 
     /// Checks every record that is written now: checksums, order, hashes, and the second chain.
     ///
     /// # Errors
     /// What the operating system said; damage is in the report.
-    pub fn verify(&self, proven: Proven) -> Result<Report, HistoryError> {
+    pub fn verify(&self, proven: SecondChainBounds) -> Result<HistoryVerifyReport, HistoryError> {
         let upto = self.shared.metrics.written.load(Ordering::Relaxed);
-        let library = &self.shared.library;
-        verify_while(&library.folder, Walk::to(Some(upto), proven), || library.reading())
+        let segment_set = &self.shared.segment_set;
+        verify_with_lock(&segment_set.folder, VerifyCursor::new(Some(upto), proven), || {
+            segment_set.lock_files_shared()
+        })
     }
 }
 
@@ -430,8 +437,8 @@ pub fn changes_path(canonical: &[u8], path: &str) -> bool {
             .strip_prefix(outer)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || outer.is_empty())
     };
-    let seen = serde_json::from_slice::<SeenChange>(canonical);
-    seen.is_ok_and(|seen| {
-        seen.change.iter().any(|line| inside(&line.path, path) || inside(path, &line.path))
+    let parsed = serde_json::from_slice::<ChangedPaths>(canonical);
+    parsed.is_ok_and(|parsed| {
+        parsed.change.iter().any(|line| inside(&line.path, path) || inside(path, &line.path))
     })
 }

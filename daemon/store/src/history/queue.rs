@@ -5,7 +5,7 @@
 //! faster than the disk waits here. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
-use super::index_fields::{IndexFields, JobId, Subject};
+use super::index_fields::{IndexFields, JobId, RecordSubject};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -23,32 +23,32 @@ const PENDING_BYTES_MAX: usize = 32 << 20;
 const LINGER: Duration = Duration::from_millis(20);
 
 /// The callback of a sync, which gets the last durable record.
-pub(super) type Synced = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
+pub(super) type SyncCallback = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>;
 
 /// A command for the history thread.
 pub(super) enum WriterCommand {
     /// Answer when everything up to this record is durable.
-    SyncTo(u64, Synced),
+    SyncTo(u64, SyncCallback),
     /// Keep a watermark.
-    Mark(String, u64),
+    SetWatermark(String, u64),
     /// Go on behind this head, and answer when that is so.
-    SkipTo(Head, Synced),
+    SkipTo(Head, SyncCallback),
     /// Remove whole segments below this record.
     DropBelow(u64),
     /// The sealing thread has ended.
-    Look,
+    Wake,
 }
 
 /// A record that waits to be written.
 #[derive(Clone)]
-pub(super) struct Pending {
+pub(super) struct PendingRecord {
     pub(super) record: Archived,
-    pub(super) facts: Arc<IndexFields>,
+    pub(super) fields: Arc<IndexFields>,
 }
 
 #[derive(Default)]
-struct Inner {
-    pending: BTreeMap<u64, Pending>,
+struct WriteQueueState {
+    pending: BTreeMap<u64, PendingRecord>,
     jobs: BTreeMap<JobId, u64>,
     addenda: BTreeSet<(JobId, u64)>,
     revisions: BTreeMap<u64, u64>,
@@ -64,7 +64,7 @@ struct Inner {
 }
 
 pub(super) struct WriterWork {
-    pub(super) records: Vec<Pending>,
+    pub(super) records: Vec<PendingRecord>,
     pub(super) commands: Vec<WriterCommand>,
     /// Nothing will come any more, and nothing is left.
     pub(super) ended: bool,
@@ -72,26 +72,30 @@ pub(super) struct WriterWork {
 
 /// The queue between those who archive, the thread, and those who read.
 #[derive(Default)]
-pub(super) struct Queue {
-    inner: Mutex<Inner>,
+pub(super) struct WriteQueue {
+    inner: Mutex<WriteQueueState>,
     work: Condvar,
-    room: Condvar,
+    not_full: Condvar,
 }
 
-impl Queue {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
+impl WriteQueue {
+    fn lock(&self) -> MutexGuard<'_, WriteQueueState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Takes a record over; waits while there is no room.
-    pub(super) fn archive(&self, record: Archived, facts: IndexFields) -> Result<(), HistoryError> {
-        let facts = Arc::new(facts);
+    pub(super) fn archive(
+        &self,
+        record: Archived,
+        fields: IndexFields,
+    ) -> Result<(), HistoryError> {
+        let fields = Arc::new(fields);
         let mut inner = self.lock();
         while inner.failed.is_none() && !inner.stopping && inner.is_full() {
-            inner = self.room.wait(inner).unwrap_or_else(PoisonError::into_inner);
+            inner = self.not_full.wait(inner).unwrap_or_else(PoisonError::into_inner);
         }
-        inner.refuse_if_over()?;
-        inner.insert(Pending { record, facts });
+        inner.ensure_running()?;
+        inner.insert(PendingRecord { record, fields });
         if inner.idle || inner.untaken_bytes >= super::BLOCK_RAW_BYTES {
             inner.idle = false;
             self.work.notify_one();
@@ -105,7 +109,7 @@ impl Queue {
         command: WriterCommand,
     ) -> Result<(), (WriterCommand, HistoryError)> {
         let mut inner = self.lock();
-        if let Err(error) = inner.refuse_if_over() {
+        if let Err(error) = inner.ensure_running() {
             return Err((command, error));
         }
         inner.commands.push(command);
@@ -130,7 +134,7 @@ impl Queue {
             inner.idle = false;
         }
         let until = Instant::now() + LINGER;
-        while !urgent && inner.wants_company() {
+        while !urgent && inner.should_linger() {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
@@ -142,23 +146,23 @@ impl Queue {
     }
 
     /// Forgets records that can be found elsewhere now.
-    pub(super) fn written(&self, upto: u64) {
+    pub(super) fn remove_written(&self, upto: u64) {
         let mut inner = self.lock();
         while let Some(entry) = inner.pending.first_entry().filter(|entry| *entry.key() <= upto) {
-            let gone = entry.remove();
-            inner.bytes -= gone.record.canonical.len();
-            let index = gone.record.link.index;
-            match gone.facts.subject {
-                Subject::Job(id) => drop(inner.jobs.remove(&id)),
-                Subject::Addendum(id) => drop(inner.addenda.remove(&(id, index))),
-                Subject::Audit | Subject::Tree | Subject::Other => {}
+            let removed = entry.remove();
+            inner.bytes -= removed.record.canonical.len();
+            let index = removed.record.link.index;
+            match removed.fields.subject {
+                RecordSubject::Job(id) => drop(inner.jobs.remove(&id)),
+                RecordSubject::Addendum(id) => drop(inner.addenda.remove(&(id, index))),
+                RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
             }
-            if let Some(revision) = gone.facts.revision {
+            if let Some(revision) = removed.fields.revision {
                 inner.revisions.remove(&revision);
             }
         }
         drop(inner);
-        self.room.notify_all();
+        self.not_full.notify_all();
     }
 
     pub(super) fn is_stopping(&self) -> bool {
@@ -169,19 +173,19 @@ impl Queue {
     pub(super) fn stop(&self) {
         self.lock().stopping = true;
         self.work.notify_one();
-        self.room.notify_all();
+        self.not_full.notify_all();
     }
 
     /// Records that the thread has ended and why, and returns the commands that will never run.
     pub(super) fn fail(&self, reason: Arc<str>) -> Vec<WriterCommand> {
         let mut inner = self.lock();
         inner.failed = Some(reason);
-        self.room.notify_all();
+        self.not_full.notify_all();
         std::mem::take(&mut inner.commands)
     }
 
     /// The record with this index, if it waits here.
-    pub(super) fn record(&self, index: u64) -> Option<Pending> {
+    pub(super) fn record(&self, index: u64) -> Option<PendingRecord> {
         self.lock().pending.get(&index).cloned()
     }
 
@@ -199,16 +203,16 @@ impl Queue {
     }
 
     /// The highest revision up to this one that waits here, with its record.
-    pub(super) fn revision_to(&self, revision: u64) -> Option<(u64, u64)> {
+    pub(super) fn revision_at_most(&self, revision: u64) -> Option<(u64, u64)> {
         let inner = self.lock();
         inner.revisions.range(..=revision).next_back().map(|(revision, index)| (*revision, *index))
     }
 
     /// The facts of all records up to `last` that wait here, newest first.
-    pub(super) fn facts_to(&self, last: u64) -> Vec<(u64, Arc<IndexFields>)> {
+    pub(super) fn fields_up_to(&self, last: u64) -> Vec<(u64, Arc<IndexFields>)> {
         let inner = self.lock();
         let range = inner.pending.range(..=last).rev();
-        range.map(|(index, pending)| (*index, Arc::clone(&pending.facts))).collect()
+        range.map(|(index, pending)| (*index, Arc::clone(&pending.fields))).collect()
     }
 
     /// The newest record that waits here.
@@ -222,18 +226,18 @@ impl Queue {
     }
 
     /// The number and the bytes of queued records.
-    pub(super) fn load(&self) -> (usize, usize) {
+    pub(super) fn size(&self) -> (usize, usize) {
         let inner = self.lock();
         (inner.pending.len(), inner.bytes)
     }
 }
 
-impl Inner {
+impl WriteQueueState {
     fn is_full(&self) -> bool {
         self.pending.len() >= PENDING_RECORDS_MAX || self.bytes >= PENDING_BYTES_MAX
     }
 
-    fn refuse_if_over(&self) -> Result<(), HistoryError> {
+    fn ensure_running(&self) -> Result<(), HistoryError> {
         match &self.failed {
             Some(reason) => Err(HistoryError::Stopped(Arc::clone(reason))),
             None if self.stopping => Err(HistoryError::Stopped(Arc::from("the daemon ends"))),
@@ -241,14 +245,14 @@ impl Inner {
         }
     }
 
-    fn insert(&mut self, pending: Pending) {
+    fn insert(&mut self, pending: PendingRecord) {
         let (index, bytes) = (pending.record.link.index, pending.record.canonical.len());
-        match pending.facts.subject {
-            Subject::Job(id) => drop(self.jobs.insert(id, index)),
-            Subject::Addendum(id) => drop(self.addenda.insert((id, index))),
-            Subject::Audit | Subject::Tree | Subject::Other => {}
+        match pending.fields.subject {
+            RecordSubject::Job(id) => drop(self.jobs.insert(id, index)),
+            RecordSubject::Addendum(id) => drop(self.addenda.insert((id, index))),
+            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
         }
-        if let Some(revision) = pending.facts.revision {
+        if let Some(revision) = pending.fields.revision {
             self.revisions.insert(revision, index);
         }
         let before = self.pending.insert(index, pending);
@@ -262,7 +266,7 @@ impl Inner {
         self.untaken_bytes > 0 || !self.commands.is_empty() || self.stopping
     }
 
-    fn wants_company(&self) -> bool {
+    fn should_linger(&self) -> bool {
         let small = self.untaken_bytes > 0 && self.untaken_bytes < super::BLOCK_RAW_BYTES;
         small && self.commands.is_empty() && !self.stopping
     }

@@ -6,7 +6,7 @@
 //! was never acknowledged as durable, and is cut. Called when the history is opened.
 
 use super::HistoryError;
-use super::block::{Block, FORMATS, HEADER_BYTES, Header, MAGIC};
+use super::block::{BlockHeader, FORMATS, HEADER_BYTES, MAGIC, RecordBlock};
 use super::segment::BlockLocation;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,8 +14,8 @@ use std::path::Path;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
 #[derive(Debug)]
-pub(super) struct Scan {
-    pub(super) places: Vec<BlockLocation>,
+pub(super) struct SegmentScan {
+    pub(super) locations: Vec<BlockLocation>,
     /// The hash that the first record follows.
     pub(super) previous: Hash,
     /// Index of the last record; one less than the first if there is none.
@@ -28,11 +28,11 @@ pub(super) struct Scan {
 }
 
 /// Reads every block of the file. `tail` says whether the file may end in a torn tail.
-pub(super) fn scan(path: &Path, first: u64, tail: bool) -> Result<Scan, HistoryError> {
-    let mut window = Window::open(path)?;
+pub(super) fn scan(path: &Path, first: u64, tail: bool) -> Result<SegmentScan, HistoryError> {
+    let mut window = ChunkedFileReader::open(path)?;
     let length = window.length;
-    let mut scan = Scan {
-        places: Vec::new(),
+    let mut scan = SegmentScan {
+        locations: Vec::new(),
         previous: GENESIS,
         last: first.saturating_sub(1),
         head: GENESIS,
@@ -41,32 +41,32 @@ pub(super) fn scan(path: &Path, first: u64, tail: bool) -> Result<Scan, HistoryE
     };
     let mut newest = None;
     while scan.bytes < length {
-        let Some((header, _)) = window.valid(scan.bytes)? else {
+        let Some((header, _)) = window.read_valid_block(scan.bytes)? else {
             break;
         };
         if header.first != scan.last + 1 {
-            let what = format!("record {} follows {}", header.first, scan.last);
-            return Err(HistoryError::damaged(path, scan.bytes, what));
+            let reason = format!("record {} follows {}", header.first, scan.last);
+            return Err(HistoryError::damaged(path, scan.bytes, reason));
         }
-        if scan.places.is_empty() {
+        if scan.locations.is_empty() {
             scan.previous = header.previous;
         }
-        scan.places.push(BlockLocation { first: header.first, offset: scan.bytes });
+        scan.locations.push(BlockLocation { first: header.first, offset: scan.bytes });
         scan.last = header.last();
         scan.bytes += header.file_bytes();
         newest = Some(header);
     }
     if let Some(newest) = &newest {
         let at = scan.bytes - newest.file_bytes();
-        let Some((header, stored)) = window.valid(at)? else {
+        let Some((header, stored)) = window.read_valid_block(at)? else {
             return Err(HistoryError::damaged(path, at, "the block is another one now"));
         };
-        let block = Block::decode(&header, stored);
+        let block = RecordBlock::decode(&header, stored);
         scan.head = block.map_err(|what| HistoryError::damaged(path, at, what))?.head();
     }
     scan.torn = length - scan.bytes;
     if scan.torn > 0 {
-        judge_tail(&mut window, scan.bytes, tail)?;
+        check_tail(&mut window, scan.bytes, tail)?;
     }
     Ok(scan)
 }
@@ -75,7 +75,7 @@ pub(super) fn scan(path: &Path, first: u64, tail: bool) -> Result<Scan, HistoryE
 const WINDOW_BYTES: usize = 1 << 20;
 
 /// A file, read in large pieces: blocks can be as small as a record.
-struct Window<'a> {
+struct ChunkedFileReader<'a> {
     file: File,
     path: &'a Path,
     length: u64,
@@ -84,11 +84,11 @@ struct Window<'a> {
     bytes: Vec<u8>,
 }
 
-impl<'a> Window<'a> {
-    fn open(path: &'a Path) -> Result<Window<'a>, HistoryError> {
+impl<'a> ChunkedFileReader<'a> {
+    fn open(path: &'a Path) -> Result<ChunkedFileReader<'a>, HistoryError> {
         let file = File::open(path).map_err(HistoryError::io("open", path))?;
         let length = file.metadata().map_err(HistoryError::io("read", path))?.len();
-        Ok(Window { file, path, length, begin: 0, bytes: Vec::new() })
+        Ok(ChunkedFileReader { file, path, length, begin: 0, bytes: Vec::new() })
     }
 
     /// So many bytes from here; `None` if the file ends before.
@@ -113,23 +113,26 @@ impl<'a> Window<'a> {
     }
 
     /// Header and stored bytes at this offset, if a valid block begins there.
-    fn valid(&mut self, offset: u64) -> Result<Option<(Header, &[u8])>, HistoryError> {
+    fn read_valid_block(
+        &mut self,
+        offset: u64,
+    ) -> Result<Option<(BlockHeader, &[u8])>, HistoryError> {
         let head = self.read(offset, HEADER_BYTES)?.and_then(|bytes| bytes.first_chunk());
-        let Some(header) = head.and_then(Header::read) else {
+        let Some(header) = head.and_then(BlockHeader::read) else {
             return Ok(None);
         };
         let stored = self.read(offset + HEADER_BYTES as u64, header.stored_bytes as usize)?;
-        Ok(stored.filter(|stored| header.holds(stored)).map(|stored| (header, stored)))
+        Ok(stored.filter(|stored| header.is_valid_for(stored)).map(|stored| (header, stored)))
     }
 }
 
 /// Decides about what lies behind the last valid block: an error if it is damage.
-fn judge_tail(window: &mut Window, from: u64, tail: bool) -> Result<(), HistoryError> {
+fn check_tail(window: &mut ChunkedFileReader, from: u64, tail: bool) -> Result<(), HistoryError> {
     let path = window.path;
     let damage = |what: &str| Err(HistoryError::damaged(path, from, what));
-    if let Some(format) = other_format(&window.file, from) {
-        let what = format!("a block has format {format}, which this version does not read");
-        return Err(HistoryError::damaged(path, from, what));
+    if let Some(format) = unknown_format(&window.file, from) {
+        let reason = format!("a block has format {format}, which this version does not read");
+        return Err(HistoryError::damaged(path, from, reason));
     }
     if !tail {
         return damage("a block in a finished segment is not what was written");
@@ -139,7 +142,7 @@ fn judge_tail(window: &mut Window, from: u64, tail: bool) -> Result<(), HistoryE
     let mut at = 1;
     while let Some(found) = rest.get(at..).and_then(next_magic) {
         at += found;
-        if let Some((header, _)) = window.valid(from + at as u64)? {
+        if let Some((header, _)) = window.read_valid_block(from + at as u64)? {
             if header.durable_to > from {
                 return damage("a block that had been synced is not what was written");
             }
@@ -152,7 +155,7 @@ fn judge_tail(window: &mut Window, from: u64, tail: bool) -> Result<(), HistoryE
 }
 
 /// The format of the block at this offset, if it begins as one of another version.
-fn other_format(file: &File, offset: u64) -> Option<char> {
+fn unknown_format(file: &File, offset: u64) -> Option<char> {
     let mut begin = [0; MAGIC.len() + 1];
     file.read_exact_at(&mut begin, offset).ok()?;
     let (format, name) = begin.split_last()?;

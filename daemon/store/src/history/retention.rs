@@ -9,8 +9,8 @@
 //! one.
 
 use super::HistoryError;
-use super::append::{Segments, remove};
-use super::query::{History, Shared};
+use super::append::{SegmentWriter, remove_if_exists};
+use super::query::{History, HistoryShared};
 use super::seal::sync_folder;
 use super::segment::{Segment, index_path};
 use super::segment_set::SegmentSet;
@@ -22,7 +22,7 @@ use tiebeam_proto::record::TreeRecord;
 
 impl Segment {
     /// Bytes of the segment and its index file.
-    fn all_bytes(&self) -> u64 {
+    fn total_bytes(&self) -> u64 {
         let extent = self.extent();
         extent.bytes + extent.sealed.as_ref().map_or(0, |sealed| sealed.bytes())
     }
@@ -30,31 +30,31 @@ impl Segment {
 
 impl SegmentSet {
     fn bytes(&self) -> u64 {
-        self.segments().iter().map(|segment| segment.all_bytes()).sum()
+        self.segments().iter().map(|segment| segment.total_bytes()).sum()
     }
 }
 
-impl Segments {
+impl SegmentWriter {
     /// Removes the segments that end below `floor`; gives how many there were. None of them may be
     /// in work on the sealing thread.
     ///
     /// # Errors
     /// What the operating system said; what is left is dropped after the next start.
     pub(super) fn drop_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
-        let segments = self.library.segments();
+        let segments = self.segment_set.segments();
         let old = |segment: &&Arc<Segment>| segment.last() < floor;
         let count = segments.iter().take_while(old).count().min(segments.len().saturating_sub(1));
         let Some(dropped) = segments.get(..count).filter(|dropped| !dropped.is_empty()) else {
             return Ok(0);
         };
         // By name: a filled gap may put a segment before them meanwhile.
-        let goes = |own: &Arc<Segment>| dropped.iter().any(|other| Arc::ptr_eq(other, own));
-        self.library.update(|list| list.retain(|own| !goes(own)), true);
+        let is_dropped = |own: &Arc<Segment>| dropped.iter().any(|other| Arc::ptr_eq(other, own));
+        self.segment_set.update(|list| list.retain(|own| !is_dropped(own)), true);
         for segment in dropped {
-            remove(&index_path(&self.library.folder, segment.first))?;
-            remove(&segment.path)?;
+            remove_if_exists(&index_path(&self.segment_set.folder, segment.first))?;
+            remove_if_exists(&segment.path)?;
         }
-        sync_folder(&self.library.folder)?;
+        sync_folder(&self.segment_set.folder)?;
         tracing::info!(segments = count, floor, "history below the floor was removed");
         Ok(count as u64)
     }
@@ -72,10 +72,10 @@ pub(super) fn remove_orphans(
         .iter()
         .filter(index)
         .filter(|path| !owned.contains(path))
-        .try_for_each(|path| remove(path))
+        .try_for_each(|path| remove_if_exists(path))
 }
 
-impl Shared {
+impl HistoryShared {
     /// State's floor.
     pub(super) fn floor(&self) -> u64 {
         self.floor.load(Relaxed)
@@ -83,7 +83,7 @@ impl Shared {
 
     /// The segments that readers see, oldest first.
     pub(super) fn segments(&self) -> Vec<Arc<Segment>> {
-        let (floor, mut segments) = (self.floor(), self.library.segments());
+        let (floor, mut segments) = (self.floor(), self.segment_set.segments());
         segments.retain(|segment| segment.last() >= floor);
         segments
     }
@@ -92,20 +92,20 @@ impl Shared {
 impl History {
     /// Bytes of all segments and their index files on this node.
     pub fn bytes(&self) -> u64 {
-        self.shared.library.bytes()
+        self.shared.segment_set.bytes()
     }
 
     /// The floor with which the history would have at most `bytes_max`, as far as whole segments
     /// go, and the hash that the record there follows; `None` if it is within its bound.
-    pub fn floor_for(&self, bytes_max: u64) -> Option<(u64, Hash)> {
-        let segments = self.shared.library.segments();
-        let mut bytes: u64 = segments.iter().map(|segment| segment.all_bytes()).sum();
+    pub fn floor_for_size(&self, bytes_max: u64) -> Option<(u64, Hash)> {
+        let segments = self.shared.segment_set.segments();
+        let mut bytes: u64 = segments.iter().map(|segment| segment.total_bytes()).sum();
         let mut floor = None;
         for (oldest, next) in segments.iter().zip(segments.iter().skip(1)) {
             if bytes <= bytes_max {
                 break;
             }
-            bytes -= oldest.all_bytes();
+            bytes -= oldest.total_bytes();
             floor = Some((next.first, next.extent().previous));
         }
         floor
@@ -117,10 +117,10 @@ impl History {
     /// # Errors
     /// Damage, or what the operating system or the index said.
     pub fn full_tree(&self, revision: u64) -> Result<Option<TreeRecord>, HistoryError> {
-        let Some(made) = self.revision(revision)? else {
+        let Some(job_record) = self.revision(revision)? else {
             return Ok(None);
         };
-        let next = self.record(made.link.index + 1)?;
+        let next = self.record(job_record.link.index + 1)?;
         let tree = next.and_then(|next| serde_json::from_slice(&next.canonical).ok());
         Ok(tree.filter(|record: &TreeRecord| record.tree.revision == revision))
     }

@@ -6,9 +6,9 @@
 
 use super::HistoryError;
 use super::block_summary;
-use super::index_fields::{IndexFields, Subject};
+use super::index_fields::{IndexFields, RecordSubject};
 use super::segment::{BlockLocation, Segment, index_path};
-use super::segment_index::{Footer, SECTIONS, Section, SegmentIndex, Span};
+use super::segment_index::{IndexFooter, IndexSection, SECTIONS, SectionSpan, SegmentIndex};
 use crate::durable;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -26,13 +26,13 @@ const RUN_RECORDS: usize = 512;
 /// What a file said, a damaged block, or `Interrupted` once `stop` is set.
 pub(super) fn build(
     segment: &Segment,
-    places: &[BlockLocation],
+    locations: &[BlockLocation],
     stop: &AtomicBool,
 ) -> Result<SegmentIndex, HistoryError> {
     let folder = segment.path.parent().unwrap_or(Path::new("."));
     let path = index_path(folder, segment.first);
     let draft = path.with_extension(format!("{:?}.tmp", std::thread::current().id()));
-    write(segment, places, &draft, 0, stop)?;
+    write(segment, locations, &draft, 0, stop)?;
     fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
     sync_folder(folder)?;
     let bytes = segment.extent().bytes;
@@ -42,19 +42,19 @@ pub(super) fn build(
 
 /// Makes the names in a folder durable.
 pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
-    durable::sync_names(folder).map_err(HistoryError::io("sync", folder))
+    durable::sync_folder_io(folder).map_err(HistoryError::io("sync", folder))
 }
 
 /// Writes the index of a segment to a file, whole and durable, or leaves none. Pruned records at
 /// the segment's start get the time `since_us`.
 pub(super) fn write(
     segment: &Segment,
-    places: &[BlockLocation],
+    locations: &[BlockLocation],
     draft: &Path,
     since_us: i64,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {
-    let result = write_draft(segment, places, draft, since_us, stop);
+    let result = write_sections(segment, locations, draft, since_us, stop);
     if result.is_err() {
         // The error that counts is the first one; a draft that stays goes at the next start.
         let _ = fs::remove_file(draft);
@@ -62,9 +62,9 @@ pub(super) fn write(
     result
 }
 
-fn write_draft(
+fn write_sections(
     segment: &Segment,
-    places: &[BlockLocation],
+    locations: &[BlockLocation],
     draft: &Path,
     since_us: i64,
     stop: &AtomicBool,
@@ -76,31 +76,32 @@ fn write_draft(
         .mode(0o600)
         .open(draft)
         .map_err(HistoryError::io("create", draft))?;
-    let mut out = Draft { out: BufWriter::new(file), at: 0, span: Span::default() };
-    let mut tables = Tables { newest_us: since_us, ..Tables::default() };
-    collect(segment, places, stop, &mut tables, &mut |outline| out.put(outline))?;
-    let put =
-        |out: &mut Draft, bytes: &[u8]| out.put(bytes).map_err(HistoryError::io("write", draft));
-    let mut spans = [Span::default(); SECTIONS];
-    spans[Section::Outlines as usize] = out.close();
-    for (section, bytes) in tables.sections(places) {
+    let mut out = SectionWriter { out: BufWriter::new(file), at: 0, span: SectionSpan::default() };
+    let mut tables = IndexTables { newest_us: since_us, ..IndexTables::default() };
+    collect_runs(segment, locations, stop, &mut tables, &mut |outline| out.put(outline))?;
+    let put = |out: &mut SectionWriter, bytes: &[u8]| {
+        out.put(bytes).map_err(HistoryError::io("write", draft))
+    };
+    let mut spans = [SectionSpan::default(); SECTIONS];
+    spans[IndexSection::Summaries as usize] = out.end_section();
+    for (section, bytes) in tables.sections(locations) {
         put(&mut out, &bytes)?;
-        spans[section as usize] = out.close();
+        spans[section as usize] = out.end_section();
     }
     let footer = tables.footer(segment, spans);
-    put(&mut out, &footer.write())?;
+    put(&mut out, &footer.encode())?;
     let file = out.out.into_inner().map_err(|error| error.into_error());
     file.and_then(|file| file.sync_all()).map_err(HistoryError::io("sync", draft))
 }
 
 /// The file being written, and the section in it.
-struct Draft {
+struct SectionWriter {
     out: BufWriter<File>,
     at: u64,
-    span: Span,
+    span: SectionSpan,
 }
 
-impl Draft {
+impl SectionWriter {
     fn put(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.span.crc = crc32c::crc32c_append(self.span.crc, bytes);
         self.at += bytes.len() as u64;
@@ -109,17 +110,17 @@ impl Draft {
     }
 
     /// Ends a section.
-    fn close(&mut self) -> Span {
-        std::mem::replace(&mut self.span, Span { offset: self.at, ..Span::default() })
+    fn end_section(&mut self) -> SectionSpan {
+        std::mem::replace(&mut self.span, SectionSpan { offset: self.at, ..SectionSpan::default() })
     }
 }
 
 /// Everything but the block summaries, while a segment is read.
 #[derive(Default)]
-struct Tables {
+struct IndexTables {
     runs: Vec<u8>,
     run_count: u64,
-    outline_bytes: u64,
+    summary_bytes: u64,
     /// Per term: the last run that has it, and the packed steps from run to run.
     terms: BTreeMap<Vec<u8>, (Option<u64>, Vec<u8>)>,
     jobs: Vec<(u32, u64, u64)>,
@@ -131,26 +132,26 @@ struct Tables {
     newest_us: i64,
 }
 
-fn collect(
+fn collect_runs(
     segment: &Segment,
-    places: &[BlockLocation],
+    locations: &[BlockLocation],
     stop: &AtomicBool,
-    tables: &mut Tables,
+    tables: &mut IndexTables,
     put: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
 ) -> Result<(), HistoryError> {
     let file = segment.open()?;
     let mut run: Vec<IndexFields> = Vec::with_capacity(RUN_RECORDS);
     let mut first = segment.first;
-    for (at, place) in places.iter().enumerate() {
+    for (at, location) in locations.iter().enumerate() {
         if stop.load(Ordering::Relaxed) {
             let source = std::io::ErrorKind::Interrupted.into();
             return Err(HistoryError::io("index", &segment.path)(source));
         }
-        let block = segment.block(&file, *place)?;
-        run.extend(block.records().map(|kept| tables.facts_of(kept.canonical)));
-        if run.len() >= RUN_RECORDS || at + 1 == places.len() {
-            let outline = tables.take(first, &run);
-            put(&outline).map_err(HistoryError::io("write", &segment.path))?;
+        let block = segment.read_block(&file, *location)?;
+        run.extend(block.records().map(|stored| tables.extract_fields(stored.canonical)));
+        if run.len() >= RUN_RECORDS || at + 1 == locations.len() {
+            let summary = tables.add_run(first, &run);
+            put(&summary).map_err(HistoryError::io("write", &segment.path))?;
             first += run.len() as u64;
             run.clear();
         }
@@ -158,53 +159,54 @@ fn collect(
     Ok(())
 }
 
-impl Tables {
+impl IndexTables {
     /// The facts of a record; a pruned one is given the time of the one before it.
-    fn facts_of(&mut self, canonical: Option<&[u8]>) -> IndexFields {
-        let facts = canonical.map_or_else(|| IndexFields::pruned(self.newest_us), IndexFields::of);
-        if facts.ended > 0 {
-            self.newest_us = facts.ended;
+    fn extract_fields(&mut self, canonical: Option<&[u8]>) -> IndexFields {
+        let fields =
+            canonical.map_or_else(|| IndexFields::pruned(self.newest_us), IndexFields::from_json);
+        if fields.ended > 0 {
+            self.newest_us = fields.ended;
         }
-        self.reads += u64::from(facts.is_read());
-        facts
+        self.reads += u64::from(fields.is_read());
+        fields
     }
 
     /// Adds a run and gives its block summary.
-    fn take(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
-        for (index, facts) in (first..).zip(run) {
-            match facts.subject {
-                Subject::Job(id) => self.jobs.push((id.node, id.sequence, index)),
-                Subject::Addendum(id) => self.addenda.push((id.node, id.sequence, index)),
-                Subject::Audit | Subject::Tree | Subject::Other => {}
+    fn add_run(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
+        for (index, fields) in (first..).zip(run) {
+            match fields.subject {
+                RecordSubject::Job(id) => self.jobs.push((id.node, id.sequence, index)),
+                RecordSubject::Addendum(id) => self.addenda.push((id.node, id.sequence, index)),
+                RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => {}
             }
-            self.revisions.extend(facts.revision.map(|revision| (revision, index)));
-            let ended = facts.ended_by_master();
+            self.revisions.extend(fields.revision.map(|revision| (revision, index)));
+            let ended = fields.master_end_time();
             let (low, high) = self.times.unwrap_or((ended, ended));
             self.times = Some((low.min(ended), high.max(ended)));
-            for term in terms(facts) {
-                self.term(term);
+            for term in search_terms(fields) {
+                self.add_term(term);
             }
         }
-        self.term(HAS_EVENT_TERMS.to_vec());
-        let outline = block_summary::pack(first, run.iter());
+        self.add_term(HAS_EVENT_TERMS.to_vec());
+        let summary = block_summary::encode_summary(first, run.iter());
         self.runs.extend_from_slice(&first.to_be_bytes());
-        self.runs.extend_from_slice(&self.outline_bytes.to_be_bytes());
-        self.runs.extend_from_slice(&(outline.len() as u32).to_be_bytes());
+        self.runs.extend_from_slice(&self.summary_bytes.to_be_bytes());
+        self.runs.extend_from_slice(&(summary.len() as u32).to_be_bytes());
         self.runs.extend_from_slice(&(run.len() as u32).to_be_bytes());
         self.run_count += 1;
-        self.outline_bytes += outline.len() as u64;
-        outline
+        self.summary_bytes += summary.len() as u64;
+        summary
     }
 
-    fn term(&mut self, term: Vec<u8>) {
+    fn add_term(&mut self, term: Vec<u8>) {
         let (last, packed) = self.terms.entry(term).or_default();
         if *last != Some(self.run_count) {
-            block_summary::put_int(packed, self.run_count - last.unwrap_or(0));
+            block_summary::put_varint(packed, self.run_count - last.unwrap_or(0));
             *last = Some(self.run_count);
         }
     }
 
-    fn sections(&mut self, places: &[BlockLocation]) -> [(Section, Vec<u8>); SECTIONS - 1] {
+    fn sections(&mut self, locations: &[BlockLocation]) -> [(IndexSection, Vec<u8>); SECTIONS - 1] {
         let place = |place: &BlockLocation| {
             [place.first.to_be_bytes(), place.offset.to_be_bytes()].concat()
         };
@@ -216,20 +218,20 @@ impl Tables {
         self.revisions.sort_unstable();
         let pair = |(a, b): &(u64, u64)| [a.to_be_bytes(), b.to_be_bytes()].concat();
         [
-            (Section::Runs, std::mem::take(&mut self.runs)),
-            (Section::Places, places.iter().flat_map(place).collect()),
-            (Section::Terms, terms),
-            (Section::Jobs, job_rows(&mut self.jobs)),
-            (Section::Addenda, job_rows(&mut self.addenda)),
-            (Section::Revisions, self.revisions.iter().flat_map(pair).collect()),
+            (IndexSection::Runs, std::mem::take(&mut self.runs)),
+            (IndexSection::Locations, locations.iter().flat_map(place).collect()),
+            (IndexSection::Terms, terms),
+            (IndexSection::Jobs, encode_job_rows(&mut self.jobs)),
+            (IndexSection::Addenda, encode_job_rows(&mut self.addenda)),
+            (IndexSection::Revisions, self.revisions.iter().flat_map(pair).collect()),
         ]
     }
 
-    fn footer(&self, segment: &Segment, spans: [Span; SECTIONS]) -> Footer {
+    fn footer(&self, segment: &Segment, spans: [SectionSpan; SECTIONS]) -> IndexFooter {
         let extent = segment.extent();
         let numbers = || self.jobs.iter().chain(&self.addenda).map(|(_, sequence, _)| *sequence);
         let (first, last) = (self.revisions.first(), self.revisions.last());
-        Footer {
+        IndexFooter {
             first: segment.first,
             last: extent.last,
             segment_bytes: extent.bytes,
@@ -244,9 +246,9 @@ impl Tables {
     }
 }
 
-fn job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
+fn encode_job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
     jobs.sort_unstable();
-    let mut rows = Vec::with_capacity(jobs.len() * Section::Jobs.row_bytes());
+    let mut rows = Vec::with_capacity(jobs.len() * IndexSection::Jobs.row_bytes());
     for (node, sequence, index) in jobs.iter() {
         rows.extend_from_slice(&node.to_be_bytes());
         rows.extend_from_slice(&sequence.to_be_bytes());
@@ -256,11 +258,12 @@ fn job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
 }
 
 /// The terms of a record: a letter for the field, and the value.
-fn terms(facts: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
-    let text = |field: u8, text: &str| (!text.is_empty()).then(|| term(field, text.as_bytes()));
-    let outcome = facts.outcome.map(|outcome| term(b'o', outcome.name().as_bytes()));
-    let nodes = facts.nodes.iter().map(|node| term(b'd', &node.to_be_bytes()));
-    let texts = [text(b'n', &facts.name), text(b'u', &facts.user), text(b'e', &facts.event)];
+fn search_terms(fields: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
+    let text =
+        |field: u8, text: &str| (!text.is_empty()).then(|| encode_term(field, text.as_bytes()));
+    let outcome = fields.outcome.map(|outcome| encode_term(b'o', outcome.name().as_bytes()));
+    let nodes = fields.nodes.iter().map(|node| encode_term(b'd', &node.to_be_bytes()));
+    let texts = [text(b'n', &fields.name), text(b'u', &fields.user), text(b'e', &fields.event)];
     texts.into_iter().flatten().chain(outcome).chain(nodes)
 }
 
@@ -268,7 +271,7 @@ fn terms(facts: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
 pub(super) const HAS_EVENT_TERMS: &[u8] = b"e";
 
 /// One term: `n` name, `u` user, `d` node, `o` outcome, `e` event.
-pub(super) fn term(field: u8, value: &[u8]) -> Vec<u8> {
+pub(super) fn encode_term(field: u8, value: &[u8]) -> Vec<u8> {
     let mut term = Vec::with_capacity(1 + value.len());
     term.push(field);
     term.extend_from_slice(value);

@@ -8,13 +8,13 @@
 
 use super::HistoryError;
 use super::block_summary::BlockSummary;
-use super::filter::{Filter, Subjects};
-use super::hot_index::{IndexError, outline_key};
+use super::filter::{HistoryFilter, RecordSelection};
+use super::hot_index::{IndexError, summary_key};
 use super::index_fields::{IndexFields, JobId};
 use super::query::History;
-use super::seal::{HAS_EVENT_TERMS, term};
+use super::seal::{HAS_EVENT_TERMS, encode_term};
 use super::segment::Segment;
-use super::segment_index::{SegmentIndex, runs_with};
+use super::segment_index::{SegmentIndex, runs_with_term};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -24,14 +24,14 @@ use std::sync::Arc;
 pub const PAGE_RECORDS_MAX: usize = 1_000;
 
 /// The work limit of a page, about 30 ms. A record costs 1, and a block summary 4.
-const BUDGET: usize = 100_000;
+const PAGE_BUDGET: usize = 100_000;
 
 /// Block summaries that are read from the hot index at once.
-const OUTLINES: usize = 32;
+const SUMMARIES_PER_SCAN: usize = 32;
 
 /// A page of a search.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Page {
+pub struct SearchPage {
     /// Summaries, newest first.
     pub records: Vec<Value>,
     /// The next page's cursor; `None` at the end. A short or empty page may have one.
@@ -40,7 +40,7 @@ pub struct Page {
 
 /// A page of a search, as facts.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Found {
+pub struct SearchHits {
     /// The records' numbers and facts, newest first.
     pub records: Vec<(u64, IndexFields)>,
     /// The record to go on with; `None` at the end.
@@ -48,8 +48,8 @@ pub struct Found {
 }
 
 /// A walk down the chain.
-struct Walk<'a> {
-    filter: &'a Filter,
+struct SearchScan<'a> {
+    filter: &'a HistoryFilter,
     visible_to: Option<&'a str>,
     limit: usize,
     budget: usize,
@@ -74,18 +74,18 @@ impl History {
     /// for `text`, else damage or what the operating system or the index said.
     pub fn search(
         &self,
-        filter: &Filter,
+        filter: &HistoryFilter,
         visible_to: Option<&str>,
         cursor: Option<&str>,
         limit: usize,
-    ) -> Result<Page, HistoryError> {
+    ) -> Result<SearchPage, HistoryError> {
         if filter.text.is_some() {
             return Err(HistoryError::NotInThisVersion("text"));
         }
         let found =
-            self.find(filter, visible_to, cursor.map_or(Ok(u64::MAX), read_cursor)?, limit)?;
-        let records = found.records.iter().map(|(index, facts)| facts.summary(*index)).collect();
-        Ok(Page { records, cursor: found.next.map(|next| format!("h{next}")) })
+            self.find(filter, visible_to, cursor.map_or(Ok(u64::MAX), parse_cursor)?, limit)?;
+        let records = found.records.iter().map(|(index, fields)| fields.summary(*index)).collect();
+        Ok(SearchPage { records, cursor: found.next.map(|next| format!("h{next}")) })
     }
 
     /// As [`History::search`], from the record `newest` down.
@@ -94,32 +94,32 @@ impl History {
     /// Damage, or what the operating system or the index said.
     pub fn find(
         &self,
-        filter: &Filter,
+        filter: &HistoryFilter,
         visible_to: Option<&str>,
         newest: u64,
         limit: usize,
-    ) -> Result<Found, HistoryError> {
-        let mut walk = Walk {
+    ) -> Result<SearchHits, HistoryError> {
+        let mut walk = SearchScan {
             filter,
             visible_to,
             limit: limit.clamp(1, PAGE_RECORDS_MAX),
-            budget: BUDGET,
+            budget: PAGE_BUDGET,
             floor: self.shared.floor().max(filter.first_record),
             reads_below: self.shared.reads.below(),
             next: newest,
             found: Vec::new(),
         };
         let ended = if filter.job.is_some() || filter.revision.is_some() {
-            self.walk_known(&mut walk)?
+            self.walk_by_id(&mut walk)?
         } else {
             self.walk_all(&mut walk)?
         };
         let more = ended.is_break() && walk.next > 0;
-        Ok(Found { records: walk.found, next: more.then_some(walk.next) })
+        Ok(SearchHits { records: walk.found, next: more.then_some(walk.next) })
     }
 
     /// Looks at the few records that a job id or a revision names.
-    fn walk_known(&self, walk: &mut Walk<'_>) -> Result<Flow, HistoryError> {
+    fn walk_by_id(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
         let mut records = Vec::new();
         if let Some(id) = &walk.filter.job {
             records.extend(self.job(id)?);
@@ -128,11 +128,11 @@ impl History {
             records.extend(self.revision(revision)?);
         }
         records.sort_by_key(|record| std::cmp::Reverse(record.link.index));
-        let asked = walk.filter.job.as_deref().and_then(JobId::parse);
+        let wanted_job = walk.filter.job.as_deref().and_then(JobId::parse);
         for record in records {
-            let facts = IndexFields::of(&record.canonical);
-            if (asked.is_none() || asked == facts.about())
-                && walk.look(record.link.index, &facts).is_break()
+            let fields = IndexFields::from_json(&record.canonical);
+            if (wanted_job.is_none() || wanted_job == fields.related_job())
+                && walk.visit_record(record.link.index, &fields).is_break()
             {
                 return Ok(ControlFlow::Break(()));
             }
@@ -140,19 +140,19 @@ impl History {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn walk_all(&self, walk: &mut Walk<'_>) -> Result<Flow, HistoryError> {
-        for (index, facts) in self.shared.queue.facts_to(walk.next) {
-            if walk.look(index, &facts).is_break() {
+    fn walk_all(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
+        for (index, fields) in self.shared.queue.fields_up_to(walk.next) {
+            if walk.visit_record(index, &fields).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
-        let _reading = self.shared.library.reading();
+        let _reading = self.shared.segment_set.lock_files_shared();
         let segments = self.shared.segments();
         for segment in segments.iter().rev() {
             if segment.first > walk.next {
                 continue;
             }
-            let flow = match segment.index()? {
+            let flow = match segment.verified_index()? {
                 Some(sealed) => walk_sealed(walk, segment, &sealed)?,
                 None => self.walk_unsealed(walk, segment)?,
             };
@@ -166,26 +166,28 @@ impl History {
 
     fn walk_unsealed(
         &self,
-        walk: &mut Walk<'_>,
+        walk: &mut SearchScan<'_>,
         segment: &Arc<Segment>,
     ) -> Result<Flow, HistoryError> {
         loop {
-            let (from, to) = (outline_key(segment.first), outline_key(walk.next));
-            let rows = match self.on_index(|index| index.scan(&from, &to, true, OUTLINES)) {
+            let (from, to) = (summary_key(segment.first), summary_key(walk.next));
+            let rows = match self
+                .with_hot_index(|index| index.scan(&from, &to, true, SUMMARIES_PER_SCAN))
+            {
                 // The newest are not found then; health says so.
-                Err(HistoryError::Index(IndexError::OutOfUse)) => Vec::new(),
+                Err(HistoryError::Index(IndexError::Disabled)) => Vec::new(),
                 rows => rows?,
             };
             for (_, bytes) in &rows {
-                if walk.outline(bytes, &segment.path)?.is_break() {
+                if walk.visit_summary(bytes, &segment.path)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
-            if rows.len() == OUTLINES && walk.next >= segment.first {
+            if rows.len() == SUMMARIES_PER_SCAN && walk.next >= segment.first {
                 continue;
             }
             // Sealed meanwhile: rows may have gone before they were seen.
-            return match segment.index()? {
+            return match segment.verified_index()? {
                 Some(sealed) => walk_sealed(walk, segment, &sealed),
                 None => Ok(ControlFlow::Continue(())),
             };
@@ -194,39 +196,47 @@ impl History {
 }
 
 fn walk_sealed(
-    walk: &mut Walk<'_>,
+    walk: &mut SearchScan<'_>,
     segment: &Arc<Segment>,
     sealed: &SegmentIndex,
 ) -> Result<Flow, HistoryError> {
     walk.budget = walk.budget.saturating_sub(4);
-    if !walk.filter.may_hold(sealed.footer.times) || walk.next < segment.first {
-        return Ok(walk.afford());
+    if !walk.filter.overlaps_times(sealed.footer.times) || walk.next < segment.first {
+        return Ok(walk.check_budget());
     }
     let runs = sealed.runs()?;
     let mut wanted: Option<Vec<usize>> = None;
-    let asked = walk.filter.terms(walk.visible_to);
-    let words = match walk.filter.subjects {
-        Subjects::Events(words) => words,
+    let filter_terms = walk.filter.index_terms(walk.visible_to);
+    let event_names = match walk.filter.subjects {
+        RecordSelection::Events(words) => words,
         _ => &[],
     };
-    let terms = if asked.is_empty() && words.is_empty() { Vec::new() } else { sealed.terms()? };
-    if !words.is_empty() && !runs_with(&terms, HAS_EVENT_TERMS).is_empty() {
-        let with = words.iter().flat_map(|word| runs_with(&terms, &term(b'e', word.as_bytes())));
-        wanted = Some(BTreeSet::from_iter(with).into_iter().collect());
+    let terms = if filter_terms.is_empty() && event_names.is_empty() {
+        Vec::new()
+    } else {
+        sealed.terms()?
+    };
+    if !event_names.is_empty() && !runs_with_term(&terms, HAS_EVENT_TERMS).is_empty() {
+        let matching = event_names
+            .iter()
+            .flat_map(|word| runs_with_term(&terms, &encode_term(b'e', word.as_bytes())));
+        wanted = Some(BTreeSet::from_iter(matching).into_iter().collect());
     }
-    for term in &asked {
-        let with = runs_with(&terms, term);
+    for term in &filter_terms {
+        let matching = runs_with_term(&terms, term);
         wanted = Some(match wanted {
-            None => with,
-            Some(before) => before.into_iter().filter(|n| with.binary_search(n).is_ok()).collect(),
+            None => matching,
+            Some(before) => {
+                before.into_iter().filter(|n| matching.binary_search(n).is_ok()).collect()
+            }
         });
     }
     let wanted = wanted.unwrap_or_else(|| (0..runs.len()).collect());
     let file = sealed.reader()?;
     for run in wanted.iter().rev().filter_map(|nth| runs.get(*nth)) {
         if run.first <= walk.next {
-            let bytes = sealed.outline(&file, run)?;
-            if walk.outline(&bytes, &segment.path)?.is_break() {
+            let bytes = sealed.read_summary(&file, run)?;
+            if walk.visit_summary(&bytes, &segment.path)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -234,38 +244,42 @@ fn walk_sealed(
     Ok(ControlFlow::Continue(()))
 }
 
-impl Walk<'_> {
-    fn afford(&self) -> Flow {
+impl SearchScan<'_> {
+    fn check_budget(&self) -> Flow {
         if self.budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     /// Looks at the records of a block summary that lie at or below the walk's place.
-    fn outline(&mut self, bytes: &[u8], path: &std::path::Path) -> Result<Flow, HistoryError> {
-        let wrong = || HistoryError::damaged(path, 0, "an outline of it does not read");
-        let outline = BlockSummary::read(bytes).ok_or_else(wrong)?;
+    fn visit_summary(
+        &mut self,
+        bytes: &[u8],
+        path: &std::path::Path,
+    ) -> Result<Flow, HistoryError> {
+        let corrupt = || HistoryError::damaged(path, 0, "an outline of it does not read");
+        let summary = BlockSummary::read(bytes).ok_or_else(corrupt)?;
         self.budget = self.budget.saturating_sub(4);
-        if outline.first > self.next {
-            return Ok(self.afford());
+        if summary.first > self.next {
+            return Ok(self.check_budget());
         }
-        if self.filter.may_be_in(&outline, self.visible_to) {
-            let facts = outline.facts().ok_or_else(wrong)?;
-            for (nth, facts) in facts.iter().enumerate().rev() {
-                let index = outline.first + nth as u64;
-                if index <= self.next && self.look(index, facts).is_break() {
+        if self.filter.may_match_block(&summary, self.visible_to) {
+            let fields = summary.decode_rows().ok_or_else(corrupt)?;
+            for (nth, fields) in fields.iter().enumerate().rev() {
+                let index = summary.first + nth as u64;
+                if index <= self.next && self.visit_record(index, fields).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
         }
-        self.next = outline.first.saturating_sub(1);
+        self.next = summary.first.saturating_sub(1);
         if self.next < self.floor {
             self.next = 0;
             return Ok(ControlFlow::Break(()));
         }
-        Ok(self.afford())
+        Ok(self.check_budget())
     }
 
     /// Looks at one record, puts it on the page if it fits, and moves below it.
-    fn look(&mut self, index: u64, facts: &IndexFields) -> Flow {
+    fn visit_record(&mut self, index: u64, fields: &IndexFields) -> Flow {
         if index > self.next {
             return ControlFlow::Continue(());
         }
@@ -273,21 +287,21 @@ impl Walk<'_> {
             self.next = 0;
             return ControlFlow::Break(());
         }
-        let pruned = index < self.reads_below && facts.is_read();
-        if !pruned && self.filter.admits(facts, self.visible_to) {
+        let pruned = index < self.reads_below && fields.is_read();
+        if !pruned && self.filter.matches(fields, self.visible_to) {
             if self.found.len() >= self.limit {
                 self.next = index;
                 return ControlFlow::Break(());
             }
-            self.found.push((index, facts.clone()));
+            self.found.push((index, fields.clone()));
         }
         self.next = index.saturating_sub(1);
         self.budget = self.budget.saturating_sub(1);
-        self.afford()
+        self.check_budget()
     }
 }
 
-fn read_cursor(cursor: &str) -> Result<u64, HistoryError> {
+fn parse_cursor(cursor: &str) -> Result<u64, HistoryError> {
     let index = cursor.strip_prefix('h').and_then(|digits| digits.parse().ok());
     index.ok_or(HistoryError::BadFilter { field: "cursor", reason: "it is not one of ours" })
 }

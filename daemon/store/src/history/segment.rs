@@ -4,7 +4,7 @@
 //! Reading is by position (`pread`), so it needs no lock against the writer: what is in the block
 //! table was written whole. The writer is [`super::append`].
 
-use super::block::{Block, HEADER_BYTES, Header};
+use super::block::{BlockHeader, HEADER_BYTES, RecordBlock};
 use super::segment_index::SegmentIndex;
 use super::{HistoryError, recover, seal};
 use std::fs::File;
@@ -21,7 +21,7 @@ pub(super) struct BlockLocation {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Extent {
+pub(super) struct SegmentExtent {
     /// The hash that the first record follows.
     pub(super) previous: Hash,
     /// Index of the last record; one less than the first while there is none.
@@ -31,7 +31,7 @@ pub(super) struct Extent {
     /// Bytes of whole blocks.
     pub(super) bytes: u64,
     /// Every block, oldest first; empty once the segment is sealed.
-    pub(super) places: Vec<BlockLocation>,
+    pub(super) locations: Vec<BlockLocation>,
     /// The index file, once the segment is sealed.
     pub(super) sealed: Option<Arc<SegmentIndex>>,
 }
@@ -42,7 +42,7 @@ pub(super) struct Segment {
     /// Index of its first record: its name.
     pub(super) first: u64,
     pub(super) path: PathBuf,
-    extent: RwLock<Extent>,
+    extent: RwLock<SegmentExtent>,
 }
 
 /// The file of the segment that begins with this record.
@@ -56,23 +56,23 @@ pub(super) fn index_path(folder: &Path, first: u64) -> PathBuf {
 }
 
 impl Segment {
-    pub(super) fn new(folder: &Path, first: u64, extent: Extent) -> Segment {
-        Segment::at(segment_path(folder, first), first, extent)
+    pub(super) fn new(folder: &Path, first: u64, extent: SegmentExtent) -> Segment {
+        Segment::with_path(segment_path(folder, first), first, extent)
     }
 
     /// A segment in a file of another name: one that is being made.
-    pub(super) fn at(path: PathBuf, first: u64, extent: Extent) -> Segment {
+    pub(super) fn with_path(path: PathBuf, first: u64, extent: SegmentExtent) -> Segment {
         Segment { first, path, extent: RwLock::new(extent) }
     }
 
     /// A look at what changes; held for a few instructions only.
-    pub(super) fn extent(&self) -> RwLockReadGuard<'_, Extent> {
+    pub(super) fn extent(&self) -> RwLockReadGuard<'_, SegmentExtent> {
         // The lock guards plain fields, which no panic leaves half written.
         self.extent.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Changes what changes.
-    pub(super) fn update<T>(&self, change: impl FnOnce(&mut Extent) -> T) -> T {
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut SegmentExtent) -> T) -> T {
         change(&mut self.extent.write().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -92,65 +92,73 @@ impl Segment {
     }
 
     /// The location of the block with this record.
-    pub(super) fn place(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
+    pub(super) fn block_location(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
         {
             let extent = self.extent();
             if index < self.first || index > extent.last {
                 return Ok(None);
             }
             if extent.sealed.is_none() {
-                let after = extent.places.partition_point(|place| place.first <= index);
-                return Ok(after.checked_sub(1).and_then(|at| extent.places.get(at)).copied());
+                let after = extent.locations.partition_point(|place| place.first <= index);
+                return Ok(after.checked_sub(1).and_then(|at| extent.locations.get(at)).copied());
             }
         }
-        self.index()?.map_or(Ok(None), |sealed| sealed.place(index))
+        self.verified_index()?.map_or(Ok(None), |sealed| sealed.block_location(index))
     }
 
     /// Every block's place, oldest first.
-    pub(super) fn places(&self) -> Result<Vec<BlockLocation>, HistoryError> {
-        match self.index()? {
-            Some(sealed) => sealed.places(),
-            None => Ok(self.extent().places.clone()),
+    pub(super) fn block_locations(&self) -> Result<Vec<BlockLocation>, HistoryError> {
+        match self.verified_index()? {
+            Some(sealed) => sealed.block_locations(),
+            None => Ok(self.extent().locations.clone()),
         }
     }
 
     /// Reads the block at this place.
-    pub(super) fn block(&self, file: &File, place: BlockLocation) -> Result<Block, HistoryError> {
-        let header = self.header(file, place.offset)?;
-        if header.first != place.first {
-            return Err(HistoryError::damaged(&self.path, place.offset, "another block is here"));
+    pub(super) fn read_block(
+        &self,
+        file: &File,
+        location: BlockLocation,
+    ) -> Result<RecordBlock, HistoryError> {
+        let header = self.read_header(file, location.offset)?;
+        if header.first != location.first {
+            return Err(HistoryError::damaged(
+                &self.path,
+                location.offset,
+                "another block is here",
+            ));
         }
         let mut stored = vec![0; header.stored_bytes as usize];
-        file.read_exact_at(&mut stored, place.offset + HEADER_BYTES as u64)
+        file.read_exact_at(&mut stored, location.offset + HEADER_BYTES as u64)
             .map_err(HistoryError::io("read", &self.path))?;
-        Block::decode(&header, &stored)
-            .map_err(|what| HistoryError::damaged(&self.path, place.offset, what))
+        RecordBlock::decode(&header, &stored)
+            .map_err(|what| HistoryError::damaged(&self.path, location.offset, what))
     }
 
-    fn header(&self, file: &File, offset: u64) -> Result<Header, HistoryError> {
+    fn read_header(&self, file: &File, offset: u64) -> Result<BlockHeader, HistoryError> {
         let mut bytes = [0; HEADER_BYTES];
         file.read_exact_at(&mut bytes, offset).map_err(HistoryError::io("read", &self.path))?;
         let left = self.extent().bytes.saturating_sub(offset);
-        Header::read(&bytes)
+        BlockHeader::read(&bytes)
             .filter(|header| header.file_bytes() <= left)
             .ok_or_else(|| HistoryError::damaged(&self.path, offset, "no block begins here"))
     }
 
     /// The index file, if the segment is sealed, checked once for every bit of it. A damaged one
     /// is made again from the segment, for it is no truth of its own.
-    pub(super) fn index(&self) -> Result<Option<Arc<SegmentIndex>>, HistoryError> {
+    pub(super) fn verified_index(&self) -> Result<Option<Arc<SegmentIndex>>, HistoryError> {
         let Some(sealed) = self.sealed() else {
             return Ok(None);
         };
-        if sealed.check().is_ok() {
+        if sealed.verify_checksums().is_ok() {
             return Ok(Some(sealed));
         }
         tracing::warn!(path = %self.path.display(), "index file damaged; it is made again");
         let scan = recover::scan(&self.path, self.first, false)?;
         let never = std::sync::atomic::AtomicBool::new(false);
-        let again = Arc::new(seal::build(self, &scan.places, &never)?);
-        self.update(|extent| extent.sealed = Some(Arc::clone(&again)));
-        Ok(Some(again))
+        let rebuilt = Arc::new(seal::build(self, &scan.locations, &never)?);
+        self.update(|extent| extent.sealed = Some(Arc::clone(&rebuilt)));
+        Ok(Some(rebuilt))
     }
 
     /// Makes a sealed segment grow again: its block table comes back into memory.
@@ -158,7 +166,7 @@ impl Segment {
         if self.sealed().is_some() {
             let scan = recover::scan(&self.path, self.first, false)?;
             self.update(|extent| {
-                extent.places = scan.places;
+                extent.locations = scan.locations;
                 extent.sealed = None;
             });
         }

@@ -12,7 +12,7 @@
 //! one block summary of about 512 records.
 
 use super::HistoryError;
-use super::block_summary::Reader;
+use super::block_summary::VarintReader;
 use super::index_fields::JobId;
 use super::segment::BlockLocation;
 use std::fs::File;
@@ -32,13 +32,13 @@ pub(super) const SECTIONS: usize = 7;
 
 /// A section, by its place in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Section {
+pub(super) enum IndexSection {
     /// The block summaries, one after the other.
-    Outlines,
+    Summaries,
     /// Per block summary: first record, offset, length, count.
     Runs,
     /// Per block of the segment: first record, offset.
-    Places,
+    Locations,
     /// Per term: the numbers of the runs that have it.
     Terms,
     /// Node, sequence, record of each job.
@@ -49,20 +49,20 @@ pub(super) enum Section {
     Revisions,
 }
 
-impl Section {
+impl IndexSection {
     /// Bytes of a row; 1 where there are none.
     pub(super) const fn row_bytes(self) -> usize {
         match self {
-            Section::Outlines | Section::Terms => 1,
-            Section::Runs => 24,
-            Section::Places | Section::Revisions => 16,
-            Section::Jobs | Section::Addenda => 20,
+            IndexSection::Summaries | IndexSection::Terms => 1,
+            IndexSection::Runs => 24,
+            IndexSection::Locations | IndexSection::Revisions => 16,
+            IndexSection::Jobs | IndexSection::Addenda => 20,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct SectionSpan {
     pub(super) offset: u64,
     pub(super) bytes: u64,
     pub(super) crc: u32,
@@ -70,7 +70,7 @@ pub(super) struct Span {
 
 /// The footer of an index file, which stays in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Footer {
+pub(super) struct IndexFooter {
     pub(super) first: u64,
     pub(super) last: u64,
     pub(super) segment_bytes: u64,
@@ -84,11 +84,11 @@ pub(super) struct Footer {
     pub(super) reads: Option<u64>,
     pub(super) previous: Hash,
     pub(super) head: Hash,
-    pub(super) spans: [Span; SECTIONS],
+    pub(super) spans: [SectionSpan; SECTIONS],
 }
 
-impl Footer {
-    pub(super) fn write(&self) -> Vec<u8> {
+impl IndexFooter {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(FOOTER_BYTES);
         let numbers = [
             self.first,
@@ -115,26 +115,26 @@ impl Footer {
         bytes
     }
 
-    fn read(bytes: &[u8; FOOTER_BYTES]) -> Option<Footer> {
-        let long = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| bytes[at + i]));
-        let word = |at: usize| u32::from_be_bytes(std::array::from_fn(|i| bytes[at + i]));
+    fn decode(bytes: &[u8; FOOTER_BYTES]) -> Option<IndexFooter> {
+        let u64_at = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| bytes[at + i]));
+        let u32_at = |at: usize| u32::from_be_bytes(std::array::from_fn(|i| bytes[at + i]));
         let body = FOOTER_BYTES - 8;
-        if !bytes.ends_with(MAGIC) || word(body) != crc32c::crc32c(&bytes[..body]) {
+        if !bytes.ends_with(MAGIC) || u32_at(body) != crc32c::crc32c(&bytes[..body]) {
             return None;
         }
-        Some(Footer {
-            first: long(0),
-            last: long(8),
-            segment_bytes: long(16),
-            times: (long(24) as i64, long(32) as i64),
-            revisions: (long(40), long(48)),
-            sequences: (long(56), long(64)),
-            reads: long(72).checked_sub(1),
+        Some(IndexFooter {
+            first: u64_at(0),
+            last: u64_at(8),
+            segment_bytes: u64_at(16),
+            times: (u64_at(24) as i64, u64_at(32) as i64),
+            revisions: (u64_at(40), u64_at(48)),
+            sequences: (u64_at(56), u64_at(64)),
+            reads: u64_at(72).checked_sub(1),
             previous: std::array::from_fn(|i| bytes[80 + i]),
             head: std::array::from_fn(|i| bytes[112 + i]),
             spans: std::array::from_fn(|nth| {
                 let at = 144 + nth * 20;
-                Span { offset: long(at), bytes: long(at + 8), crc: word(at + 16) }
+                SectionSpan { offset: u64_at(at), bytes: u64_at(at + 8), crc: u32_at(at + 16) }
             }),
         })
     }
@@ -144,9 +144,9 @@ impl Footer {
 #[derive(Debug)]
 pub(super) struct SegmentIndex {
     path: PathBuf,
-    pub(super) footer: Footer,
+    pub(super) footer: IndexFooter,
     /// Whether every section was found to be what was written.
-    checked: AtomicBool,
+    verified: AtomicBool,
 }
 
 /// The place of one block summary in the file.
@@ -173,9 +173,10 @@ impl SegmentIndex {
         };
         let mut bytes = [0; FOOTER_BYTES];
         file.read_exact_at(&mut bytes, at).map_err(HistoryError::io("read", path))?;
-        let footer = Footer::read(&bytes).filter(|footer| footer.segment_bytes == segment_bytes);
-        let checked = AtomicBool::new(false);
-        Ok(footer.map(|footer| SegmentIndex { path: path.to_owned(), footer, checked }))
+        let footer =
+            IndexFooter::decode(&bytes).filter(|footer| footer.segment_bytes == segment_bytes);
+        let verified = AtomicBool::new(false);
+        Ok(footer.map(|footer| SegmentIndex { path: path.to_owned(), footer, verified }))
     }
 
     /// Bytes of the file.
@@ -188,8 +189,8 @@ impl SegmentIndex {
     }
 
     /// Compares every section with its checksum, the first time it is called.
-    pub(super) fn check(&self) -> Result<(), HistoryError> {
-        if self.checked.load(Ordering::Relaxed) {
+    pub(super) fn verify_checksums(&self) -> Result<(), HistoryError> {
+        if self.verified.load(Ordering::Relaxed) {
             return Ok(());
         }
         let file = self.file()?;
@@ -208,7 +209,7 @@ impl SegmentIndex {
                 return Err(self.damaged(span.offset));
             }
         }
-        self.checked.store(true, Ordering::Relaxed);
+        self.verified.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -216,18 +217,18 @@ impl SegmentIndex {
         HistoryError::damaged(&self.path, offset, "the index file is not what was written")
     }
 
-    fn span(&self, section: Section) -> Span {
+    fn span(&self, section: IndexSection) -> SectionSpan {
         self.footer.spans.get(section as usize).copied().unwrap_or_default()
     }
 
-    fn rows(&self, section: Section) -> u64 {
+    fn row_count(&self, section: IndexSection) -> u64 {
         self.span(section).bytes / section.row_bytes() as u64
     }
 
-    fn row<const N: usize>(
+    fn read_row<const N: usize>(
         &self,
         file: &File,
-        section: Section,
+        section: IndexSection,
         nth: u64,
     ) -> Result<[u8; N], HistoryError> {
         let mut row = [0; N];
@@ -237,16 +238,16 @@ impl SegmentIndex {
     }
 
     /// The number of rows whose front is at most `key`.
-    fn up_to<const N: usize>(
+    fn upper_bound<const N: usize>(
         &self,
         file: &File,
-        section: Section,
+        section: IndexSection,
         key: &[u8],
     ) -> Result<u64, HistoryError> {
-        let (mut low, mut high) = (0, self.rows(section));
+        let (mut low, mut high) = (0, self.row_count(section));
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.row::<N>(file, section, middle)?[..key.len()] <= *key {
+            if self.read_row::<N>(file, section, middle)?[..key.len()] <= *key {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -255,7 +256,7 @@ impl SegmentIndex {
         Ok(low)
     }
 
-    fn whole(&self, section: Section) -> Result<Vec<u8>, HistoryError> {
+    fn read_section(&self, section: IndexSection) -> Result<Vec<u8>, HistoryError> {
         let span = self.span(section);
         let mut bytes = vec![0; span.bytes as usize];
         self.file()?
@@ -265,24 +266,30 @@ impl SegmentIndex {
     }
 
     /// The location of the block with this record.
-    pub(super) fn place(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
+    pub(super) fn block_location(&self, index: u64) -> Result<Option<BlockLocation>, HistoryError> {
         let file = self.file()?;
-        let after = self.up_to::<16>(&file, Section::Places, &index.to_be_bytes())?;
-        let row = after.checked_sub(1).map(|nth| self.row::<16>(&file, Section::Places, nth));
+        let after = self.upper_bound::<16>(&file, IndexSection::Locations, &index.to_be_bytes())?;
+        let row = after
+            .checked_sub(1)
+            .map(|nth| self.read_row::<16>(&file, IndexSection::Locations, nth));
         Ok(row
             .transpose()?
-            .map(|row| BlockLocation { first: number(&row, 0), offset: number(&row, 8) }))
+            .map(|row| BlockLocation { first: u64_at(&row, 0), offset: u64_at(&row, 8) }))
     }
 
     /// Every block's place, oldest first.
-    pub(super) fn places(&self) -> Result<Vec<BlockLocation>, HistoryError> {
-        let bytes = self.whole(Section::Places)?;
-        let place = |row: &[u8]| BlockLocation { first: number(row, 0), offset: number(row, 8) };
+    pub(super) fn block_locations(&self) -> Result<Vec<BlockLocation>, HistoryError> {
+        let bytes = self.read_section(IndexSection::Locations)?;
+        let place = |row: &[u8]| BlockLocation { first: u64_at(row, 0), offset: u64_at(row, 8) };
         Ok(bytes.chunks_exact(16).map(place).collect())
     }
 
     /// The records of this job in a table of jobs or of addenda, oldest first.
-    pub(super) fn of_job(&self, section: Section, id: JobId) -> Result<Vec<u64>, HistoryError> {
+    pub(super) fn job_records(
+        &self,
+        section: IndexSection,
+        id: JobId,
+    ) -> Result<Vec<u64>, HistoryError> {
         let (low, high) = self.footer.sequences;
         if id.sequence < low || id.sequence > high {
             return Ok(Vec::new());
@@ -290,14 +297,14 @@ impl SegmentIndex {
         let file = self.file()?;
         let mut key = id.node.to_be_bytes().to_vec();
         key.extend_from_slice(&id.sequence.to_be_bytes());
-        let mut nth = self.up_to::<20>(&file, section, &key)?;
+        let mut nth = self.upper_bound::<20>(&file, section, &key)?;
         let mut found = Vec::new();
         while let Some(before) = nth.checked_sub(1) {
-            let row = self.row::<20>(&file, section, before)?;
+            let row = self.read_row::<20>(&file, section, before)?;
             if !row.starts_with(&key) {
                 break;
             }
-            found.push(number(&row, 12));
+            found.push(u64_at(&row, 12));
             nth = before;
         }
         found.reverse();
@@ -305,71 +312,77 @@ impl SegmentIndex {
     }
 
     /// The highest revision that is at most this one, with its record.
-    pub(super) fn revision_to(&self, revision: u64) -> Result<Option<(u64, u64)>, HistoryError> {
+    pub(super) fn revision_at_most(
+        &self,
+        revision: u64,
+    ) -> Result<Option<(u64, u64)>, HistoryError> {
         if revision < self.footer.revisions.0 {
             return Ok(None);
         }
         let file = self.file()?;
-        let after = self.up_to::<16>(&file, Section::Revisions, &revision.to_be_bytes())?;
-        let row = after.checked_sub(1).map(|nth| self.row::<16>(&file, Section::Revisions, nth));
-        Ok(row.transpose()?.map(|row| (number(&row, 0), number(&row, 8))))
+        let after =
+            self.upper_bound::<16>(&file, IndexSection::Revisions, &revision.to_be_bytes())?;
+        let row = after
+            .checked_sub(1)
+            .map(|nth| self.read_row::<16>(&file, IndexSection::Revisions, nth));
+        Ok(row.transpose()?.map(|row| (u64_at(&row, 0), u64_at(&row, 8))))
     }
 
     /// The terms of this index, to look several of them up.
     pub(super) fn terms(&self) -> Result<Vec<u8>, HistoryError> {
-        self.whole(Section::Terms)
+        self.read_section(IndexSection::Terms)
     }
 
     /// The runs that begin at or before this record, oldest first.
     pub(super) fn runs(&self) -> Result<Vec<SummaryLocation>, HistoryError> {
-        let bytes = self.whole(Section::Runs)?;
+        let bytes = self.read_section(IndexSection::Runs)?;
         let run = |row: &[u8]| SummaryLocation {
-            first: number(row, 0),
-            offset: number(row, 8),
-            bytes: (number(row, 16) >> 32) as u32,
+            first: u64_at(row, 0),
+            offset: u64_at(row, 8),
+            bytes: (u64_at(row, 16) >> 32) as u32,
         };
         Ok(bytes.chunks_exact(24).map(run).collect())
     }
 
     /// The block summary of a run.
-    pub(super) fn outline(
+    pub(super) fn read_summary(
         &self,
         file: &File,
         run: &SummaryLocation,
     ) -> Result<Vec<u8>, HistoryError> {
         let mut bytes = vec![0; run.bytes as usize];
-        file.read_exact_at(&mut bytes, self.span(Section::Outlines).offset + run.offset)
+        file.read_exact_at(&mut bytes, self.span(IndexSection::Summaries).offset + run.offset)
             .map_err(HistoryError::io("read", &self.path))?;
         Ok(bytes)
     }
 
-    /// A handle for [`SegmentIndex::outline`].
+    /// A handle for [`SegmentIndex::read_summary`].
     pub(super) fn reader(&self) -> Result<File, HistoryError> {
         self.file()
     }
 }
 
 /// The big-endian number at this place of a row.
-fn number(row: &[u8], at: usize) -> u64 {
+fn u64_at(row: &[u8], at: usize) -> u64 {
     let bytes = row.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
     bytes.map_or(0, u64::from_be_bytes)
 }
 
 /// The runs that have a term, as numbers into [`SegmentIndex::runs`], oldest first.
-pub(super) fn runs_with(terms: &[u8], term: &[u8]) -> Vec<usize> {
-    let mut reader = Reader(terms);
-    while let (Some(key), Some(packed)) = (reader.bytes(), reader.bytes()) {
+pub(super) fn runs_with_term(terms: &[u8], term: &[u8]) -> Vec<usize> {
+    let mut reader = VarintReader(terms);
+    while let (Some(key), Some(packed)) = (reader.read_bytes(), reader.read_bytes()) {
         if key == term {
-            return deltas(packed);
+            return decode_deltas(packed);
         }
     }
     Vec::new()
 }
 
-fn deltas(packed: &[u8]) -> Vec<usize> {
-    let mut reader = Reader(packed);
+fn decode_deltas(packed: &[u8]) -> Vec<usize> {
+    let mut reader = VarintReader(packed);
     let (mut runs, mut at) = (Vec::new(), 0);
-    while let Some(step) = reader.int() {
+    while let Some(step) = reader.read_varint() {
         at += step as usize;
         runs.push(at);
     }

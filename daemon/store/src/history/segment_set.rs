@@ -6,7 +6,7 @@
 //! those that were read last. Any thread may read.
 
 use super::HistoryError;
-use super::block::Block;
+use super::block::RecordBlock;
 use super::segment::Segment;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ pub(super) struct SegmentSet {
     pub(super) folder: PathBuf,
     segments: RwLock<Vec<Arc<Segment>>>,
     /// Most recently used first.
-    cache: Mutex<VecDeque<Arc<Block>>>,
+    cache: Mutex<VecDeque<Arc<RecordBlock>>>,
     /// Held while files of sealed segments are read, and to put others in their place.
     files: RwLock<()>,
 }
@@ -36,13 +36,13 @@ impl SegmentSet {
 
     /// While it is held, no sealed segment changes its files: to be taken before the list of
     /// segments is looked at, and not twice by one thread.
-    pub(super) fn reading(&self) -> RwLockReadGuard<'_, ()> {
+    pub(super) fn lock_files_shared(&self) -> RwLockReadGuard<'_, ()> {
         self.files.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The exclusive lock on the files of sealed segments, if no reader has them. It is never
     /// awaited, because readers would queue behind the waiter.
-    pub(super) fn try_changing(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+    pub(super) fn try_lock_files(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         match self.files.try_write() {
             Ok(guard) => Some(guard),
             Err(TryLockError::Poisoned(guard)) => Some(guard.into_inner()),
@@ -56,9 +56,9 @@ impl SegmentSet {
     }
 
     /// Changes the list. The cache forgets everything if records may have gone.
-    pub(super) fn update(&self, change: impl FnOnce(&mut Vec<Arc<Segment>>), forget: bool) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut Vec<Arc<Segment>>), clear_cache: bool) {
         change(&mut self.segments.write().unwrap_or_else(PoisonError::into_inner));
-        if forget {
+        if clear_cache {
             self.cache.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
     }
@@ -71,32 +71,36 @@ impl SegmentSet {
     }
 
     /// The block with this record; `None` if the record is not here.
-    pub(super) fn block(&self, index: u64) -> Result<Option<Arc<Block>>, HistoryError> {
+    pub(super) fn block(&self, index: u64) -> Result<Option<Arc<RecordBlock>>, HistoryError> {
         if let Some(block) = self.cached(index) {
             return Ok(Some(block));
         }
-        let _reading = self.reading();
+        let _reading = self.lock_files_shared();
         let Some(segment) = self.segment(index) else {
             return Ok(None);
         };
         match self.read(&segment, index) {
             // The segment was dropped during the read. Its files are deleted after it leaves the
             // list.
-            Err(_) if !self.has(&segment) => Ok(None),
+            Err(_) if !self.contains(&segment) => Ok(None),
             read => read,
         }
     }
 
-    fn read(&self, segment: &Segment, index: u64) -> Result<Option<Arc<Block>>, HistoryError> {
-        let Some(place) = segment.place(index)? else {
+    fn read(
+        &self,
+        segment: &Segment,
+        index: u64,
+    ) -> Result<Option<Arc<RecordBlock>>, HistoryError> {
+        let Some(location) = segment.block_location(index)? else {
             return Ok(None);
         };
-        let block = Arc::new(segment.block(&segment.open()?, place)?);
-        self.remember(Arc::clone(&block));
+        let block = Arc::new(segment.read_block(&segment.open()?, location)?);
+        self.cache_block(Arc::clone(&block));
         Ok(Some(block))
     }
 
-    fn has(&self, segment: &Arc<Segment>) -> bool {
+    fn contains(&self, segment: &Arc<Segment>) -> bool {
         let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
         segments.iter().any(|other| Arc::ptr_eq(other, segment))
     }
@@ -107,7 +111,7 @@ impl SegmentSet {
         Ok(block.and_then(|block| block.stored_record(index)?.archived()))
     }
 
-    fn cached(&self, index: u64) -> Option<Arc<Block>> {
+    fn cached(&self, index: u64) -> Option<Arc<RecordBlock>> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let at = cache.iter().position(|b| b.first <= index && index <= b.last())?;
         let block = cache.remove(at)?;
@@ -116,14 +120,14 @@ impl SegmentSet {
     }
 
     /// Puts a block into the cache and drops the least recently used ones over its limit.
-    pub(super) fn remember(&self, block: Arc<Block>) {
+    pub(super) fn cache_block(&self, block: Arc<RecordBlock>) {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         if !cache.iter().any(|other| other.first == block.first) {
             cache.push_front(block);
         }
-        let mut bytes: usize = cache.iter().map(|block| block.bytes()).sum();
+        let mut bytes: usize = cache.iter().map(|block| block.memory_bytes()).sum();
         while bytes > CACHE_BYTES && cache.len() > 1 {
-            bytes -= cache.pop_back().map_or(0, |block| block.bytes());
+            bytes -= cache.pop_back().map_or(0, |block| block.memory_bytes());
         }
     }
 }

@@ -8,7 +8,7 @@
 //! ([`super::backfill`]); the checksum only tells a broken transfer from a wrong peer.
 
 use super::HistoryError;
-use super::block::{Block, HEADER_BYTES, Header, LEVEL, RecordBody};
+use super::block::{BlockHeader, HEADER_BYTES, RecordBlock, RecordBody, ZSTD_LEVEL};
 use super::query::History;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
@@ -24,7 +24,7 @@ const VERSION: u8 = 1;
 
 /// A run of records without a gap.
 #[derive(Debug)]
-pub struct RecordBatch(pub(super) Block);
+pub struct RecordBatch(pub(super) RecordBlock);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordBatchError {
@@ -52,11 +52,12 @@ impl RecordBatch {
         let (head, stored) = block
             .split_first_chunk::<HEADER_BYTES>()
             .ok_or(RecordBatchError::Broken("it is cut off"))?;
-        let header = Header::read(head).ok_or(RecordBatchError::Broken("no block begins it"))?;
+        let header =
+            BlockHeader::read(head).ok_or(RecordBatchError::Broken("no block begins it"))?;
         if header.raw_bytes > BATCH_RAW_BYTES_MAX {
             return Err(RecordBatchError::Broken("it is larger than a parcel may be"));
         }
-        Block::decode(&header, stored).map(RecordBatch).map_err(RecordBatchError::Broken)
+        RecordBlock::decode(&header, stored).map(RecordBatch).map_err(RecordBatchError::Broken)
     }
 
     /// The bytes for the wire.
@@ -64,7 +65,7 @@ impl RecordBatch {
     /// # Errors
     /// zstd's, which it has only when memory is at its end.
     pub fn encode(&self) -> std::io::Result<Vec<u8>> {
-        let mut compressor = zstd::bulk::Compressor::new(LEVEL)?;
+        let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)?;
         let block = self.0.encode(0, &mut compressor)?;
         Ok([&[VERSION][..], &block].concat())
     }
@@ -92,26 +93,26 @@ impl History {
         let (mut next, mut bytes, mut previous) = (to, 0, GENESIS);
         let mut newest_first: Vec<(Hash, Option<Vec<u8>>, Option<Hash>)> = Vec::new();
         while next >= from && bytes < BATCH_BYTES {
-            let Some(block) = self.shared.library.block(next)? else {
+            let Some(block) = self.shared.segment_set.block(next)? else {
                 break;
             };
             let wanted = (from.max(block.first)..=next).rev();
-            for kept in wanted.filter_map(|index| block.stored_record(index)) {
+            for stored in wanted.filter_map(|index| block.stored_record(index)) {
                 if bytes >= BATCH_BYTES {
                     break;
                 }
-                bytes += kept.this.len() + kept.canonical.map_or(0, <[u8]>::len);
-                newest_first.push((kept.this, kept.canonical.map(Vec::from), kept.digest));
-                (next, previous) = (kept.index - 1, kept.previous);
+                bytes += stored.this.len() + stored.canonical.map_or(0, <[u8]>::len);
+                newest_first.push((stored.this, stored.canonical.map(Vec::from), stored.digest));
+                (next, previous) = (stored.index - 1, stored.previous);
             }
         }
         if newest_first.is_empty() {
             return Ok(Vec::new());
         }
         let records = newest_first.iter().rev().map(|(this, bytes, digest)| {
-            (*this, bytes.as_deref().map_or(RecordBody::Pruned(*digest), RecordBody::Whole))
+            (*this, bytes.as_deref().map_or(RecordBody::Pruned(*digest), RecordBody::Full))
         });
-        let batch = RecordBatch(Block::of(next + 1, previous, records));
+        let batch = RecordBatch(RecordBlock::from_records(next + 1, previous, records));
         batch.encode().map_err(HistoryError::io("compress from", self.folder()))
     }
 }
@@ -121,31 +122,35 @@ mod tests {
     use super::*;
 
     fn batch() -> RecordBatch {
-        RecordBatch(Block::of(7, [9; 32], [([1; 32], Some(&b"{\"a\":1}"[..])), ([2; 32], None)]))
+        RecordBatch(RecordBlock::from_records(
+            7,
+            [9; 32],
+            [([1; 32], Some(&b"{\"a\":1}"[..])), ([2; 32], None)],
+        ))
     }
 
     #[test]
-    fn a_batch_comes_back_with_what_was_pruned() {
+    fn batch_round_trip_preserves_pruned_records() {
         let batch = RecordBatch::decode(&batch().encode().unwrap()).unwrap();
         assert_eq!((batch.first(), batch.last()), (7, 8));
-        let kept: Vec<_> =
-            batch.0.records().map(|kept| (kept.previous[0], kept.canonical)).collect();
-        assert_eq!(kept, [(9, Some(&b"{\"a\":1}"[..])), (1, None)]);
+        let records: Vec<_> =
+            batch.0.records().map(|stored| (stored.previous[0], stored.canonical)).collect();
+        assert_eq!(records, [(9, Some(&b"{\"a\":1}"[..])), (1, None)]);
     }
 
     #[test]
     fn an_incomplete_batch_is_refused() {
-        let whole = batch().encode().unwrap();
+        let encoded = batch().encode().unwrap();
         assert_eq!(RecordBatch::decode(&[]).unwrap_err(), RecordBatchError::Empty);
         assert_eq!(RecordBatch::decode(&[2, 0]).unwrap_err(), RecordBatchError::Version(2));
-        for cut in 1..whole.len() {
-            assert!(RecordBatch::decode(&whole[..cut]).is_err(), "{cut}");
+        for cut in 1..encoded.len() {
+            assert!(RecordBatch::decode(&encoded[..cut]).is_err(), "{cut}");
         }
-        for bit in 8..whole.len() * 8 {
-            let mut bytes = whole.clone();
+        for bit in 8..encoded.len() * 8 {
+            let mut bytes = encoded.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             assert!(RecordBatch::decode(&bytes).is_err(), "bit {bit}");
         }
-        assert!(RecordBatch::decode(&[&whole[..], &[0]].concat()).is_err());
+        assert!(RecordBatch::decode(&[&encoded[..], &[0]].concat()).is_err());
     }
 }

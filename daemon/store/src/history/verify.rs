@@ -4,9 +4,9 @@
 //! check alike. It reports all damage that it finds, each with file and place, and goes on with
 //! the next segment; what it could not read is not counted as checked.
 
-use super::block::{Block, StoredRecord};
+use super::block::{RecordBlock, StoredRecord};
 use super::recover;
-use super::segment::{Extent, Segment, index_path, segment_path};
+use super::segment::{Segment, SegmentExtent, index_path, segment_path};
 use super::segment_index::SegmentIndex;
 use super::{HistoryError, append};
 use serde::Serialize;
@@ -20,7 +20,7 @@ const PROBLEMS_MAX: usize = 100;
 
 /// Something that is not what was written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Problem {
+pub struct HistoryProblem {
     /// The file.
     pub path: PathBuf,
     /// The fault and its position.
@@ -28,7 +28,7 @@ pub struct Problem {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Report {
+pub struct HistoryVerifyReport {
     /// Segments that were read.
     pub segments: u64,
     /// Records whose hash was computed and is right.
@@ -51,13 +51,13 @@ pub struct Report {
     pub torn_bytes: u64,
     pub problem_count: u64,
     /// The first of them.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<HistoryProblem>,
 }
 
-impl Report {
+impl HistoryVerifyReport {
     /// Adds what is missing at the ends: the records from `floor` to `newest` are to be here.
     /// Where there is damage, the ends are not known, and the damage is reported already.
-    pub fn require(&mut self, floor: u64, newest: u64) {
+    pub fn require_range(&mut self, floor: u64, newest: u64) {
         let floor = floor.max(1);
         self.gaps.retain(|(_, to)| *to >= floor);
         if self.problem_count > 0 || newest < floor {
@@ -76,26 +76,26 @@ impl Report {
     }
 
     /// Checks that nothing was pruned but what State lets go: records of reads below this index.
-    pub fn require_reads(&mut self, folder: &Path, reads_below: u64) {
+    pub fn check_pruning(&mut self, folder: &Path, reads_below: u64) {
         if self.pruned_to >= reads_below.max(1) {
             let what = format!(
                 "record {} was pruned, but all are kept from {reads_below} on",
                 self.pruned_to
             );
-            self.problem(folder, what);
+            self.add_problem(folder, what);
         }
     }
 
-    fn problem(&mut self, path: &Path, what: impl Into<String>) {
+    fn add_problem(&mut self, path: &Path, what: impl Into<String>) {
         self.problem_count += 1;
         if self.problems.len() < PROBLEMS_MAX {
-            self.problems.push(Problem { path: path.to_owned(), what: what.into() });
+            self.problems.push(HistoryProblem { path: path.to_owned(), what: what.into() });
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Proven {
+pub struct SecondChainBounds {
     /// Its first record; 0 if there is none.
     pub first: u64,
     /// The link that this one follows.
@@ -110,8 +110,11 @@ pub struct Proven {
 ///
 /// # Errors
 /// What the operating system said about the folder; everything else is in the report.
-pub fn verify_segments(folder: &Path, upto: Option<u64>) -> Result<Report, HistoryError> {
-    verify_while(folder, Walk::to(upto, Proven::default()), || ())
+pub fn verify_segments(
+    folder: &Path,
+    upto: Option<u64>,
+) -> Result<HistoryVerifyReport, HistoryError> {
+    verify_with_lock(folder, VerifyCursor::new(upto, SecondChainBounds::default()), || ())
 }
 
 /// As [`verify_segments`], and the record behind `begin` must follow it: where the history was cut,
@@ -119,45 +122,53 @@ pub fn verify_segments(folder: &Path, upto: Option<u64>) -> Result<Report, Histo
 ///
 /// # Errors
 /// As [`verify_segments`].
-pub fn verify_behind(folder: &Path, begin: Head, proven: Proven) -> Result<Report, HistoryError> {
-    verify_while(folder, Walk { begin: Some(begin), ..Walk::to(None, proven) }, || ())
+pub fn verify_against_state(
+    folder: &Path,
+    begin: Head,
+    proven: SecondChainBounds,
+) -> Result<HistoryVerifyReport, HistoryError> {
+    verify_with_lock(
+        folder,
+        VerifyCursor { begin: Some(begin), ..VerifyCursor::new(None, proven) },
+        || (),
+    )
 }
 
 #[derive(Default)]
-pub(super) struct Walk {
+pub(super) struct VerifyCursor {
     /// The last record to look at.
     upto: Option<u64>,
     /// The head before the oldest stored record.
     begin: Option<Head>,
     /// The last record that was seen; none behind damage.
     head: Option<Head>,
-    proven: Proven,
+    proven: SecondChainBounds,
     /// The link of the last record that was seen; none before the second chain, and behind a gap.
     link: Option<Hash>,
 }
 
-impl Walk {
+impl VerifyCursor {
     /// Through everything, or up to this record.
-    pub(super) fn to(upto: Option<u64>, proven: Proven) -> Walk {
-        Walk { upto, proven, ..Walk::default() }
+    pub(super) fn new(upto: Option<u64>, proven: SecondChainBounds) -> VerifyCursor {
+        VerifyCursor { upto, proven, ..VerifyCursor::default() }
     }
 
     /// Computes the link of a record in the second chain; says what is wrong with it.
-    fn prove(&mut self, kept: &StoredRecord<'_>) -> Result<(), &'static str> {
-        let Proven { first, begin, last, head } = self.proven;
-        if first == 0 || kept.index < first {
+    fn check_second_chain(&mut self, stored: &StoredRecord<'_>) -> Result<(), &'static str> {
+        let SecondChainBounds { first, begin, last, head } = self.proven;
+        if first == 0 || stored.index < first {
             return Ok(());
         }
-        let follows = self.head.is_some_and(|head| head.index + 1 == kept.index);
-        let previous = match kept.index == first {
+        let follows = self.head.is_some_and(|head| head.index + 1 == stored.index);
+        let previous = match stored.index == first {
             true => Some(begin),
             false => self.link.filter(|_| follows),
         };
-        let digest = kept.canonical.map(proof::digest).or(kept.digest);
+        let digest = stored.canonical.map(proof::digest).or(stored.digest);
         self.link = previous.zip(digest).map(|(previous, digest)| proof::link(&previous, &digest));
         match self.link {
             _ if digest.is_none() => Err("was pruned without its digest"),
-            Some(link) if kept.index == last && link != head => {
+            Some(link) if stored.index == last && link != head => {
                 Err("has another link in the second chain than State knows")
             }
             _ => Ok(()),
@@ -167,19 +178,19 @@ impl Walk {
 
 /// As [`verify_segments`]; what `hold` gives is kept while one segment is read, so that its files
 /// stay what they are.
-pub(super) fn verify_while<T>(
+pub(super) fn verify_with_lock<T>(
     folder: &Path,
-    mut walk: Walk,
-    hold: impl Fn() -> T,
-) -> Result<Report, HistoryError> {
-    let mut report = Report::default();
+    mut walk: VerifyCursor,
+    lock: impl Fn() -> T,
+) -> Result<HistoryVerifyReport, HistoryError> {
+    let mut report = HistoryVerifyReport::default();
     let firsts = append::segment_starts(folder)?;
     for (nth, first) in firsts.iter().enumerate() {
         if walk.upto.is_some_and(|upto| *first > upto) {
             break;
         }
         let path = segment_path(folder, *first);
-        let _held = hold();
+        let _held = lock();
         // Looked for before: a segment that grows may be sealed while it is read.
         let is_sealed = index_path(folder, *first).exists();
         match recover::scan(&path, *first, nth + 1 == firsts.len()) {
@@ -193,7 +204,7 @@ pub(super) fn verify_while<T>(
             // The segment lay below the floor, and was dropped during the check.
             Err(_) if report.from == 0 && !path.exists() => {}
             Err(error) => {
-                report.problem(&path, chain(&error));
+                report.add_problem(&path, chain(&error));
                 walk.head = None;
             }
         }
@@ -204,87 +215,103 @@ pub(super) fn verify_while<T>(
     Ok(report)
 }
 
-fn check_index(folder: &Path, first: u64, scan: &recover::Scan, report: &mut Report) {
+fn check_index(
+    folder: &Path,
+    first: u64,
+    scan: &recover::SegmentScan,
+    report: &mut HistoryVerifyReport,
+) {
     let path = index_path(folder, first);
     let sealed = match SegmentIndex::open(&path, scan.bytes) {
         Ok(Some(sealed)) => sealed,
         Ok(None) if path.exists() => {
-            return report.problem(&path, "the index file does not fit its segment");
+            return report.add_problem(&path, "the index file does not fit its segment");
         }
         Ok(None) => return,
-        Err(error) => return report.problem(&path, chain(&error)),
+        Err(error) => return report.add_problem(&path, chain(&error)),
     };
-    if let Err(error) = sealed.check() {
-        return report.problem(&path, chain(&error));
+    if let Err(error) = sealed.verify_checksums() {
+        return report.add_problem(&path, chain(&error));
     }
     let footer = &sealed.footer;
-    let says = (footer.first, footer.last, footer.previous, footer.head);
-    let is = (first, scan.last, scan.previous, scan.head);
-    if says != is || !sealed.places().is_ok_and(|places| places == scan.places) {
-        report.problem(&path, "the index file says something else than its segment");
+    let in_footer = (footer.first, footer.last, footer.previous, footer.head);
+    let scanned = (first, scan.last, scan.previous, scan.head);
+    if in_footer != scanned
+        || !sealed.block_locations().is_ok_and(|places| places == scan.locations)
+    {
+        report.add_problem(&path, "the index file says something else than its segment");
     }
 }
 
 fn check_blocks(
     folder: &Path,
     first: u64,
-    scan: recover::Scan,
-    walk: &mut Walk,
-    report: &mut Report,
+    scan: recover::SegmentScan,
+    walk: &mut VerifyCursor,
+    report: &mut HistoryVerifyReport,
 ) {
     report.segments += 1;
-    let extent = Extent {
+    let extent = SegmentExtent {
         previous: scan.previous,
         last: scan.last,
         head: scan.head,
         bytes: scan.bytes,
-        places: Vec::new(),
+        locations: Vec::new(),
         sealed: None,
     };
     let segment = Segment::new(folder, first, extent);
     let file = match segment.open() {
         Ok(file) => file,
-        Err(error) => return report.problem(&segment.path, chain(&error)),
+        Err(error) => return report.add_problem(&segment.path, chain(&error)),
     };
-    for place in scan.places {
-        match segment.block(&file, place) {
+    for location in scan.locations {
+        match segment.read_block(&file, location) {
             Ok(block) => check_block(&segment.path, &block, walk, report),
             Err(error) => {
-                report.problem(&segment.path, chain(&error));
+                report.add_problem(&segment.path, chain(&error));
                 walk.head = None;
             }
         }
     }
 }
 
-fn check_block(path: &Path, block: &Block, walk: &mut Walk, report: &mut Report) {
+fn check_block(
+    path: &Path,
+    block: &RecordBlock,
+    walk: &mut VerifyCursor,
+    report: &mut HistoryVerifyReport,
+) {
     let upto = walk.upto;
-    for kept in block.records().filter(|kept| upto.is_none_or(|upto| kept.index <= upto)) {
-        let begins = walk.begin.is_some_and(|begin| begin.index + 1 == kept.index);
-        if begins && walk.begin.is_some_and(|begin| begin.hash != kept.previous) {
-            report.problem(path, format!("record {} does not follow what was cut", kept.index));
+    for stored in block.records().filter(|stored| upto.is_none_or(|upto| stored.index <= upto)) {
+        let begins = walk.begin.is_some_and(|begin| begin.index + 1 == stored.index);
+        if begins && walk.begin.is_some_and(|begin| begin.hash != stored.previous) {
+            report
+                .add_problem(path, format!("record {} does not follow what was cut", stored.index));
         }
         match walk.head {
-            None if report.from == 0 => report.from = kept.index,
-            Some(before) if before.index + 1 < kept.index => {
-                report.gaps.push((before.index + 1, kept.index - 1));
+            None if report.from == 0 => report.from = stored.index,
+            Some(before) if before.index + 1 < stored.index => {
+                report.gaps.push((before.index + 1, stored.index - 1));
             }
-            Some(before) if before.hash != kept.previous => {
-                let what = format!("record {} does not follow record {}", kept.index, before.index);
-                report.problem(path, what);
+            Some(before) if before.hash != stored.previous => {
+                let what =
+                    format!("record {} does not follow record {}", stored.index, before.index);
+                report.add_problem(path, what);
             }
             None | Some(_) => {}
         }
-        match kept.canonical {
-            None => (report.pruned, report.pruned_to) = (report.pruned + 1, kept.index),
-            Some(bytes) if chain::hash(&kept.previous, bytes) == kept.this => report.records += 1,
+        match stored.canonical {
+            None => (report.pruned, report.pruned_to) = (report.pruned + 1, stored.index),
+            Some(bytes) if chain::hash(&stored.previous, bytes) == stored.this => {
+                report.records += 1
+            }
             Some(_) => {
-                report.problem(path, format!("record {} has not its hash", kept.index));
+                report.add_problem(path, format!("record {} has not its hash", stored.index));
             }
         }
-        if let Err(what) = walk.prove(&kept) {
-            report.problem(path, format!("record {} {what}", kept.index));
+        if let Err(what) = walk.check_second_chain(&stored) {
+            report.add_problem(path, format!("record {} {what}", stored.index));
         }
-        walk.head = Some(Head { index: kept.index, hash: kept.this });
+        walk.head = Some(Head { index: stored.index, hash: stored.this });
     }
 }

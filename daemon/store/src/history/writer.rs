@@ -6,15 +6,15 @@
 //! it, and this one removes the rows that its index file replaces, a few blocks at a time. What it
 //! cannot write ends it: from then on everything that would need it is refused, with the reason.
 
-use super::append::{Entry, Opened, Segments};
+use super::append::{HistoryOpenReport, RecordToAppend, SegmentWriter};
 use super::backfill::Backfill;
-use super::block::Block;
-use super::hot_index::{Batch, IndexError, discard, mark_key};
+use super::block::RecordBlock;
+use super::hot_index::{IndexBatch, IndexError, discard, watermark_key};
 use super::index_fields::IndexFields;
 use super::indexer::{self, Indexer};
 use super::prune::{self, PruneState};
-use super::query::{History, Shared};
-use super::queue::{Queue, Synced, WriterCommand, WriterWork};
+use super::query::{History, HistoryShared};
+use super::queue::{SyncCallback, WriteQueue, WriterCommand, WriterWork};
 use super::segment::Segment;
 use super::{HistoryError, HistoryOptions};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -34,18 +34,18 @@ const SYNC_EVERY: Duration = Duration::from_secs(1);
 const INDEX_SYNC_EVERY: Duration = Duration::from_secs(10);
 
 /// The interval for retrying a failed rebuild of the index.
-const INDEX_AGAIN: Duration =
+const INDEX_RETRY_DELAY: Duration =
     if cfg!(test) { Duration::from_millis(20) } else { Duration::from_secs(10) };
 
 /// Pause before a write to a full disk is tried again.
-const ROOM_AGAIN: Duration = Duration::from_millis(100);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Blocks whose rows are removed in one go: about 10 ms of work, with records waiting.
 const RETIRE_BLOCKS: usize = 8;
 
 /// The history's counters since the start, and its current positions.
 #[derive(Debug, Default)]
-pub struct Metrics {
+pub struct HistoryMetrics {
     /// Index of the newest record in a segment.
     pub written: AtomicU64,
     /// Index of the newest record that is durable.
@@ -87,14 +87,14 @@ pub struct HistoryThread {
     pub handle: HistoryHandle,
     /// Reads; cheap to clone.
     pub history: History,
-    pub opened: Opened,
+    pub opened: HistoryOpenReport,
     join: JoinHandle<()>,
 }
 
 /// Hands records to the history thread.
 #[derive(Clone)]
 pub struct HistoryHandle {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<HistoryShared>,
 }
 
 impl HistoryThread {
@@ -103,48 +103,48 @@ impl HistoryThread {
     /// # Errors
     /// [`HistoryError::Damaged`] for damage that is no torn tail, [`HistoryError::Forked`] if
     /// State's head is not in this history, or what the operating system said.
-    pub fn spawn(start: &HistoryOptions) -> Result<HistoryThread, HistoryError> {
-        let (segments, mut opened) = Segments::open(
-            &start.folder,
-            (start.expected, start.keep_beyond),
-            start.segment_bytes,
+    pub fn spawn(options: &HistoryOptions) -> Result<HistoryThread, HistoryError> {
+        let (segments, mut opened) = SegmentWriter::open(
+            &options.folder,
+            (options.expected, options.keep_beyond),
+            options.segment_bytes,
         )?;
-        let hot = opened_index(indexer::open(&start.index_folder, &segments))?;
-        opened.index_rebuilt = hot.as_ref().and_then(|hot| hot.rebuilt.clone());
+        let hot = index_or_disabled(indexer::open(&options.index_folder, &segments))?;
+        opened.index_rebuilt = hot.as_ref().and_then(|hot| hot.rebuild_reason.clone());
         let index_tried = hot.is_none().then(Instant::now);
         let skipped = segments.head.filter(|_| opened.missing.is_some());
-        let shared = Arc::new(Shared {
-            filler: Mutex::new(Backfill::open(&segments.library, start.segment_bytes)?),
+        let shared = Arc::new(HistoryShared {
+            backfill: Mutex::new(Backfill::open(&segments.segment_set, options.segment_bytes)?),
             skipped: Mutex::new(skipped),
-            library: Arc::clone(&segments.library),
+            segment_set: Arc::clone(&segments.segment_set),
             hot: RwLock::new(hot),
-            queue: Queue::default(),
-            metrics: Metrics::default(),
+            queue: WriteQueue::default(),
+            metrics: HistoryMetrics::default(),
             floor: AtomicU64::new(0),
             reads: PruneState::default(),
         });
         shared.metrics.index_out_of_use.store(index_tried.is_some(), Relaxed);
         let end = skipped.map_or(opened.last, |head| head.index);
         shared.metrics.written.store(end, Relaxed);
-        let writer = Writer {
+        let writer = HistoryWriter {
             shared: Arc::clone(&shared),
             segments,
-            index_folder: start.index_folder.clone(),
+            index_folder: options.index_folder.clone(),
             waiters: Vec::new(),
             sealing: None,
             tried: Vec::new(),
-            pruned: (0, 0),
+            prune_checked: (0, 0),
             stop_sealing: Arc::new(AtomicBool::new(false)),
-            synced: Instant::now(),
-            index_synced: Instant::now(),
+            synced_at: Instant::now(),
+            index_synced_at: Instant::now(),
             index_dirty: false,
-            index_tried,
+            index_failed_at: index_tried,
             drop_below: 0,
         };
         let join = std::thread::Builder::new()
             .name("history".to_owned())
             .spawn(move || writer.run())
-            .map_err(HistoryError::io("start the thread of", &start.folder))?;
+            .map_err(HistoryError::io("start the thread of", &options.folder))?;
         let handle = HistoryHandle { shared: Arc::clone(&shared) };
         Ok(HistoryThread { handle, history: History::new(shared), opened, join })
     }
@@ -173,8 +173,8 @@ impl HistoryHandle {
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread has ended.
     pub fn archive(&self, record: Archived) -> Result<(), HistoryError> {
-        let facts = IndexFields::of(&record.canonical);
-        self.shared.queue.archive(record, facts)
+        let fields = IndexFields::from_json(&record.canonical);
+        self.shared.queue.archive(record, fields)
     }
 
     /// As [`HistoryHandle::archive`], for the record of a job that is at hand: its canonical form
@@ -183,7 +183,7 @@ impl HistoryHandle {
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread has ended.
     pub fn archive_job(&self, record: Archived, job: &JobRecord) -> Result<(), HistoryError> {
-        self.shared.queue.archive(record, IndexFields::of_job(job))
+        self.shared.queue.archive(record, IndexFields::from_job(job))
     }
 
     /// Waits until everything up to this record is durable, and gives up to where that is true.
@@ -192,10 +192,10 @@ impl HistoryHandle {
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread ends before.
     pub fn sync_to(&self, index: u64) -> Result<u64, HistoryError> {
-        let (answer, answered) = mpsc::sync_channel(1);
-        self.on_synced(index, Box::new(move |result| drop(answer.send(result))));
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.on_synced(index, Box::new(move |result| drop(sender.send(result))));
         let ended = || Err(HistoryError::Stopped(Arc::from("the history thread ended")));
-        answered.recv().unwrap_or_else(|_| ended())
+        receiver.recv().unwrap_or_else(|_| ended())
     }
 
     /// State has jumped to a snapshot with this chain head: what is not here up to it is missing
@@ -208,17 +208,17 @@ impl HistoryHandle {
     /// [`HistoryError::Stopped`].
     pub fn skip_to(&self, head: Head) -> Result<(), HistoryError> {
         self.sync_to(self.shared.newest().unwrap_or(0))?;
-        let (answer, answered) = mpsc::sync_channel(1);
-        let then: Synced = Box::new(move |result| drop(answer.send(result)));
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let then: SyncCallback = Box::new(move |result| drop(sender.send(result)));
         if let Err((_, error)) = self.shared.queue.push_command(WriterCommand::SkipTo(head, then)) {
             return Err(error);
         }
         let ended = || Err(HistoryError::Stopped(Arc::from("the history thread ended")));
-        answered.recv().unwrap_or_else(|_| ended()).map(drop)
+        receiver.recv().unwrap_or_else(|_| ended()).map(drop)
     }
 
     /// Calls `then`, on the history thread, when everything up to this record is durable.
-    pub fn on_synced(&self, index: u64, then: Synced) {
+    pub fn on_synced(&self, index: u64, then: SyncCallback) {
         if let Err((WriterCommand::SyncTo(_, then), error)) =
             self.shared.queue.push_command(WriterCommand::SyncTo(index, then))
         {
@@ -240,59 +240,59 @@ impl HistoryHandle {
     }
 
     /// Keeps a watermark of this node under a name. It may be lost with the hot index; then
-    /// [`History::mark`] gives none.
-    pub fn keep_mark(&self, name: &str, value: u64) {
+    /// [`History::write_watermarks`] gives none.
+    pub fn set_watermark(&self, name: &str, value: u64) {
         // A watermark that is lost costs work at the next start, nothing else.
-        let _ = self.shared.queue.push_command(WriterCommand::Mark(name.to_owned(), value));
+        let _ = self.shared.queue.push_command(WriterCommand::SetWatermark(name.to_owned(), value));
     }
 
-    pub fn metrics(&self) -> &Metrics {
+    pub fn metrics(&self) -> &HistoryMetrics {
         &self.shared.metrics
     }
 
     /// Records that were handed over and are not written yet, and their bytes.
     pub fn lag(&self) -> (usize, usize) {
-        self.shared.queue.load()
+        self.shared.queue.size()
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Work {
+enum SegmentTask {
     Seal,
     /// Of reads below this record.
     Prune(u64),
 }
 
 /// A record number, and the callback for when it is durable.
-type Waiter = (u64, Synced);
+type Waiter = (u64, SyncCallback);
 
-struct Writer {
-    shared: Arc<Shared>,
-    segments: Segments,
+struct HistoryWriter {
+    shared: Arc<HistoryShared>,
+    segments: SegmentWriter,
     index_folder: PathBuf,
     waiters: Vec<Waiter>,
     /// The thread that seals or prunes a segment: one at a time.
-    sealing: Option<JoinHandle<(Work, Result<(), HistoryError>)>>,
+    sealing: Option<JoinHandle<(SegmentTask, Result<(), HistoryError>)>>,
     /// Failed work, with its segment's first record. It blocks no other segment, and is retried at
     /// the next full segment or the next pruning.
-    tried: Vec<(Work, u64)>,
+    tried: Vec<(SegmentTask, u64)>,
     /// Reads below this record are out of this many segments, or could not be taken out.
-    pruned: (u64, usize),
+    prune_checked: (u64, usize),
     stop_sealing: Arc<AtomicBool>,
-    synced: Instant,
-    index_synced: Instant,
+    synced_at: Instant,
+    index_synced_at: Instant,
     index_dirty: bool,
     /// When an index that is out of use was last tried to be made again.
-    index_tried: Option<Instant>,
+    index_failed_at: Option<Instant>,
     /// Segments that end below this record are to go; 0 when there is nothing to look for.
     drop_below: u64,
 }
 
-impl Writer {
+impl HistoryWriter {
     fn run(mut self) {
         // A panic must reach the apply thread too, which would otherwise wait for queue space for
         // ever.
-        let worked = catch_unwind(AssertUnwindSafe(|| self.work()));
+        let worked = catch_unwind(AssertUnwindSafe(|| self.write_loop()));
         self.stop_sealing.store(true, Relaxed);
         if let Some(sealing) = self.sealing.take() {
             // Unfinished sealing is done at the next start.
@@ -306,70 +306,71 @@ impl Writer {
             tracing::error!(%reason, "the history stops");
         }
         let reason: Arc<str> = Arc::from(failed.as_deref().unwrap_or("the daemon ends"));
-        self.waiters.extend(sorted(self.shared.queue.fail(Arc::clone(&reason))).waiters());
+        self.waiters.extend(group_commands(self.shared.queue.fail(Arc::clone(&reason))).waiters());
         for (_, then) in self.waiters.drain(..) {
             then(Err(HistoryError::Stopped(Arc::clone(&reason))));
         }
     }
 
-    fn work(&mut self) -> Result<(), HistoryError> {
+    fn write_loop(&mut self) -> Result<(), HistoryError> {
         self.sync()?;
         let mut more = true;
         loop {
-            let wait = if more { Some(Duration::from_millis(1)) } else { self.wait() };
+            let wait = if more { Some(Duration::from_millis(1)) } else { self.idle_timeout() };
             let taken = self.shared.queue.take(wait, !self.waiters.is_empty());
             let ended = taken.ended;
             self.write(taken)?;
-            if ended || self.synced.elapsed() >= SYNC_EVERY || self.someone_waits() {
+            if ended || self.synced_at.elapsed() >= SYNC_EVERY || self.has_ready_waiter() {
                 self.sync()?;
             }
-            self.seal();
+            self.poll_sealing();
             self.drop_segments()?;
-            more = self.tidy_index()?;
+            more = self.maintain_index()?;
             if ended {
-                return self.end();
+                return self.final_sync();
             }
         }
     }
 
     /// The time until the next periodic task.
-    fn wait(&self) -> Option<Duration> {
+    fn idle_timeout(&self) -> Option<Duration> {
         let metrics = &self.shared.metrics;
         if self.sealing.is_some() {
             return Some(Duration::from_millis(100));
         }
-        if self.index_tried.is_some() {
-            return Some(INDEX_AGAIN.min(SYNC_EVERY));
+        if self.index_failed_at.is_some() {
+            return Some(INDEX_RETRY_DELAY.min(SYNC_EVERY));
         }
         let dirty = metrics.written.load(Relaxed) > metrics.durable.load(Relaxed);
         if dirty { Some(SYNC_EVERY) } else { self.index_dirty.then_some(INDEX_SYNC_EVERY) }
     }
 
-    fn someone_waits(&self) -> bool {
+    fn has_ready_waiter(&self) -> bool {
         let written = self.shared.metrics.written.load(Relaxed);
         self.waiters.iter().any(|(index, _)| *index <= written)
     }
 
     fn write(&mut self, taken: WriterWork) -> Result<(), HistoryError> {
         // Commands come first, so that their waiters are notified if a record ends the thread.
-        let commands = sorted(taken.commands);
+        let commands = group_commands(taken.commands);
         self.drop_below = self.drop_below.max(commands.drop_below);
         self.waiters.extend(commands.waiters);
-        self.mark(commands.marks)?;
+        self.write_watermarks(commands.marks)?;
         for (head, then) in commands.skips {
             then(self.skip_to(head)?);
         }
         if let Some(last) = taken.records.last().map(|pending| pending.record.link.index) {
-            let entries = taken.records.iter().map(|pending| Entry::of(&pending.record));
-            let entries = self.segments.unwritten(entries.collect::<Result<_, _>>()?)?;
+            let entries =
+                taken.records.iter().map(|pending| RecordToAppend::from_archived(&pending.record));
+            let entries = self.segments.filter_new(entries.collect::<Result<_, _>>()?)?;
             let repeated = taken.records.len() - entries.len();
             self.shared.metrics.repeated.fetch_add(repeated as u64, Relaxed);
             if !entries.is_empty() {
-                let facts: Vec<_> =
-                    taken.records.iter().skip(repeated).map(|p| Arc::clone(&p.facts)).collect();
-                self.append(&entries, &facts)?;
+                let fields: Vec<_> =
+                    taken.records.iter().skip(repeated).map(|p| Arc::clone(&p.fields)).collect();
+                self.append(&entries, &fields)?;
             }
-            self.shared.queue.written(last);
+            self.shared.queue.remove_written(last);
         }
         Ok(())
     }
@@ -391,12 +392,12 @@ impl Writer {
 
     fn append(
         &mut self,
-        entries: &[Entry],
-        facts: &[Arc<super::IndexFields>],
+        entries: &[RecordToAppend],
+        fields: &[Arc<super::IndexFields>],
     ) -> Result<(), HistoryError> {
         let before = self.segments.open_bytes();
-        let block = self.append_when_there_is_room(entries)?;
-        self.on_index(|hot| hot.put(&block, facts))?;
+        let block = self.append_with_retry(entries)?;
+        self.with_hot_index(|hot| hot.index_block(&block, fields))?;
         let metrics = &self.shared.metrics;
         let bytes: usize = entries.iter().map(|entry| entry.canonical.len()).sum();
         metrics.records.fetch_add(entries.len() as u64, Relaxed);
@@ -404,7 +405,7 @@ impl Writer {
         metrics.stored_bytes.fetch_add(self.segments.open_bytes() - before, Relaxed);
         metrics.blocks.fetch_add(1, Relaxed);
         metrics.written.store(block.last(), Relaxed);
-        if self.segments.close_full()? {
+        if self.segments.close_if_full()? {
             self.tried.clear();
         }
         Ok(())
@@ -412,7 +413,10 @@ impl Writer {
 
     /// A write that found no room may be repeated, unlike a sync. Meanwhile the node releases its
     /// reserve and refuses new jobs, and readers find the records in memory.
-    fn append_when_there_is_room(&mut self, entries: &[Entry]) -> Result<Arc<Block>, HistoryError> {
+    fn append_with_retry(
+        &mut self,
+        entries: &[RecordToAppend],
+    ) -> Result<Arc<RecordBlock>, HistoryError> {
         let mut is_logged = false;
         loop {
             match self.segments.append(entries) {
@@ -420,7 +424,7 @@ impl Writer {
                     if !std::mem::replace(&mut is_logged, true) {
                         tracing::error!(reason = %chain(&error), "the history waits for room");
                     }
-                    std::thread::sleep(ROOM_AGAIN);
+                    std::thread::sleep(DISK_FULL_RETRY_DELAY);
                 }
                 appended => return appended,
             }
@@ -430,16 +434,16 @@ impl Writer {
     /// Does something with the hot index; if that fails, makes the index again and goes on. An
     /// index that cannot be made again is out of use for a while: it holds no truth, and the node
     /// is worth more than it.
-    fn on_index<T: Default>(
+    fn with_hot_index<T: Default>(
         &mut self,
-        act: impl FnOnce(&mut Indexer) -> Result<T, IndexError>,
+        operation: impl FnOnce(&mut Indexer) -> Result<T, IndexError>,
     ) -> Result<T, HistoryError> {
         self.index_dirty = true;
-        if self.index_tried.is_some_and(|at| at.elapsed() < INDEX_AGAIN) {
+        if self.index_failed_at.is_some_and(|at| at.elapsed() < INDEX_RETRY_DELAY) {
             return Ok(T::default());
         }
         let mut slot = self.shared.hot.write().unwrap_or_else(PoisonError::into_inner);
-        let result = slot.as_mut().ok_or(IndexError::OutOfUse).and_then(act);
+        let result = slot.as_mut().ok_or(IndexError::Disabled).and_then(operation);
         let error = match result {
             Ok(value) => return Ok(value),
             Err(error) => error,
@@ -450,25 +454,26 @@ impl Writer {
             discard(broken.index);
         }
         let _ = std::fs::remove_dir_all(&self.index_folder);
-        *slot = opened_index(indexer::open(&self.index_folder, &self.segments))?;
+        *slot = index_or_disabled(indexer::open(&self.index_folder, &self.segments))?;
         let metrics = &self.shared.metrics;
-        self.index_tried = slot.is_none().then(Instant::now);
+        self.index_failed_at = slot.is_none().then(Instant::now);
         metrics.index_out_of_use.store(slot.is_none(), Relaxed);
         metrics.index_rebuilds.fetch_add(u64::from(slot.is_some()), Relaxed);
         Ok(T::default())
     }
 
-    fn mark(&mut self, marks: Vec<(String, u64)>) -> Result<(), HistoryError> {
+    fn write_watermarks(&mut self, marks: Vec<(String, u64)>) -> Result<(), HistoryError> {
         if marks.is_empty() {
             return Ok(());
         }
-        let row = |(name, value): (String, u64)| (mark_key(&name), value.to_be_bytes().to_vec());
+        let row =
+            |(name, value): (String, u64)| (watermark_key(&name), value.to_be_bytes().to_vec());
         let puts = marks.into_iter().map(row).collect();
-        self.on_index(|hot| hot.index.write(Batch { puts, removes: Vec::new() }))
+        self.with_hot_index(|hot| hot.index.write(IndexBatch { puts, removes: Vec::new() }))
     }
 
     fn sync(&mut self) -> Result<(), HistoryError> {
-        self.synced = Instant::now();
+        self.synced_at = Instant::now();
         let metrics = &self.shared.metrics;
         let written = metrics.written.load(Relaxed);
         if written > metrics.durable.load(Relaxed) {
@@ -485,53 +490,56 @@ impl Writer {
 
     /// Starts the sealing of a full segment, or else the pruning of a sealed one, and looks after
     /// what runs.
-    fn seal(&mut self) {
+    fn poll_sealing(&mut self) {
         if let Some(sealing) = self.sealing.take_if(|sealing| sealing.is_finished()) {
             self.end_sealing(sealing.join());
         }
         if self.sealing.is_some() {
             return;
         }
-        let is_next = |segment: &Arc<Segment>| !self.tried.contains(&(Work::Seal, segment.first));
+        let is_next =
+            |segment: &Arc<Segment>| !self.tried.contains(&(SegmentTask::Seal, segment.first));
         let unsealed = self.segments.unsealed().into_iter().find(is_next);
         let below = self.shared.reads.removable_below();
-        let prunable = if unsealed.is_none() { self.prunable(below) } else { None };
-        let work = if unsealed.is_some() { Work::Seal } else { Work::Prune(below) };
+        let prunable = if unsealed.is_none() { self.next_prunable(below) } else { None };
+        let work = if unsealed.is_some() { SegmentTask::Seal } else { SegmentTask::Prune(below) };
         let Some(segment) = unsealed.or(prunable) else {
             return;
         };
         let (shared, stop) = (Arc::clone(&self.shared), Arc::clone(&self.stop_sealing));
-        let digests_from = shared.reads.proof().0;
-        let trial = (work, segment.first);
+        let digests_from = shared.reads.second_chain_start().0;
+        let attempt = (work, segment.first);
         let thread = std::thread::Builder::new().name("history-seal".to_owned());
         let started = thread.spawn(move || {
             let result = match work {
-                Work::Seal => indexer::seal_until(&segment, &stop),
-                Work::Prune(_) => prune::prune(&shared.library, &segment, digests_from, &stop),
+                SegmentTask::Seal => indexer::seal_cancellable(&segment, &stop),
+                SegmentTask::Prune(_) => {
+                    prune::prune(&shared.segment_set, &segment, digests_from, &stop)
+                }
             };
             // The writer may have ended; then there is nobody to look.
-            let _ = shared.queue.push_command(WriterCommand::Look);
+            let _ = shared.queue.push_command(WriterCommand::Wake);
             (work, result)
         });
         self.sealing = started.ok();
-        self.tried.extend(self.sealing.is_some().then_some(trial));
+        self.tried.extend(self.sealing.is_some().then_some(attempt));
     }
 
-    fn end_sealing(&mut self, ended: std::thread::Result<(Work, Result<(), HistoryError>)>) {
+    fn end_sealing(&mut self, ended: std::thread::Result<(SegmentTask, Result<(), HistoryError>)>) {
         let metrics = &self.shared.metrics;
         if matches!(ended, Ok((_, Ok(())))) {
             self.tried.pop();
         }
         match ended {
-            Ok((Work::Seal, Ok(()))) => {
+            Ok((SegmentTask::Seal, Ok(()))) => {
                 metrics.sealed.fetch_add(1, Relaxed);
-                self.pruned = (0, 0);
+                self.prune_checked = (0, 0);
             }
-            Ok((Work::Prune(_), Ok(()))) => drop(metrics.pruned.fetch_add(1, Relaxed)),
-            Ok((Work::Seal, Err(error))) => {
+            Ok((SegmentTask::Prune(_), Ok(()))) => drop(metrics.pruned.fetch_add(1, Relaxed)),
+            Ok((SegmentTask::Seal, Err(error))) => {
                 tracing::error!(reason = %chain(&error), "a segment cannot be sealed");
             }
-            Ok((Work::Prune(_), Err(error))) => {
+            Ok((SegmentTask::Prune(_), Err(error))) => {
                 tracing::warn!(reason = %chain(&error), "a segment keeps its reads for now");
             }
             Err(_) => tracing::error!("the thread that seals and prunes panicked"),
@@ -539,18 +547,18 @@ impl Writer {
     }
 
     /// The oldest sealed segment below `below` that holds records of reads and was not tried yet.
-    fn prunable(&mut self, below: u64) -> Option<Arc<Segment>> {
+    fn next_prunable(&mut self, below: u64) -> Option<Arc<Segment>> {
         let segments = self.shared.segments();
-        if below <= self.pruned.0 && segments.len() == self.pruned.1 {
+        if below <= self.prune_checked.0 && segments.len() == self.prune_checked.1 {
             return None;
         }
         let is_next = |segment: &&Arc<Segment>| {
-            let trial = (Work::Prune(below), segment.first);
-            !self.tried.contains(&trial) && prune::is_due(segment, below)
+            let attempt = (SegmentTask::Prune(below), segment.first);
+            !self.tried.contains(&attempt) && prune::needs_pruning(segment, below)
         };
         let found = segments.iter().find(is_next).cloned();
         if found.is_none() {
-            self.pruned = (below, segments.len());
+            self.prune_checked = (below, segments.len());
         }
         found
     }
@@ -566,31 +574,35 @@ impl Writer {
     }
 
     /// Removes rows that are not needed any more; gives whether there are more.
-    fn tidy_index(&mut self) -> Result<bool, HistoryError> {
+    fn maintain_index(&mut self) -> Result<bool, HistoryError> {
         let boundary = self.segments.unsealed_from();
         let due = {
             let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
             slot.as_ref().is_some_and(|hot| hot.from > 0 && hot.from < boundary)
         };
-        let again = self.index_tried.is_some_and(|at| at.elapsed() >= INDEX_AGAIN);
-        let more = (due || again) && self.on_index(|hot| hot.retire(boundary, RETIRE_BLOCKS))?;
-        if self.index_synced.elapsed() >= INDEX_SYNC_EVERY && self.index_dirty {
-            self.index_synced = Instant::now();
-            self.on_index(|hot| hot.index.sync())?;
+        let should_rebuild =
+            self.index_failed_at.is_some_and(|at| at.elapsed() >= INDEX_RETRY_DELAY);
+        let more = (due || should_rebuild)
+            && self.with_hot_index(|hot| hot.remove_sealed_rows(boundary, RETIRE_BLOCKS))?;
+        if self.index_synced_at.elapsed() >= INDEX_SYNC_EVERY && self.index_dirty {
+            self.index_synced_at = Instant::now();
+            self.with_hot_index(|hot| hot.index.sync())?;
             self.index_dirty = false;
         }
         Ok(more)
     }
 
-    fn end(&mut self) -> Result<(), HistoryError> {
+    fn final_sync(&mut self) -> Result<(), HistoryError> {
         self.sync()?;
-        self.on_index(|hot| hot.index.sync())
+        self.with_hot_index(|hot| hot.index.sync())
     }
 }
 
 /// The index, if it could be opened. Corrupt segments are an error. A full disk or a failure of the
 /// index engine is not, because the node works without the index.
-fn opened_index(opened: Result<Indexer, HistoryError>) -> Result<Option<Indexer>, HistoryError> {
+fn index_or_disabled(
+    opened: Result<Indexer, HistoryError>,
+) -> Result<Option<Indexer>, HistoryError> {
     match opened {
         Ok(hot) => Ok(Some(hot)),
         Err(error @ (HistoryError::Damaged { .. } | HistoryError::Forked { .. })) => Err(error),
@@ -606,7 +618,7 @@ fn opened_index(opened: Result<Indexer, HistoryError>) -> Result<Option<Indexer>
 struct WriterCommands {
     waiters: Vec<Waiter>,
     marks: Vec<(String, u64)>,
-    skips: Vec<(Head, Synced)>,
+    skips: Vec<(Head, SyncCallback)>,
     drop_below: u64,
 }
 
@@ -618,21 +630,21 @@ impl WriterCommands {
     }
 }
 
-fn sorted(commands: Vec<WriterCommand>) -> WriterCommands {
-    let mut sorted = WriterCommands::default();
+fn group_commands(commands: Vec<WriterCommand>) -> WriterCommands {
+    let mut grouped = WriterCommands::default();
     for command in commands {
         match command {
-            WriterCommand::SyncTo(index, then) => sorted.waiters.push((index, then)),
-            WriterCommand::SkipTo(head, then) => sorted.skips.push((head, then)),
-            WriterCommand::Mark(name, value) => sorted.marks.push((name, value)),
-            WriterCommand::DropBelow(index) => sorted.drop_below = sorted.drop_below.max(index),
-            WriterCommand::Look => {}
+            WriterCommand::SyncTo(index, then) => grouped.waiters.push((index, then)),
+            WriterCommand::SkipTo(head, then) => grouped.skips.push((head, then)),
+            WriterCommand::SetWatermark(name, value) => grouped.marks.push((name, value)),
+            WriterCommand::DropBelow(index) => grouped.drop_below = grouped.drop_below.max(index),
+            WriterCommand::Wake => {}
         }
     }
-    sorted
+    grouped
 }
 
-impl Shared {
+impl HistoryShared {
     /// The newest record that was handed over or written.
     pub(super) fn newest(&self) -> Option<u64> {
         // Read the memory first, because a record counts as written before it leaves the memory.

@@ -11,7 +11,7 @@ use tiebeam_proto::jobfile::bounds::{Bounds, NAME};
 pub(super) struct BoundsFile {
     path: PathBuf,
     /// The bounds in force, or about to be.
-    pub(super) now: Bounds,
+    pub(super) current: Bounds,
     /// The bounds on disk; `None` while there is no file.
     written: Option<Bounds>,
 }
@@ -23,40 +23,44 @@ impl BoundsFile {
         let path = folder.join(NAME);
         let written: Option<Bounds> =
             std::fs::read(&path).ok().map(|text| serde_json::from_slice(&text).unwrap_or_default());
-        let anew = Bounds { files_from: known + 1, ..Bounds::default() };
-        let now =
-            Bounds { files_to: known, ..written.filter(|old| old.files_from > 0).unwrap_or(anew) };
-        BoundsFile { path, now, written }
+        let initial = Bounds { files_from: known + 1, ..Bounds::default() };
+        let now = Bounds {
+            files_to: known,
+            ..written.filter(|old| old.files_from > 0).unwrap_or(initial)
+        };
+        BoundsFile { path, current: now, written }
     }
 
     /// Notes that the files up to this record may be missing.
-    pub(super) fn give_up(&mut self, index: u64) {
-        self.now.files_from = self.now.files_from.max(index + 1);
+    pub(super) fn expire_through(&mut self, index: u64) {
+        self.current.files_from = self.current.files_from.max(index + 1);
     }
 
     /// Notes that these job files are about to go.
-    pub(super) fn give_up_files(&mut self, files: &[PathBuf]) -> io::Result<()> {
+    pub(super) fn expire_files(&mut self, files: &[PathBuf]) -> io::Result<()> {
         let index_of = |path: &PathBuf| {
             let text = std::fs::read_to_string(path).ok()?;
             text.rsplit_once("\nchain: {index: ")?.1.split(',').next()?.parse().ok()
         };
-        files.iter().filter_map(index_of).for_each(|index| self.give_up(index));
-        self.update()
+        files.iter().filter_map(index_of).for_each(|index| self.expire_through(index));
+        self.write_if_present()
     }
 
     /// Writes the file if there is one.
-    pub(super) fn update(&mut self) -> io::Result<()> {
+    pub(super) fn write_if_present(&mut self) -> io::Result<()> {
         if self.written.is_some() { self.write() } else { Ok(()) }
     }
 
     /// Writes the file. `files_to` moves with every job and is set back at a start, so that bound
     /// alone needs no sync.
     pub(super) fn write(&mut self) -> io::Result<()> {
-        if self.written == Some(self.now) {
+        if self.written == Some(self.current) {
             return Ok(());
         }
-        let text = format!("{}\n", serde_json::to_string(&self.now)?);
-        if self.written.is_none_or(|old| self.now == Bounds { files_to: self.now.files_to, ..old })
+        let text = format!("{}\n", serde_json::to_string(&self.current)?);
+        if self
+            .written
+            .is_none_or(|old| self.current == Bounds { files_to: self.current.files_to, ..old })
         {
             let draft = self.path.with_file_name(".bounds.tmp");
             let mut options = std::fs::OpenOptions::new();
@@ -66,7 +70,7 @@ impl BoundsFile {
         } else {
             durable::replace(&self.path, text.as_bytes(), 0o600).map_err(|error| error.source)?;
         }
-        self.written = Some(self.now);
+        self.written = Some(self.current);
         Ok(())
     }
 }

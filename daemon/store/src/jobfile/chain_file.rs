@@ -6,9 +6,9 @@
 //! the history has the last one; the rest is cut and written again. So no record has two lines and
 //! none is missing, and where only the process ended nothing is written twice.
 
-use super::folder::{day_path, days, make_folder};
-use super::proof_file::ProofFile;
-use crate::history::{IndexFields, Linked};
+use super::folder::{create_private_dir, day_dirs, day_path};
+use super::proof_chain::ProofFile;
+use crate::history::{ChainedRecord, IndexFields};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -49,50 +49,54 @@ impl ChainFile {
             let path = day.join(LINES_NAME);
             if path.exists() {
                 let file = OpenOptions::new().read(true).write(true).open(&path)?;
-                last = cut_torn(&file)?.max(last);
+                last = truncate_torn_line(&file)?.max(last);
                 files.push(file);
             }
         }
         let mark = mark.unwrap_or(last).min(last);
-        let linked = linked_above(&files, mark, newest)?;
-        let believed = linked.filter(|(index, this)| in_history(*index).as_ref() == Some(this));
-        let upto = believed.map_or(mark, |(index, _)| index);
-        files.iter().try_for_each(|file| cut_above(file, upto))?;
+        let linked = last_linked_line(&files, mark, newest)?;
+        let confirmed = linked.filter(|(index, this)| in_history(*index).as_ref() == Some(this));
+        let upto = confirmed.map_or(mark, |(index, _)| index);
+        files.iter().try_for_each(|file| truncate_above(file, upto))?;
         let proofs = ProofFile::open(days, upto)?;
         Ok(ChainFile { folder: folder.to_owned(), upto, ended: 0, proofs })
     }
 
     /// Cuts the lines of records that have none in the second chain, which begins with the record
     /// `first`: both are written again.
-    pub(super) fn go_back_to_proven(&mut self, first: u64) -> io::Result<()> {
-        let Some(whole) = self.proofs.lacks(self.upto, first) else { return Ok(()) };
-        let days = days(&self.folder)?;
+    pub(super) fn rewind_to_proof(&mut self, first: u64) -> io::Result<()> {
+        let Some(complete_to) = self.proofs.missing_after(self.upto, first) else { return Ok(()) };
+        let days = day_dirs(&self.folder)?;
         for path in days.iter().map(|day| day.join(LINES_NAME)).filter(|path| path.exists()) {
-            cut_above(&OpenOptions::new().read(true).write(true).open(&path)?, whole)?;
+            truncate_above(&OpenOptions::new().read(true).write(true).open(&path)?, complete_to)?;
         }
-        self.upto = whole;
+        self.upto = complete_to;
         Ok(())
     }
 
     /// Appends the lines of records that follow, oldest first. The second chain begins with the
     /// record that `proof` names, behind that link.
-    pub(super) fn append(&mut self, records: &[Linked], proof: (u64, Hash)) -> io::Result<()> {
+    pub(super) fn append(
+        &mut self,
+        records: &[ChainedRecord],
+        proof: (u64, Hash),
+    ) -> io::Result<()> {
         let mut dated = Vec::with_capacity(records.len());
         for record in records {
-            let facts = record.facts();
+            let fields = record.index_fields();
             if record.canonical.is_some() || self.ended == 0 {
-                self.ended = facts.ended;
+                self.ended = fields.ended;
             }
-            dated.push((Time(self.ended).date(), record, facts));
+            dated.push((Time(self.ended).date(), record, fields));
         }
         for group in dated.chunk_by(|one, other| one.0 == other.0) {
             let Some((day, ..)) = group.first() else { continue };
             let day = day_path(&self.folder, *day);
             let mut proofs = self.proofs;
-            let lines = proofs.lines(group.iter().map(|(_, record, _)| *record), proof);
+            let lines = proofs.format_lines(group.iter().map(|(_, record, _)| *record), proof);
             append_to(&day, proof::LINES_NAME, &lines)?;
             self.proofs = proofs;
-            let lines = group.iter().map(|(_, record, facts)| line(&record.link, facts));
+            let lines = group.iter().map(|(_, record, fields)| format_line(&record.link, fields));
             append_to(&day, LINES_NAME, &lines.collect::<String>())?;
             self.upto = group.last().map_or(self.upto, |(_, record, _)| record.link.index);
         }
@@ -104,7 +108,7 @@ fn append_to(day: &Path, name: &str, text: &str) -> io::Result<()> {
     if text.is_empty() {
         return Ok(());
     }
-    make_folder(day)?;
+    create_private_dir(day)?;
     let path = day.join(name);
     let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
     let before = file.metadata()?.len();
@@ -115,7 +119,7 @@ fn append_to(day: &Path, name: &str, text: &str) -> io::Result<()> {
 }
 
 /// The record of a line, of whichever of the two files.
-fn number_of(line: &[u8]) -> Option<u64> {
+fn line_index(line: &[u8]) -> Option<u64> {
     #[derive(serde::Deserialize)]
     struct Numbered {
         index: u64,
@@ -124,47 +128,47 @@ fn number_of(line: &[u8]) -> Option<u64> {
 }
 
 /// Cuts the lines of records above `upto`.
-pub(super) fn cut_above(file: &File, upto: u64) -> io::Result<()> {
+pub(super) fn truncate_above(file: &File, upto: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
-    let end = end_of(file, length, upto)?;
+    let end = line_end_offset(file, length, upto)?;
     if end < length { file.set_len(end) } else { Ok(()) }
 }
 
 /// The days that can go because the records up to `cut` were given up: what is left is one chain,
 /// also where a clock went back and a later record stands on an earlier day.
-pub(super) fn days_to(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> {
+pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for day in days(folder)? {
+    for day in day_dirs(folder)? {
         let path = day.join(LINES_NAME);
-        let span = if path.exists() { span(&path)? } else { None };
+        let span = if path.exists() { index_range(&path)? } else { None };
         found.push((day, span));
     }
-    let kept = found.iter().filter_map(|(_, span)| span.filter(|(_, last)| *last > cut));
-    let below = kept.map(|(first, _)| first).min().map_or(cut + 1, |first| first.min(cut + 1));
+    let retained = found.iter().filter_map(|(_, span)| span.filter(|(_, last)| *last > cut));
+    let below = retained.map(|(first, _)| first).min().map_or(cut + 1, |first| first.min(cut + 1));
     // A job that ended after midnight has its file under the previous day, which may have no chain
     // lines.
-    let goes = |span: &Option<(u64, u64)>| span.is_none_or(|(_, last)| last < below);
-    let newest = found.iter().rposition(|(_, span)| span.is_some() && goes(span));
+    let is_expired = |span: &Option<(u64, u64)>| span.is_none_or(|(_, last)| last < below);
+    let newest = found.iter().rposition(|(_, span)| span.is_some() && is_expired(span));
     found.truncate(newest.map_or(0, |at| at + 1));
-    found.retain(|(_, span)| goes(span));
+    found.retain(|(_, span)| is_expired(span));
     Ok(found.into_iter().map(|(day, _)| day).collect())
 }
 
 /// The records of a file's first and last line; `None` without lines.
-fn span(path: &Path) -> io::Result<Option<(u64, u64)>> {
+fn index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let (last, mut line) = (cut_torn(&file)?, Vec::new());
+    let (last, mut line) = (truncate_torn_line(&file)?, Vec::new());
     BufReader::new(&file).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
     Ok(ChainLine::parse(line.trim_ascii_end()).map(|first| (first.index, last)))
 }
 
 /// The last of the lines above `mark`, up to `newest`, that follow one from the other: its record
 /// and hash.
-fn linked_above(files: &[File], mark: u64, newest: u64) -> io::Result<Option<(u64, String)>> {
+fn last_linked_line(files: &[File], mark: u64, newest: u64) -> io::Result<Option<(u64, String)>> {
     let mut last: Option<(u64, String)> = None;
     for file in files {
         let mut from = file;
-        from.seek(SeekFrom::Start(end_of(file, file.metadata()?.len(), mark)?))?;
+        from.seek(SeekFrom::Start(line_end_offset(file, file.metadata()?.len(), mark)?))?;
         let mut lines = BufReader::new(from);
         let mut line = Vec::new();
         while lines.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)? > 0 {
@@ -184,11 +188,11 @@ fn linked_above(files: &[File], mark: u64, newest: u64) -> io::Result<Option<(u6
 }
 
 /// The line of a record; of a pruned read the job is not known any more.
-fn line(link: &ChainLink, facts: &IndexFields) -> String {
+fn format_line(link: &ChainLink, fields: &IndexFields) -> String {
     let line = ChainLine {
         index: link.index,
-        kind: facts.line_kind().to_owned(),
-        job: facts.about().map(|id| id.to_string()),
+        kind: fields.line_kind().to_owned(),
+        job: fields.related_job().map(|id| id.to_string()),
         previous: link.previous.clone(),
         this: link.this.clone(),
     };
@@ -196,7 +200,7 @@ fn line(link: &ChainLink, facts: &IndexFields) -> String {
 }
 
 /// Cuts a line without an end; gives the record of the last line, 0 if there is none.
-pub(super) fn cut_torn(file: &File) -> io::Result<u64> {
+pub(super) fn truncate_torn_line(file: &File) -> io::Result<u64> {
     let length = file.metadata()?.len();
     let from = length.saturating_sub(2 * LINE_BYTES_MAX as u64);
     let mut tail = vec![0; (length - from) as usize];
@@ -207,11 +211,11 @@ pub(super) fn cut_torn(file: &File) -> io::Result<u64> {
         tail.truncate(end);
     }
     let last = tail.strip_suffix(b"\n").and_then(|lines| lines.rsplit(|b| *b == b'\n').next());
-    Ok(last.and_then(number_of).unwrap_or(0))
+    Ok(last.and_then(line_index).unwrap_or(0))
 }
 
 /// The offset after the line of record `upto`. Lines are sorted, so this is a binary search.
-fn end_of(file: &File, length: u64, upto: u64) -> io::Result<u64> {
+fn line_end_offset(file: &File, length: u64, upto: u64) -> io::Result<u64> {
     let (mut low, mut high) = (0, length);
     while low < high {
         let middle = low + (high - low) / 2;
@@ -223,7 +227,7 @@ fn end_of(file: &File, length: u64, upto: u64) -> io::Result<u64> {
         let end = after_newline(file, start, length)?.unwrap_or(length);
         let mut bytes = vec![0; (end - start) as usize];
         file.read_exact_at(&mut bytes, start)?;
-        let index = number_of(bytes.trim_ascii_end()).unwrap_or(u64::MAX);
+        let index = line_index(bytes.trim_ascii_end()).unwrap_or(u64::MAX);
         if index > upto {
             high = start;
         } else {

@@ -14,7 +14,7 @@ use tiebeam_proto::chain::LINES_NAME;
 
 /// The limits on job files. The first one that is reached counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct JobFileLimits {
     /// Files: about 20 seconds of the highest rate, or a year of an ordinary cluster.
     pub files: usize,
     /// Bytes of all of them.
@@ -23,9 +23,9 @@ pub struct Limits {
     pub days: usize,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits { files: 100_000, bytes: 1 << 30, days: 30 }
+impl Default for JobFileLimits {
+    fn default() -> JobFileLimits {
+        JobFileLimits { files: 100_000, bytes: 1 << 30, days: 30 }
     }
 }
 
@@ -35,12 +35,12 @@ pub(super) fn day_path(folder: &Path, (year, month, day): (u32, u32, u32)) -> Pa
 }
 
 /// Makes a folder that only its owner may enter.
-pub(super) fn make_folder(path: &Path) -> io::Result<()> {
+pub(super) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// The day folders below a folder of job files, oldest first.
-pub(super) fn days(folder: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn day_dirs(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = vec![folder.to_owned()];
     for digits in [4, 2, 2] {
         let mut inner = Vec::new();
@@ -79,26 +79,30 @@ pub(super) fn remove_day(day: &Path) -> io::Result<()> {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Day {
+struct FileUsage {
     files: usize,
     bytes: u64,
 }
 
 /// The job files that there are.
-pub(super) struct Folder {
+pub(super) struct JobFileDir {
     path: PathBuf,
-    limits: Limits,
-    days: BTreeMap<PathBuf, Day>,
-    total: Day,
+    limits: JobFileLimits,
+    days: BTreeMap<PathBuf, FileUsage>,
+    total: FileUsage,
 }
 
-impl Folder {
+impl JobFileDir {
     /// Counts what is there, and removes files that a crash left half written.
-    pub(super) fn open(path: &Path, limits: Limits) -> io::Result<Folder> {
-        make_folder(path)?;
-        let mut folder =
-            Folder { path: path.to_owned(), limits, days: BTreeMap::new(), total: Day::default() };
-        for day in days(path)? {
+    pub(super) fn open(path: &Path, limits: JobFileLimits) -> io::Result<JobFileDir> {
+        create_private_dir(path)?;
+        let mut folder = JobFileDir {
+            path: path.to_owned(),
+            limits,
+            days: BTreeMap::new(),
+            total: FileUsage::default(),
+        };
+        for day in day_dirs(path)? {
             for entry in fs::read_dir(&day)? {
                 let entry = entry?;
                 let name = entry.file_name();
@@ -106,8 +110,8 @@ impl Folder {
                     Some(name) if name.starts_with('.') && name.ends_with(".tmp") => {
                         fs::remove_file(entry.path())?;
                     }
-                    Some(name) if job_of(name).is_some() => {
-                        folder.count(&day, 1, entry.metadata()?.len() as i64);
+                    Some(name) if parse_file_name(name).is_some() => {
+                        folder.adjust_usage(&day, 1, entry.metadata()?.len() as i64);
                     }
                     Some(_) | None => {}
                 }
@@ -116,7 +120,7 @@ impl Folder {
         Ok(folder)
     }
 
-    fn count(&mut self, day: &Path, files: isize, bytes: i64) {
+    fn adjust_usage(&mut self, day: &Path, files: isize, bytes: i64) {
         let counts = self.days.entry(day.to_owned()).or_default();
         for counts in [counts, &mut self.total] {
             counts.files = counts.files.saturating_add_signed(files);
@@ -128,7 +132,7 @@ impl Folder {
     }
 
     /// The path of the file of a job that was submitted on this day.
-    pub(super) fn file(&self, id: JobId, day: (u32, u32, u32)) -> PathBuf {
+    pub(super) fn job_path(&self, id: JobId, day: (u32, u32, u32)) -> PathBuf {
         day_path(&self.path, day).join(format!("{id}.yaml"))
     }
 
@@ -136,7 +140,7 @@ impl Folder {
     pub(super) fn write(&mut self, path: &Path, text: &str) -> io::Result<()> {
         let day = path.parent().unwrap_or(&self.path).to_owned();
         if !self.days.contains_key(&day) {
-            make_folder(&day)?;
+            create_private_dir(&day)?;
         }
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let draft = day.join(format!(".{name}.tmp"));
@@ -149,25 +153,25 @@ impl Folder {
             return Err(error);
         }
         let grown = text.len() as i64 - before.unwrap_or(0);
-        self.count(&day, isize::from(before.is_none()), grown);
+        self.adjust_usage(&day, isize::from(before.is_none()), grown);
         Ok(())
     }
 
     /// Removes the file of a job that was submitted on this day; whether there was one.
     pub(super) fn remove(&mut self, id: JobId, day: (u32, u32, u32)) -> io::Result<bool> {
-        let path = self.file(id, day);
+        let path = self.job_path(id, day);
         let bytes = match fs::symlink_metadata(&path) {
-            Ok(facts) => facts.len(),
+            Ok(metadata) => metadata.len(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             Err(error) => return Err(error),
         };
         fs::remove_file(&path)?;
-        self.count(&day_path(&self.path, day), -1, -(bytes as i64));
+        self.adjust_usage(&day_path(&self.path, day), -1, -(bytes as i64));
         Ok(true)
     }
 
     /// Whether a bound is exceeded by so much that removing is worth a look at a folder.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn should_prune(&self) -> bool {
         self.total.files > self.limits.files + self.limits.files / 100
             || self.total.bytes > self.limits.bytes + self.limits.bytes / 100
             || self.days.len() > self.limits.days
@@ -177,32 +181,32 @@ impl Folder {
     /// before they go.
     pub(super) fn prune(
         &mut self,
-        mut announce: impl FnMut(&[PathBuf]) -> io::Result<()>,
+        mut before_remove: impl FnMut(&[PathBuf]) -> io::Result<()>,
     ) -> io::Result<u64> {
         let mut removed = 0;
-        while let Some(day) = self.days.keys().next().cloned().filter(|_| self.exceeds()) {
-            let (files, counted) = (files_of(&day)?, (self.days.clone(), self.total));
+        while let Some(day) = self.days.keys().next().cloned().filter(|_| self.exceeds_limits()) {
+            let (files, counted) = (list_job_files(&day)?, (self.days.clone(), self.total));
             if files.is_empty() {
                 // Somebody else removed them.
                 let gone = self.days.get(&day).copied().unwrap_or_default();
-                self.count(&day, -(gone.files as isize), -(gone.bytes as i64));
+                self.adjust_usage(&day, -(gone.files as isize), -(gone.bytes as i64));
             }
-            let mut going = Vec::new();
+            let mut to_remove = Vec::new();
             for path in files {
-                if !self.exceeds() || !self.days.contains_key(&day) {
+                if !self.exceeds_limits() || !self.days.contains_key(&day) {
                     break;
                 }
-                self.count(&day, -1, -(fs::symlink_metadata(&path)?.len() as i64));
-                going.push(path);
+                self.adjust_usage(&day, -1, -(fs::symlink_metadata(&path)?.len() as i64));
+                to_remove.push(path);
             }
-            announce(&going).inspect_err(|_| (self.days, self.total) = counted)?;
-            going.iter().try_for_each(fs::remove_file)?;
-            removed += going.len() as u64;
+            before_remove(&to_remove).inspect_err(|_| (self.days, self.total) = counted)?;
+            to_remove.iter().try_for_each(fs::remove_file)?;
+            removed += to_remove.len() as u64;
         }
         Ok(removed)
     }
 
-    fn exceeds(&self) -> bool {
+    fn exceeds_limits(&self) -> bool {
         self.total.files > self.limits.files
             || self.total.bytes > self.limits.bytes
             || self.days.len() > self.limits.days
@@ -210,15 +214,15 @@ impl Folder {
 }
 
 /// The job files of a day, the oldest job first.
-pub(super) fn files_of(day: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list_job_files(day: &Path) -> io::Result<Vec<PathBuf>> {
     let files = fs::read_dir(day)?.flatten().filter_map(|entry| {
-        let id = job_of(entry.file_name().to_str()?)?;
+        let id = parse_file_name(entry.file_name().to_str()?)?;
         Some(((id.sequence, id.node), entry.path()))
     });
     Ok(BTreeMap::from_iter(files).into_values().collect())
 }
 
 /// The job whose file has this name.
-fn job_of(name: &str) -> Option<JobId> {
+fn parse_file_name(name: &str) -> Option<JobId> {
     name.strip_suffix(".yaml").and_then(JobId::parse)
 }

@@ -10,9 +10,9 @@ mod bounds;
 mod chain_file;
 mod folder;
 mod projection;
-mod proof_file;
+mod proof_chain;
 mod render;
 
-pub use folder::Limits;
-pub use projection::{Metrics, Projection, ProjectionOptions};
-pub use render::{of_job, of_record, unarchived};
+pub use folder::JobFileLimits;
+pub use projection::{JobFileMetrics, JobFileProjection, ProjectionOptions};
+pub use render::{render_job, render_record, render_unarchived};

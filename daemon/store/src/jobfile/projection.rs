@@ -18,10 +18,12 @@
 //! history only after that: the line of one that is gone could not name its job any more.
 
 use super::bounds::BoundsFile;
-use super::chain_file::{ChainFile, days_to};
-use super::folder::{Folder, Limits, days, files_of, remove_day};
+use super::chain_file::{ChainFile, expired_days};
+use super::folder::{JobFileDir, JobFileLimits, day_dirs, list_job_files, remove_day};
 use super::render;
-use crate::history::{History, HistoryError, HistoryHandle, IndexFields, JobId, Linked, Subject};
+use crate::history::{
+    ChainedRecord, History, HistoryError, HistoryHandle, IndexFields, JobId, RecordSubject,
+};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::fs::File;
@@ -39,19 +41,19 @@ const NICE: i32 = 10;
 
 /// While jobs wait it rests this many times as long as it worked: a twentieth of a core. With
 /// a fifth, three nodes on one machine lost a third of what the cluster could do.
-const REST: u32 = 19;
+const SLEEP_FACTOR: u32 = 19;
 
 /// The interval for polling new records while idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The pause after an error.
-const AFTER_ERROR: Duration = Duration::from_secs(1);
+const ERROR_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Files that are written between two looks at the clock: about 5 ms.
-const FILES_AT_ONCE: usize = 64;
+const FILES_PER_ROUND: usize = 64;
 
 /// Attempts at one file before it is left out.
-const ATTEMPTS: u32 = 3;
+const WRITE_ATTEMPTS: u32 = 3;
 
 /// Ranges that it remembers; one more appears only when records arrive while older ones wait.
 const RANGES_MAX: usize = 1024;
@@ -71,11 +73,11 @@ pub struct ProjectionOptions {
     pub handle: HistoryHandle,
     /// The number of jobs that wait on this node. The caller updates it.
     pub jobs_waiting: Arc<AtomicU64>,
-    pub limits: Limits,
+    pub limits: JobFileLimits,
 }
 
 #[derive(Debug, Default)]
-pub struct Metrics {
+pub struct JobFileMetrics {
     /// The newest record that it has seen.
     pub seen: AtomicU64,
     /// Records whose file is still to be written.
@@ -95,45 +97,46 @@ pub struct Metrics {
 }
 
 /// A running projection.
-pub struct Projection {
-    pub metrics: Arc<Metrics>,
-    ending: Arc<Ending>,
+pub struct JobFileProjection {
+    pub metrics: Arc<JobFileMetrics>,
+    stop_signal: Arc<ProjectionStop>,
     join: JoinHandle<()>,
 }
 
 #[derive(Default)]
-struct Ending {
-    asked: Mutex<bool>,
+struct ProjectionStop {
+    requested: Mutex<bool>,
     changed: Condvar,
 }
 
-impl Ending {
+impl ProjectionStop {
     /// Waits, and gives whether the thread is to end.
     fn wait(&self, time: Duration) -> bool {
-        let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.changed.wait_timeout_while(asked, time, |asked| !*asked);
+        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.changed.wait_timeout_while(requested, time, |asked| !*asked);
         *waited.unwrap_or_else(PoisonError::into_inner).0
     }
 }
 
-impl Projection {
+impl JobFileProjection {
     /// Starts the thread; it looks at the folder first.
     ///
     /// # Errors
     /// If no thread can be started.
-    pub fn spawn(start: ProjectionOptions) -> io::Result<Projection> {
-        let (metrics, ending) = (Arc::new(Metrics::default()), Arc::new(Ending::default()));
-        let mine = (Arc::clone(&metrics), Arc::clone(&ending));
+    pub fn spawn(options: ProjectionOptions) -> io::Result<JobFileProjection> {
+        let (metrics, stop_signal) =
+            (Arc::new(JobFileMetrics::default()), Arc::new(ProjectionStop::default()));
+        let for_thread = (Arc::clone(&metrics), Arc::clone(&stop_signal));
         let join = std::thread::Builder::new()
             .name("job-files".to_owned())
-            .spawn(move || run(start, &mine.0, &mine.1))?;
-        Ok(Projection { metrics, ending, join })
+            .spawn(move || run(options, &for_thread.0, &for_thread.1))?;
+        Ok(JobFileProjection { metrics, stop_signal, join })
     }
 
     /// Ends the thread after the files that it is at. What is left is done after the next start.
     pub fn stop(self) {
-        *self.ending.asked.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.ending.changed.notify_all();
+        *self.stop_signal.requested.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.stop_signal.changed.notify_all();
         // A panic there was printed there, and costs nothing here.
         let _ = self.join.join();
     }
@@ -141,14 +144,14 @@ impl Projection {
 
 /// The ranges of records that have no files yet, oldest first. The newest is written first.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Due {
+struct JobFileBacklog {
     ranges: VecDeque<(u64, u64)>,
 }
 
-impl Due {
+impl JobFileBacklog {
     /// Adds records from `from` to `to`, which are newer than all others; gives how many old
     /// ones fall out because more than `most` would wait.
-    fn add(&mut self, from: u64, to: u64, most: u64) -> u64 {
+    fn add(&mut self, from: u64, to: u64, limit: u64) -> u64 {
         match self.ranges.back_mut() {
             Some(newest) if newest.1 + 1 == from => newest.1 = to,
             _ if from <= to => self.ranges.push_back((from, to)),
@@ -158,7 +161,7 @@ impl Due {
         while self.ranges.len() > RANGES_MAX {
             dropped += self.ranges.pop_front().map_or(0, |(from, to)| to + 1 - from);
         }
-        while let Some(over) = self.count().checked_sub(most).filter(|over| *over > 0) {
+        while let Some(over) = self.count().checked_sub(limit).filter(|over| *over > 0) {
             let Some(oldest) = self.ranges.front_mut() else {
                 break;
             };
@@ -176,7 +179,7 @@ impl Due {
     }
 
     /// The newest record that is due.
-    fn take(&mut self) -> Option<u64> {
+    fn pop_newest(&mut self) -> Option<u64> {
         let newest = self.ranges.back_mut()?;
         let index = newest.1;
         if newest.0 == newest.1 {
@@ -188,230 +191,231 @@ impl Due {
     }
 
     /// The record below which nothing is due, if nothing above `known` is known.
-    fn below(&self, known: u64) -> u64 {
+    fn done_through(&self, known: u64) -> u64 {
         self.ranges.front().map_or(known, |(from, _)| from - 1)
     }
 }
 
-struct Worker<'a> {
-    start: ProjectionOptions,
-    metrics: &'a Metrics,
-    folder: Folder,
+struct JobFileWorker<'a> {
+    options: ProjectionOptions,
+    metrics: &'a JobFileMetrics,
+    folder: JobFileDir,
     bounds: BoundsFile,
     lines: ChainFile,
-    due: Due,
+    backlog: JobFileBacklog,
     /// The newest record that was looked at.
     known: u64,
     /// Up to this record, files of pruned reads are removed.
-    without_reads: u64,
+    reads_removed_to: u64,
     /// Up to this record, days that were cut are removed.
-    cut: u64,
+    dropped_to: u64,
     /// Whether the check for missing lines of the second chain has run. It runs once, because a
     /// corrupt record leaves a permanent hole.
-    is_proven: bool,
+    is_proof_checked: bool,
     /// Attempts at the file that failed last.
     attempts: u32,
-    synced: Instant,
+    synced_at: Instant,
     dirty: bool,
 }
 
-fn run(start: ProjectionOptions, metrics: &Metrics, ending: &Ending) {
+fn run(options: ProjectionOptions, metrics: &JobFileMetrics, stop_signal: &ProjectionStop) {
     // This fails only on a system without niceness, where the thread keeps its priority.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE);
-    let mut start = Some(start);
+    let mut options = Some(options);
     let mut worker = None;
     loop {
         if worker.is_none() {
-            let Some(taken) = start.take() else {
+            let Some(taken) = options.take() else {
                 return;
             };
-            match Worker::open(taken, metrics) {
+            match JobFileWorker::open(taken, metrics) {
                 Ok(opened) => worker = Some(opened),
                 Err((back, error)) => {
                     tracing::warn!(%error, "the folder of job files cannot be used");
                     metrics.failed.fetch_add(1, Relaxed);
-                    start = Some(*back);
+                    options = Some(*back);
                 }
             }
         }
-        let rest = worker.as_mut().map_or(AFTER_ERROR, Worker::round);
-        if ending.wait(rest) {
+        let delay = worker.as_mut().map_or(ERROR_RETRY_DELAY, JobFileWorker::run_round);
+        if stop_signal.wait(delay) {
             return;
         }
     }
 }
 
-impl<'a> Worker<'a> {
+impl<'a> JobFileWorker<'a> {
     fn open(
-        start: ProjectionOptions,
-        metrics: &'a Metrics,
-    ) -> Result<Worker<'a>, (Box<ProjectionOptions>, io::Error)> {
-        let read = |name| start.history.mark(name).unwrap_or_default();
+        options: ProjectionOptions,
+        metrics: &'a JobFileMetrics,
+    ) -> Result<JobFileWorker<'a>, (Box<ProjectionOptions>, io::Error)> {
+        let read = |name| options.history.watermark(name).unwrap_or_default();
         let (files_mark, lines_mark) = (read(FILES_MARK), read(LINES_MARK));
         let reads_mark = read(READS_MARK);
-        let opened = Folder::open(&start.folder, start.limits).and_then(|folder| {
-            let days = days(&start.folder)?;
-            let this = |index| {
-                let links = start.history.links(index, index).ok()?;
+        let opened = JobFileDir::open(&options.folder, options.limits).and_then(|folder| {
+            let days = day_dirs(&options.folder)?;
+            let hash_at = |index| {
+                let links = options.history.links(index, index).ok()?;
                 links.into_iter().next().map(|linked| linked.link.this)
             };
-            let newest = start.history.newest();
-            let lines = ChainFile::open(&start.folder, &days, lines_mark, newest, this)?;
+            let newest = options.history.newest();
+            let lines = ChainFile::open(&options.folder, &days, lines_mark, newest, hash_at)?;
             Ok((folder, lines, days.is_empty()))
         });
         let (folder, mut lines, empty) = match opened {
             Ok(opened) => opened,
-            Err(error) => return Err((Box::new(start), error)),
+            Err(error) => return Err((Box::new(options), error)),
         };
         // The floor may not be known yet, so a gap at the bottom is awaited.
-        let oldest = start.history.oldest().unwrap_or(1);
-        let gaps = start.history.gaps(start.history.floor());
+        let oldest = options.history.oldest().unwrap_or(1);
+        let gaps = options.history.gaps(options.history.floor());
         let before = gaps.first().map_or(oldest, |(from, _)| oldest.min(*from)) - 1;
         // A folder that was emptied is filled again, whatever the watermark says.
         let known = if empty { before } else { files_mark.unwrap_or(before).max(before) };
-        let known = known.min(start.history.newest());
+        let known = known.min(options.history.newest());
         lines.upto = lines.upto.max(before);
-        let without_reads = reads_mark.unwrap_or(before).max(before);
+        let reads_removed_to = reads_mark.unwrap_or(before).max(before);
         if lines_mark.is_some() {
-            start.handle.release_to(lines.upto.min(without_reads));
+            options.handle.allow_pruning_to(lines.upto.min(reads_removed_to));
         }
-        Ok(Worker {
-            bounds: BoundsFile::open(&start.folder, known),
-            start,
+        Ok(JobFileWorker {
+            bounds: BoundsFile::open(&options.folder, known),
+            options,
             metrics,
             folder,
             lines,
-            due: Due::default(),
+            backlog: JobFileBacklog::default(),
             known,
-            without_reads,
-            cut: 0,
-            is_proven: false,
+            reads_removed_to,
+            dropped_to: 0,
+            is_proof_checked: false,
             attempts: 0,
-            synced: Instant::now(),
+            synced_at: Instant::now(),
             // Without marks there are none on disk either.
             dirty: lines_mark.is_none() || reads_mark.is_none(),
         })
     }
 
     /// Does a part of the work; gives how long to rest.
-    fn round(&mut self) -> Duration {
+    fn run_round(&mut self) -> Duration {
         let begun = Instant::now();
-        if let Err(error) = self.pass_over_cut() {
-            return self.failed(&error);
+        if let Err(error) = self.remove_dropped_days() {
+            return self.report_failure(&error);
         }
-        let newest = self.start.history.contiguous_to(self.lines.upto);
-        if self.awaits_proof(newest) {
+        let newest = self.options.history.contiguous_to(self.lines.upto);
+        if self.is_awaiting_proof(newest) {
             return POLL_INTERVAL;
         }
         if newest > self.known {
-            let dropped = self.due.add(self.known + 1, newest, self.start.limits.files as u64);
+            let dropped =
+                self.backlog.add(self.known + 1, newest, self.options.limits.files as u64);
             self.metrics.skipped.fetch_add(dropped, Relaxed);
             self.known = newest;
             if dropped > 0 {
-                self.bounds.give_up(self.due.below(newest));
+                self.bounds.expire_through(self.backlog.done_through(newest));
             }
         }
-        self.count();
+        self.update_lag_metrics();
         self.metrics.seen.store(newest, Relaxed);
         let done = self
             .write_lines()
             .and_then(|()| self.write_files())
             .and_then(|()| self.remove_pruned())
             .and_then(|()| self.write_bounds());
-        self.count();
+        self.update_lag_metrics();
         if let Err(error) = done.and_then(|()| self.sync()) {
-            return self.failed(&error);
+            return self.report_failure(&error);
         }
-        let idle = self.due.ranges.is_empty()
+        let idle = self.backlog.ranges.is_empty()
             && self.lines.upto >= newest
-            && self.without_reads >= self.pruned_to();
-        match (idle, self.start.jobs_waiting.load(Relaxed)) {
+            && self.reads_removed_to >= self.pruned_to();
+        match (idle, self.options.jobs_waiting.load(Relaxed)) {
             (true, _) => POLL_INTERVAL,
             (false, 0) => Duration::ZERO,
-            (false, _) => begun.elapsed() * REST,
+            (false, _) => begun.elapsed() * SLEEP_FACTOR,
         }
     }
 
     /// Whether the second chain has begun, and its start is not known yet: the log is still being
     /// replayed. Lines of the first chain alone would look like tampering if the node stopped now.
-    fn awaits_proof(&self, newest: u64) -> bool {
-        let has_log = |linked: Linked| {
+    fn is_awaiting_proof(&self, newest: u64) -> bool {
+        let has_log = |linked: ChainedRecord| {
             let record = serde_json::from_slice::<Value>(&linked.canonical.unwrap_or_default());
             record.is_ok_and(|record| !record["log"].is_null())
         };
-        let history = &self.start.history;
-        history.proof().0 == 0
+        let history = &self.options.history;
+        history.second_chain_start().0 == 0
             && newest > self.lines.upto
             && (self.lines.proofs.has_begun()
                 || history.links(newest, newest).is_ok_and(|all| all.into_iter().any(has_log)))
     }
 
-    fn failed(&self, error: &io::Error) -> Duration {
+    fn report_failure(&self, error: &io::Error) -> Duration {
         self.metrics.failed.fetch_add(1, Relaxed);
         tracing::warn!(%error, "a job file cannot be written");
-        AFTER_ERROR
+        ERROR_RETRY_DELAY
     }
 
     /// Deletes the days whose records were truncated. If a truncated record never got its chain
     /// line, the earlier lines cannot be linked, and all days are deleted.
-    fn pass_over_cut(&mut self) -> io::Result<()> {
-        let cut = self.start.history.floor() - 1;
-        if cut == self.cut {
+    fn remove_dropped_days(&mut self) -> io::Result<()> {
+        let cut = self.options.history.floor() - 1;
+        if cut == self.dropped_to {
             return Ok(());
         }
         let upto = self.lines.upto;
         let gone = if cut > upto && upto > 0 {
             tracing::info!(upto, cut, "days before the floor are removed: records in between went");
-            self.due = Due::default();
-            days(&self.start.folder)?
+            self.backlog = JobFileBacklog::default();
+            day_dirs(&self.options.folder)?
         } else {
-            days_to(&self.start.folder, cut)?
+            expired_days(&self.options.folder, cut)?
         };
-        self.bounds.give_up(cut);
+        self.bounds.expire_through(cut);
         for day in &gone {
             // A job that was submitted on that day may have ended after the cut.
-            self.bounds.give_up_files(&files_of(day)?)?;
+            self.bounds.expire_files(&list_job_files(day)?)?;
             remove_day(day)?;
         }
         if !gone.is_empty() {
-            self.folder = Folder::open(&self.start.folder, self.start.limits)?;
+            self.folder = JobFileDir::open(&self.options.folder, self.options.limits)?;
         }
-        self.cut = cut;
+        self.dropped_to = cut;
         self.known = self.known.max(cut);
         self.lines.upto = self.lines.upto.max(cut);
-        self.without_reads = self.without_reads.max(cut);
+        self.reads_removed_to = self.reads_removed_to.max(cut);
         Ok(())
     }
 
     /// Bounds begin with the second chain: until then a version that knows none may run here again.
     fn write_bounds(&mut self) -> io::Result<()> {
-        let first_proven = self.start.history.proof().0;
+        let first_proven = self.options.history.second_chain_start().0;
         if first_proven == 0 {
             return Ok(());
         }
-        self.bounds.give_up(first_proven - 1);
-        self.bounds.now.files_to = self.due.below(self.known);
-        self.bounds.now.reads_from =
-            self.bounds.now.reads_from.max(self.start.history.reads_below());
+        self.bounds.expire_through(first_proven - 1);
+        self.bounds.current.files_to = self.backlog.done_through(self.known);
+        self.bounds.current.reads_from =
+            self.bounds.current.reads_from.max(self.options.history.reads_below());
         self.bounds.write()
     }
 
-    fn count(&self) {
-        let newest = self.start.history.newest();
-        self.metrics.lag.store(self.due.count(), Relaxed);
+    fn update_lag_metrics(&self) {
+        let newest = self.options.history.newest();
+        self.metrics.lag.store(self.backlog.count(), Relaxed);
         self.metrics.lines_lag.store(newest.saturating_sub(self.lines.upto), Relaxed);
     }
 
     fn write_lines(&mut self) -> io::Result<()> {
-        let (newest, proof) = (self.known, self.start.history.proof());
-        if !self.is_proven && proof.0 > 0 {
-            self.is_proven = true;
-            self.lines.go_back_to_proven(proof.0)?;
+        let (newest, proof) = (self.known, self.options.history.second_chain_start());
+        if !self.is_proof_checked && proof.0 > 0 {
+            self.is_proof_checked = true;
+            self.lines.rewind_to_proof(proof.0)?;
         }
         if self.lines.upto >= newest {
             return Ok(());
         }
-        let (links, to) = self.links(self.lines.upto + 1, newest)?;
+        let (links, to) = self.read_links(self.lines.upto + 1, newest)?;
         self.dirty |= !links.is_empty();
         if links.is_empty() {
             self.lines.upto = to;
@@ -421,8 +425,8 @@ impl<'a> Worker<'a> {
 
     /// Links of records from `next` to `to`, and up to where there are no others: it goes one by
     /// one past what is damaged.
-    fn links(&self, next: u64, to: u64) -> io::Result<(Vec<Linked>, u64)> {
-        let history = &self.start.history;
+    fn read_links(&self, next: u64, to: u64) -> io::Result<(Vec<ChainedRecord>, u64)> {
+        let history = &self.options.history;
         let (links, to) = match history.links(next, to) {
             Err(HistoryError::Damaged { .. }) => (history.links(next, next), next),
             links => (links, to),
@@ -438,24 +442,24 @@ impl<'a> Worker<'a> {
 
     /// The newest record of which the file goes if it is a read.
     fn pruned_to(&self) -> u64 {
-        self.start.history.reads_below().saturating_sub(1).min(self.known)
+        self.options.history.reads_below().saturating_sub(1).min(self.known)
     }
 
     /// Removes files of reads that were pruned; some of them at a time.
     fn remove_pruned(&mut self) -> io::Result<()> {
         let to = self.pruned_to();
-        if self.without_reads >= to {
+        if self.reads_removed_to >= to {
             return Ok(());
         }
         self.write_bounds()?;
-        let (links, to) = self.links(self.without_reads + 1, to)?;
+        let (links, to) = self.read_links(self.reads_removed_to + 1, to)?;
         let mut removed = 0;
-        for facts in links.iter().map(Linked::facts).filter(IndexFields::is_read) {
-            let Some(id) = facts.job() else { continue };
-            removed += u64::from(self.folder.remove(id, Time(facts.begun).date())?);
+        for fields in links.iter().map(ChainedRecord::index_fields).filter(IndexFields::is_read) {
+            let Some(id) = fields.job() else { continue };
+            removed += u64::from(self.folder.remove(id, Time(fields.begun).date())?);
         }
         self.metrics.pruned.fetch_add(removed, Relaxed);
-        self.without_reads = links.last().map_or(to, |last| last.link.index);
+        self.reads_removed_to = links.last().map_or(to, |last| last.link.index);
         self.dirty = true;
         Ok(())
     }
@@ -465,47 +469,47 @@ impl<'a> Worker<'a> {
         if self.lines.upto < self.known {
             return Ok(());
         }
-        for _ in 0..FILES_AT_ONCE {
-            let Some(index) = self.due.take() else {
+        for _ in 0..FILES_PER_ROUND {
+            let Some(index) = self.backlog.pop_newest() else {
                 break;
             };
             let written = self.write_file(index);
             self.attempts = if written.is_err() { self.attempts + 1 } else { 0 };
-            if self.attempts >= ATTEMPTS {
+            if self.attempts >= WRITE_ATTEMPTS {
                 self.attempts = 0;
-                self.bounds.give_up(index);
+                self.bounds.expire_through(index);
                 self.metrics.skipped.fetch_add(1, Relaxed);
             } else if written.is_err() {
-                self.due.ranges.push_back((index, index));
+                self.backlog.ranges.push_back((index, index));
             }
             written?;
         }
-        if self.folder.is_over() {
-            let removed = self.folder.prune(|files| self.bounds.give_up_files(files))?;
+        if self.folder.should_prune() {
+            let removed = self.folder.prune(|files| self.bounds.expire_files(files))?;
             self.metrics.pruned.fetch_add(removed, Relaxed);
         }
         Ok(())
     }
 
     fn write_file(&mut self, index: u64) -> io::Result<()> {
-        let history = self.start.history.clone();
+        let history = self.options.history.clone();
         let record = match history.record(index) {
             Ok(Some(record)) => record,
             // A damaged record has no file; the check names it.
             Ok(None) | Err(HistoryError::Damaged { .. }) => return Ok(()),
             Err(error) => return Err(io_error(error)),
         };
-        let parsed = render::value(&record.canonical);
+        let parsed = render::parse_record(&record.canonical);
         // A record may be nested too deep to be parsed whole.
-        let facts = if parsed.is_null() {
-            IndexFields::of(&record.canonical)
+        let fields = if parsed.is_null() {
+            IndexFields::from_json(&record.canonical)
         } else {
-            IndexFields::of_value(&parsed)
+            IndexFields::from_value(&parsed)
         };
-        match facts.subject {
-            Subject::Job(id) => self.write_job(id, &parsed, &record.link, &facts),
-            Subject::Addendum(id) => self.write_again(&history, id),
-            Subject::Audit | Subject::Tree | Subject::Other => Ok(()),
+        match fields.subject {
+            RecordSubject::Job(id) => self.write_job(id, &parsed, &record.link, &fields),
+            RecordSubject::Addendum(id) => self.rewrite_job(&history, id),
+            RecordSubject::Audit | RecordSubject::Tree | RecordSubject::Other => Ok(()),
         }
     }
 
@@ -514,49 +518,49 @@ impl<'a> Worker<'a> {
         id: JobId,
         record: &Value,
         link: &ChainLink,
-        facts: &IndexFields,
+        fields: &IndexFields,
     ) -> io::Result<()> {
-        let addenda = self.start.history.addenda(&id.to_string()).map_err(io_error)?;
-        let path = self.folder.file(id, Time(facts.begun).date());
-        self.folder.write(&path, &render::of_parsed(record, link, &addenda))?;
+        let addenda = self.options.history.addenda(&id.to_string()).map_err(io_error)?;
+        let path = self.folder.job_path(id, Time(fields.begun).date());
+        self.folder.write(&path, &render::render_parsed(record, link, &addenda))?;
         self.dirty = true;
         self.metrics.written.fetch_add(1, Relaxed);
         Ok(())
     }
 
     /// Writes a job's file again because something became known, if it has one.
-    fn write_again(&mut self, history: &History, id: JobId) -> io::Result<()> {
+    fn rewrite_job(&mut self, history: &History, id: JobId) -> io::Result<()> {
         let Some(record) = history.job(&id.to_string()).map_err(io_error)? else {
             return Ok(());
         };
-        let facts = IndexFields::of(&record.canonical);
-        if self.folder.file(id, Time(facts.begun).date()).exists() {
-            self.write_job(id, &render::value(&record.canonical), &record.link, &facts)?;
+        let fields = IndexFields::from_json(&record.canonical);
+        if self.folder.job_path(id, Time(fields.begun).date()).exists() {
+            self.write_job(id, &render::parse_record(&record.canonical), &record.link, &fields)?;
         }
         Ok(())
     }
 
     /// Makes what was written durable, now and then, and moves the watermarks.
     fn sync(&mut self) -> io::Result<()> {
-        let quiet = self.start.jobs_waiting.load(Relaxed) == 0;
+        let quiet = self.options.jobs_waiting.load(Relaxed) == 0;
         let every = if quiet { SYNC_EVERY_QUIET } else { SYNC_EVERY_BUSY };
-        if !self.dirty || self.synced.elapsed() < every {
+        if !self.dirty || self.synced_at.elapsed() < every {
             return Ok(());
         }
-        sync_system(&self.start.folder)?;
-        let files = self.due.below(self.known);
-        self.start.handle.keep_mark(FILES_MARK, files);
-        self.start.handle.keep_mark(LINES_MARK, self.lines.upto);
-        self.start.handle.keep_mark(READS_MARK, self.without_reads);
-        self.start.handle.release_to(self.lines.upto.min(self.without_reads));
+        sync_file_system(&self.options.folder)?;
+        let files = self.backlog.done_through(self.known);
+        self.options.handle.set_watermark(FILES_MARK, files);
+        self.options.handle.set_watermark(LINES_MARK, self.lines.upto);
+        self.options.handle.set_watermark(READS_MARK, self.reads_removed_to);
+        self.options.handle.allow_pruning_to(self.lines.upto.min(self.reads_removed_to));
         self.metrics.durable.store(files, Relaxed);
-        (self.synced, self.dirty) = (Instant::now(), false);
+        (self.synced_at, self.dirty) = (Instant::now(), false);
         Ok(())
     }
 }
 
 /// Makes everything on the folder's file system durable.
-fn sync_system(folder: &Path) -> io::Result<()> {
+fn sync_file_system(folder: &Path) -> io::Result<()> {
     Ok(rustix::fs::syncfs(File::open(folder)?)?)
 }
 
@@ -568,7 +572,7 @@ fn io_error(error: HistoryError) -> io::Error {
 mod tests {
     use super::super::chain_file;
     use super::*;
-    use crate::history::fixture::{Folder as Scratch, Maker};
+    use crate::history::fixture::{RecordGenerator, ScratchFolder as Scratch};
     use crate::history::{self, HistoryThread};
     use std::os::unix::fs::PermissionsExt;
     use tiebeam::verify::verify_folder;
@@ -576,11 +580,15 @@ mod tests {
     use tiebeam_proto::{canonical, chain, jobfile};
     use tiebeam_testkit::{eventually, eventually_within};
 
-    fn limits(files: usize) -> Limits {
-        Limits { files, ..Limits::default() }
+    fn limits(files: usize) -> JobFileLimits {
+        JobFileLimits { files, ..JobFileLimits::default() }
     }
 
-    fn spawn(scratch: &Scratch, thread: &HistoryThread, limits: Limits) -> Projection {
+    fn spawn(
+        scratch: &Scratch,
+        thread: &HistoryThread,
+        limits: JobFileLimits,
+    ) -> JobFileProjection {
         let start = ProjectionOptions {
             folder: scratch.path().join("jobs"),
             history: thread.history.clone(),
@@ -588,10 +596,10 @@ mod tests {
             jobs_waiting: Arc::default(),
             limits,
         };
-        Projection::spawn(start).unwrap()
+        JobFileProjection::spawn(start).unwrap()
     }
 
-    fn settle(projection: &Projection, thread: &HistoryThread) {
+    fn wait_caught_up(projection: &JobFileProjection, thread: &HistoryThread) {
         let newest = thread.history.newest();
         let metrics = &projection.metrics;
         let behind = || {
@@ -606,18 +614,18 @@ mod tests {
     }
 
     fn open(scratch: &Scratch) -> HistoryThread {
-        HistoryThread::spawn(&history::HistoryOptions::at(scratch.path(), None)).unwrap()
+        HistoryThread::spawn(&history::HistoryOptions::in_data_dir(scratch.path(), None)).unwrap()
     }
 
     #[test]
     fn every_record_has_its_line_and_every_job_its_file() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (Maker::new(), open(&scratch));
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
         let projection = spawn(&scratch, &thread, limits(1000));
         let mut records = maker.jobs(100);
         records.extend([maker.audit(), maker.addendum("11.7"), maker.job()]);
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let folder = projection_folder(&thread);
         let report = verify_folder(&folder).unwrap();
@@ -627,23 +635,23 @@ mod tests {
         let path = folder.join("2026/11/20/11.7.yaml");
         let text = std::fs::read_to_string(&path).unwrap();
         assert!(text.contains("addenda:\n- format: 1\n"), "{text}");
-        assert_eq!(render::of_job(&thread.history, "11.7").unwrap(), Some(text));
+        assert_eq!(render::render_job(&thread.history, "11.7").unwrap(), Some(text));
         let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
         thread.stop().unwrap();
     }
 
     #[test]
-    fn the_newest_are_kept_and_the_chain_is_whole() {
+    fn newest_files_remain_and_chain_is_complete() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (Maker::new(), open(&scratch));
-        thread.handle.set_proof(1, chain::GENESIS);
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        thread.handle.set_second_chain(1, chain::GENESIS);
         maker.jobs(300).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(100));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         assert_eq!(projection.metrics.skipped.load(Relaxed), 200);
         maker.jobs(60).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let report = verify_folder(&projection_folder(&thread)).unwrap();
         assert_eq!((report.lines, report.problem_count), (360, 0));
@@ -674,19 +682,19 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_is_ascribed_to_somebody_else_is_found() {
+    fn forged_user_is_detected() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (Maker::new(), open(&scratch));
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
         let records = maker.jobs(100);
         let hash = |at: usize| chain::from_text(&records[at - 1].link.this).unwrap();
-        thread.handle.set_proof(51, hash(50));
+        thread.handle.set_second_chain(51, hash(50));
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let folder = projection_folder(&thread);
-        let whole = verify_folder(&folder).unwrap();
-        assert_eq!((whole.problem_count, whole.computed_from), (0, 51), "{whole:?}");
+        let intact = verify_folder(&folder).unwrap();
+        assert_eq!((intact.problem_count, intact.computed_from), (0, 51), "{intact:?}");
         let copy = Scratch::new();
         let before = copy.path().join("jobs");
         let copied = std::process::Command::new("cp").arg("-r").arg(&folder).arg(&before).status();
@@ -706,23 +714,23 @@ mod tests {
     #[test]
     fn lines_of_the_second_chain_that_were_lost_are_written_again() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (Maker::new(), open(&scratch));
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
         let records = maker.jobs(40);
-        thread.handle.set_proof(11, chain::from_text(&records[9].link.this).unwrap());
+        thread.handle.set_second_chain(11, chain::from_text(&records[9].link.this).unwrap());
         records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         let run = || {
             let projection = spawn(&scratch, &thread, limits(1000));
-            settle(&projection, &thread);
+            wait_caught_up(&projection, &thread);
             projection.stop();
             verify_folder(&projection_folder(&thread)).unwrap()
         };
-        let whole = run();
-        assert_eq!((whole.problem_count, whole.computed_from), (0, 11), "{whole:?}");
+        let intact = run();
+        assert_eq!((intact.problem_count, intact.computed_from), (0, 11), "{intact:?}");
         let lines = projection_folder(&thread).join("2026/11/20/proof.jsonl");
         let text = std::fs::read_to_string(&lines).unwrap();
         std::fs::write(&lines, &text[..text.len() / 2]).unwrap();
         assert!(verify_folder(&projection_folder(&thread)).unwrap().problem_count > 0);
-        assert_eq!(run(), whole);
+        assert_eq!(run(), intact);
         assert_eq!(std::fs::read_to_string(&lines).unwrap(), text);
         thread.stop().unwrap();
     }
@@ -730,11 +738,11 @@ mod tests {
     #[test]
     fn no_line_is_written_after_a_start_before_the_second_chain_is_known() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (Maker::new(), open(&scratch));
-        thread.handle.set_proof(1, chain::GENESIS);
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
+        thread.handle.set_second_chain(1, chain::GENESIS);
         maker.jobs(10).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         maker.jobs(2).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         thread.stop().unwrap();
@@ -744,9 +752,9 @@ mod tests {
         spawn(&scratch, &thread, limits(1000)).stop();
         let report = verify_folder(&projection_folder(&thread)).unwrap();
         assert_eq!((report.lines, report.problem_count), (10, 0), "{report:?}");
-        thread.handle.set_proof(1, chain::GENESIS);
+        thread.handle.set_second_chain(1, chain::GENESIS);
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let report = verify_folder(&projection_folder(&thread)).unwrap();
         assert_eq!((report.lines, report.problem_count), (12, 0), "{report:?}");
@@ -754,12 +762,12 @@ mod tests {
     }
 
     #[test]
-    fn files_of_pruned_reads_go_and_their_lines_stay() {
+    fn pruning_reads_removes_files_but_not_lines() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (Maker::new(), open(&scratch));
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
         maker.jobs(300).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         thread.handle.set_reads_below(201);
         // Two of three up to 200.
         eventually("the files of reads are pruned", || {
@@ -771,8 +779,8 @@ mod tests {
         assert_eq!((report.lines, report.files, report.pruned), (300, 166, 134));
         assert_eq!((report.problem_count, report.to), (0, 300), "{report:?}");
         let day = folder.join("2026/11/20");
-        let there = |job: u64| day.join(format!("11.{job}.yaml")).exists();
-        assert!(!there(200) && there(198) && there(202));
+        let has_file = |job: u64| day.join(format!("11.{job}.yaml")).exists();
+        assert!(!has_file(200) && has_file(198) && has_file(202));
         thread.stop().unwrap();
 
         // What is left of a pruned record makes a line, too, without its job.
@@ -784,15 +792,15 @@ mod tests {
         std::fs::remove_dir_all(&folder).unwrap();
         let start = history::HistoryOptions {
             segment_bytes: 1,
-            ..history::HistoryOptions::at(scratch.path(), None)
+            ..history::HistoryOptions::in_data_dir(scratch.path(), None)
         };
         let thread = HistoryThread::spawn(&start).unwrap();
         maker.jobs(1).into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         thread.handle.prune_below(301);
-        thread.handle.release_to(301);
+        thread.handle.allow_pruning_to(301);
         eventually("a segment is pruned", || thread.handle.metrics().pruned.load(Relaxed) > 0);
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let report = verify_folder(&folder).unwrap();
         assert_eq!((report.lines, report.files, report.pruned), (301, 101, 200), "{report:?}");
@@ -802,19 +810,19 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_keeps_no_other_from_being_written_or_pruned() {
+    fn corrupt_record_does_not_block_other_records() {
         let scratch = Scratch::new();
         let start = history::HistoryOptions {
             segment_bytes: 1,
-            ..history::HistoryOptions::at(scratch.path(), None)
+            ..history::HistoryOptions::in_data_dir(scratch.path(), None)
         };
         let thread = HistoryThread::spawn(&start).unwrap();
-        for group in Maker::new().jobs(300).chunks(50) {
+        for group in RecordGenerator::new().jobs(300).chunks(50) {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
             thread.handle.sync_to(group[49].link.index).unwrap();
         }
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let folder = projection_folder(&thread);
         // A bit flips in the first segment, once it is sealed.
@@ -827,7 +835,7 @@ mod tests {
 
         let thread = HistoryThread::spawn(&start).unwrap();
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         thread.handle.set_reads_below(201);
         let day = folder.join("2026/11/20");
         eventually("the file is pruned", || !day.join("11.200.yaml").exists());
@@ -838,7 +846,7 @@ mod tests {
         // All is written anew, but for what is damaged.
         std::fs::remove_dir_all(&folder).unwrap();
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let report = verify_folder(&folder).unwrap();
         assert_eq!((report.to, report.problem_count), (300, 0), "{report:?}");
@@ -847,12 +855,12 @@ mod tests {
     }
 
     /// A history of 50 jobs whose files and lines are written: their folder, and that of their day.
-    fn of_fifty_jobs(scratch: &Scratch) -> (HistoryThread, PathBuf, PathBuf) {
+    fn project_fifty_jobs(scratch: &Scratch) -> (HistoryThread, PathBuf, PathBuf) {
         let thread = open(scratch);
-        let records = Maker::new().jobs(50);
+        let records = RecordGenerator::new().jobs(50);
         records.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         let projection = spawn(scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let folder = projection_folder(&thread);
         let day = folder.join("2026/11/20");
@@ -860,9 +868,9 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_left_above_the_watermark_is_written_again() {
+    fn crash_leftovers_above_the_watermark_are_rewritten() {
         let scratch = Scratch::new();
-        let (thread, folder, day) = of_fifty_jobs(&scratch);
+        let (thread, folder, day) = project_fifty_jobs(&scratch);
         for mark in [Some(20), None] {
             // Half a line, a file that did not reach the disk, and one half written.
             let path = day.join("chain.jsonl");
@@ -877,16 +885,16 @@ mod tests {
             };
             assert_eq!(opened(mark.unwrap_or(49), |_| None), mark.unwrap_or(49));
             let projection = spawn(&scratch, &thread, limits(1000));
-            settle(&projection, &thread);
+            wait_caught_up(&projection, &thread);
             projection.stop();
             let report = verify_folder(&folder).unwrap();
             assert_eq!((report.lines, report.files, report.problem_count), (50, 50, 0));
             assert!(!day.join(".11.41.tmp").exists());
         }
         std::fs::remove_dir_all(&folder).unwrap();
-        thread.handle.keep_mark(FILES_MARK, 50);
+        thread.handle.set_watermark(FILES_MARK, 50);
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         assert_eq!(verify_folder(&folder).unwrap().files, 50);
         thread.stop().unwrap();
@@ -895,9 +903,9 @@ mod tests {
     /// Only what a loss of power took is written again: a line that does not follow, and all
     /// behind it. So there is no moment at which files are there and their lines are not.
     #[test]
-    fn lines_above_the_watermark_that_are_sound_stay() {
+    fn valid_lines_above_the_watermark_remain() {
         let scratch = Scratch::new();
-        let (thread, folder, day) = of_fifty_jobs(&scratch);
+        let (thread, folder, day) = project_fifty_jobs(&scratch);
         let this = |index| {
             let link = thread.history.links(index, index).unwrap().pop();
             link.map(|linked| linked.link.this)
@@ -924,7 +932,7 @@ mod tests {
     #[test]
     fn a_gap_is_waited_for_and_written_when_it_is_filled() {
         let scratches = [Scratch::new(), Scratch::new()];
-        let (mut maker, source) = (Maker::new(), open(&scratches[0]));
+        let (mut maker, source) = (RecordGenerator::new(), open(&scratches[0]));
         let records = maker.jobs(300);
         records.iter().for_each(|record| source.handle.archive(record.clone()).unwrap());
         source.handle.sync_to(300).unwrap();
@@ -939,8 +947,10 @@ mod tests {
             assert_eq!(report.problem_count, 0, "{report:?}");
             (report.from, report.to, report.files)
         };
-        let start =
-            history::HistoryOptions::behind(scratches[1].path(), tiebeam_proto::chain::Head::EMPTY);
+        let start = history::HistoryOptions::for_recovery(
+            scratches[1].path(),
+            tiebeam_proto::chain::Head::EMPTY,
+        );
         let thread = HistoryThread::spawn(&start).unwrap();
         let archive = |thread: &HistoryThread, range: std::ops::Range<usize>| {
             for record in &records[range] {
@@ -950,7 +960,7 @@ mod tests {
         };
         archive(&thread, 0..50);
         let projection = spawn(&scratches[1], &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         thread.handle.skip_to(head(200)).unwrap();
         archive(&thread, 200..250);
         eventually("the lag shows the gap", || projection.metrics.lines_lag.load(Relaxed) >= 200);
@@ -958,15 +968,15 @@ mod tests {
         thread.stop().unwrap();
         assert_eq!(verified(), (1, 50, 50));
 
-        let start = history::HistoryOptions::behind(scratches[1].path(), head(250));
+        let start = history::HistoryOptions::for_recovery(scratches[1].path(), head(250));
         let thread = HistoryThread::spawn(&start).unwrap();
         let projection = spawn(&scratches[1], &thread, limits(120));
         archive(&thread, 250..300);
         assert_eq!(thread.history.contiguous_to(50), 50);
         assert_eq!(verified(), (1, 50, 50));
         let bytes = source.history.batch(51, 200).unwrap();
-        thread.handle.fill(&history::RecordBatch::decode(&bytes).unwrap()).unwrap();
-        settle(&projection, &thread);
+        thread.handle.backfill(&history::RecordBatch::decode(&bytes).unwrap()).unwrap();
+        wait_caught_up(&projection, &thread);
         let newest_first = verified();
         assert_eq!((newest_first.0, newest_first.1), (1, 300));
         assert!((119..=121).contains(&newest_first.2), "{newest_first:?}");
@@ -976,18 +986,18 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_that_is_cut_takes_the_days_before_it() {
+    fn floor_above_a_gap_removes_earlier_days() {
         let scratch = Scratch::new();
-        let records = Maker::new().jobs(300);
+        let records = RecordGenerator::new().jobs(300);
         let thread = open(&scratch);
         records[..50].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         let hash = tiebeam_proto::chain::from_text(&records[199].link.this).unwrap();
         thread.handle.skip_to(tiebeam_proto::chain::Head { index: 200, hash }).unwrap();
         records[200..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
         thread.handle.set_floor(211);
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         projection.stop();
         let report = verify_folder(&projection_folder(&thread)).unwrap();
         assert_eq!((report.from, report.to, report.files), (211, 300, 90), "{report:?}");
@@ -996,12 +1006,12 @@ mod tests {
     }
 
     #[test]
-    fn days_go_with_the_records_that_were_cut() {
+    fn days_are_removed_with_their_dropped_records() {
         let scratch = Scratch::new();
-        let (mut maker, thread) = (Maker::new(), open(&scratch));
+        let (mut maker, thread) = (RecordGenerator::new(), open(&scratch));
         for day in 0..3 {
             for _ in 0..100 {
-                let mut job = history::fixture::job(maker.0.index + 1);
+                let mut job = history::fixture::job_record(maker.0.index + 1);
                 for time in job["stages"].as_object_mut().unwrap().values_mut() {
                     let first = Time::parse(time.as_str().unwrap()).unwrap();
                     *time = serde_json::json!(Time(first.0 + day * 86_400_000_000));
@@ -1010,14 +1020,14 @@ mod tests {
             }
         }
         let projection = spawn(&scratch, &thread, limits(1000));
-        settle(&projection, &thread);
+        wait_caught_up(&projection, &thread);
         let folder = projection_folder(&thread);
-        let there = || [20, 21, 22].map(|day| folder.join(format!("2026/11/{day}")).exists());
-        assert_eq!(there(), [true; 3]);
+        let days_exist = || [20, 21, 22].map(|day| folder.join(format!("2026/11/{day}")).exists());
+        assert_eq!(days_exist(), [true; 3]);
         thread.handle.set_floor(150);
-        eventually("the oldest day is removed", || !there()[0]);
+        eventually("the oldest day is removed", || !days_exist()[0]);
         projection.stop();
-        assert_eq!(there(), [false, true, true], "some of the second day is kept");
+        assert_eq!(days_exist(), [false, true, true], "some of the second day is kept");
         let report = verify_folder(&folder).unwrap();
         assert_eq!((report.from, report.to, report.files), (101, 300, 200), "{report:?}");
         assert_eq!(report.problem_count, 0, "{report:?}");
@@ -1028,23 +1038,23 @@ mod tests {
         let (second, third) = (text("2026/11/21"), text("2026/11/22"));
         let both = format!("{}\n{third}", second.lines().next().unwrap());
         std::fs::write(folder.join("2026/11/22/chain.jsonl"), both).unwrap();
-        assert_eq!(chain_file::days_to(&folder, 220).unwrap(), Vec::<PathBuf>::new());
-        assert_eq!(chain_file::days_to(&folder, 300).unwrap().len(), 2);
+        assert_eq!(chain_file::expired_days(&folder, 220).unwrap(), Vec::<PathBuf>::new());
+        assert_eq!(chain_file::expired_days(&folder, 300).unwrap().len(), 2);
         thread.stop().unwrap();
     }
 
     #[test]
-    fn what_is_due_is_a_few_ranges_newest_first() {
-        let mut due = Due::default();
+    fn backlog_is_bounded_and_yields_newest_first() {
+        let mut due = JobFileBacklog::default();
         assert_eq!(due.add(1, 10, 100), 0);
-        assert_eq!((due.take(), due.take()), (Some(10), Some(9)));
+        assert_eq!((due.pop_newest(), due.pop_newest()), (Some(10), Some(9)));
         assert_eq!(due.add(11, 12, 100), 0);
-        assert_eq!(due.below(12), 0);
+        assert_eq!(due.done_through(12), 0);
         assert_eq!(due.add(13, 14, 8), 4);
         assert_eq!(due.ranges, [(5, 8), (11, 14)]);
-        assert_eq!(due.below(14), 4);
-        let order: Vec<_> = std::iter::from_fn(|| due.take()).collect();
-        assert_eq!((order, due.below(14)), (vec![14, 13, 12, 11, 8, 7, 6, 5], 14));
+        assert_eq!(due.done_through(14), 4);
+        let order: Vec<_> = std::iter::from_fn(|| due.pop_newest()).collect();
+        assert_eq!((order, due.done_through(14)), (vec![14, 13, 12, 11, 8, 7, 6, 5], 14));
         for at in 0..5000 {
             due.add(20 + at * 3, 21 + at * 3, u64::MAX);
         }
@@ -1055,16 +1065,16 @@ mod tests {
     #[test]
     #[ignore = "a measurement"]
     fn job_file_speed() {
-        let records = Maker::new().jobs(20_000);
+        let records = RecordGenerator::new().jobs(20_000);
         let begun = Instant::now();
-        let bytes: usize = records.iter().map(|r| render::of_record(r, &[]).len()).sum();
+        let bytes: usize = records.iter().map(|r| render::render_record(r, &[]).len()).sum();
         let rate = records.len() as f64 / begun.elapsed().as_secs_f64();
         println!("rendered {rate:.0}/s, {} bytes each", bytes / records.len());
         let scratch = Scratch::new();
         let thread = open(&scratch);
         records.into_iter().for_each(|record| thread.handle.archive(record).unwrap());
         thread.handle.sync_to(20_000).unwrap();
-        let projection = spawn(&scratch, &thread, Limits::default());
+        let projection = spawn(&scratch, &thread, JobFileLimits::default());
         let begun = Instant::now();
         eventually_within(Duration::from_secs(600), "all files are written", || {
             projection.metrics.written.load(Relaxed) >= 20_000

@@ -13,27 +13,28 @@ use tiebeam_proto::record::{Archived, ChainLink};
 ///
 /// # Errors
 /// What the history says.
-pub fn of_job(history: &History, id: &str) -> Result<Option<String>, HistoryError> {
+pub fn render_job(history: &History, id: &str) -> Result<Option<String>, HistoryError> {
     let record = history.job(id)?;
-    record.map(|record| Ok(of_record(&record, &history.addenda(id)?))).transpose()
+    record.map(|record| Ok(render_record(&record, &history.addenda(id)?))).transpose()
 }
 
 /// The text of a record with its place in the chain and what became known later.
-pub fn of_record(record: &Archived, addenda: &[Archived]) -> String {
-    of_parsed(&value(&record.canonical), &record.link, addenda)
+pub fn render_record(record: &Archived, addenda: &[Archived]) -> String {
+    render_parsed(&parse_record(&record.canonical), &record.link, addenda)
 }
 
-pub(super) fn of_parsed(record: &Value, link: &ChainLink, addenda: &[Archived]) -> String {
-    let addenda: Vec<Value> = addenda.iter().map(|addendum| value(&addendum.canonical)).collect();
+pub(super) fn render_parsed(record: &Value, link: &ChainLink, addenda: &[Archived]) -> String {
+    let addenda: Vec<Value> =
+        addenda.iter().map(|addendum| parse_record(&addendum.canonical)).collect();
     jobfile::render(record, &addenda, Some(link))
 }
 
 /// The text of a job that is not archived yet: without `chain`.
-pub fn unarchived(record: &Value) -> String {
+pub fn render_unarchived(record: &Value) -> String {
     jobfile::render(record, &[], None)
 }
 
 /// Parses a record. Apply archives only JSON, and anything else shows as an empty record.
-pub(super) fn value(canonical: &[u8]) -> Value {
+pub(super) fn parse_record(canonical: &[u8]) -> Value {
     serde_json::from_str(std::str::from_utf8(canonical).unwrap_or_default()).unwrap_or_default()
 }

@@ -4,13 +4,13 @@ use super::REASON;
 use serde_json::{Value, json};
 use tiebeam_proto::time::Time;
 use tiebeam_tests::{Login, Reply, TestNode};
-use tiebeamd::local::ca::{self, Authority};
+use tiebeamd::local::ca::{self, CertificateAuthority};
 use tiebeamd::local::identity::Identity;
-use tiebeamd::local::keys::Keys;
+use tiebeamd::local::keys::NodeKeys;
 use tiebeamd::local::secret::Secret;
 
 /// What was planted, and what came back.
-pub(super) struct Planted {
+pub(super) struct PlantedSecrets {
     /// Where it was planted, and the text to look for.
     pub(super) secrets: Vec<(&'static str, String)>,
     /// Answers in which no secret belongs: all but those that give one out.
@@ -22,30 +22,30 @@ fn canary(place: &str) -> String {
     format!("canary-{place}-{:x}", super::super::principals::now_us())
 }
 
-impl Planted {
+impl PlantedSecrets {
     /// Plants everything.
-    pub(super) fn plant(node: &TestNode) -> Planted {
-        let mut planted = Planted { secrets: Vec::new(), answers: Vec::new() };
+    pub(super) fn plant(node: &TestNode) -> PlantedSecrets {
+        let mut planted = PlantedSecrets { secrets: Vec::new(), answers: Vec::new() };
         planted.secrets.push(("the password of admin", node.password.clone()));
-        planted.passwords(node);
-        planted.commands(node);
-        planted.wrong_places(node);
-        planted.heads(node);
-        planted.configuration(node);
-        planted.credentials(node);
-        planted.feeds_and_volumes(node);
-        planted.certificate(node);
-        planted.logins(node);
+        planted.plant_in_passwords(node);
+        planted.plant_in_commands(node);
+        planted.plant_in_invalid_input(node);
+        planted.plant_in_headers(node);
+        planted.plant_in_config(node);
+        planted.plant_in_credentials(node);
+        planted.plant_in_feeds_and_volumes(node);
+        planted.plant_in_certificate(node);
+        planted.plant_in_logins(node);
         planted
     }
 
-    fn secret(&mut self, place: &'static str) -> String {
+    fn new_secret(&mut self, place: &'static str) -> String {
         let text = canary(&place.replace(' ', "-"));
         self.secrets.push((place, text.clone()));
         text
     }
 
-    fn keep(&mut self, name: &str, reply: &Reply) {
+    fn record_reply(&mut self, name: &str, reply: &Reply) {
         self.answers.push((name.to_owned(), reply.body.clone()));
     }
 
@@ -55,7 +55,7 @@ impl Planted {
         let reply =
             node.connect().request("POST", "/", &node.admin(), &[], body.to_string().as_bytes());
         let reply = reply.expect("an answer");
-        self.keep(name, &reply);
+        self.record_reply(name, &reply);
         reply.json()
     }
 
@@ -64,18 +64,18 @@ impl Planted {
         self.call(node, job, "job_exec", call)
     }
 
-    fn passwords(&mut self, node: &TestNode) {
+    fn plant_in_passwords(&mut self, node: &TestNode) {
         let user = |password: String, id: u32| {
             json!({"username": "canary_user", "userid": id, "group": "exausers",
                    "password": password})
         };
-        let password = self.secret("password");
+        let password = self.new_secret("password");
         let made = self.job(node, "user_create", user(password.clone(), 3001));
         assert_eq!(made["result"]["result_code"], 0, "{made}");
-        let password = self.secret("password of a failing job");
+        let password = self.new_secret("password of a failing job");
         let failed = self.job(node, "user_create", user(password, 3002));
         assert_eq!(failed["result"]["result_code"], 1, "{failed}");
-        let password = self.secret("new password");
+        let password = self.new_secret("new password");
         let changed =
             self.job(node, "user_passwd", json!({"username": "canary_user", "password": password}));
         assert_eq!(changed["result"]["result_code"], 0, "{changed}");
@@ -86,9 +86,9 @@ impl Planted {
         self.secrets.push(("one-time secret", one_time));
     }
 
-    fn commands(&mut self, node: &TestNode) {
+    fn plant_in_commands(&mut self, node: &TestNode) {
         for (program, code) in [("/bin/true", 0), ("/bin/false", 1), ("/bin/not-allowed", 1)] {
-            let (stdin, env) = (self.secret("stdin"), self.secret("env"));
+            let (stdin, env) = (self.new_secret("stdin"), self.new_secret("env"));
             let params = json!({"argv": [program], "stdin": stdin, "env": {"CANARY": env}});
             let ran = self.job(node, "command_run", params);
             assert_eq!(ran["result"]["result_code"], code, "{program}: {ran}");
@@ -96,55 +96,55 @@ impl Planted {
     }
 
     /// Values where none or another belongs.
-    fn wrong_places(&mut self, node: &TestNode) {
-        let value = self.secret("unknown parameter");
+    fn plant_in_invalid_input(&mut self, node: &TestNode) {
+        let value = self.new_secret("unknown parameter");
         self.job(node, "node_list", json!({"password": value}));
-        let value = self.secret("wrong type");
+        let value = self.new_secret("wrong type");
         self.job(node, "config_wait", json!({"revision": value}));
-        let value = self.secret("wrong type in a list");
+        let value = self.new_secret("wrong type in a list");
         self.job(node, "command_run", json!({"argv": [["/bin/true", value]]}));
-        let value = self.secret("a password of the wrong type");
+        let value = self.new_secret("a password of the wrong type");
         let params =
             json!({"username": "x", "userid": 1, "group": "exausers", "password": [value]});
         self.job(node, "user_create", params);
-        let value = self.secret("stdin of the wrong type");
+        let value = self.new_secret("stdin of the wrong type");
         self.job(node, "command_run", json!({"argv": ["/bin/true"], "stdin": {"a": value}}));
-        let value = self.secret("env of the wrong type");
+        let value = self.new_secret("env of the wrong type");
         self.job(node, "command_run", json!({"argv": ["/bin/true"], "env": {"A": [value]}}));
-        let value = self.secret("a wrong kwarg");
+        let value = self.new_secret("a wrong kwarg");
         self.call(node, "kwarg", "job_exec", json!(["node_list", {"dry_run": value}]));
-        let value = self.secret("an unknown kwarg");
+        let value = self.new_secret("an unknown kwarg");
         self.call(node, "kwarg", "job_exec", json!(["node_list", {"password": value}]));
-        let value = self.secret("a wrong argument");
+        let value = self.new_secret("a wrong argument");
         self.call(node, "argument", "job_wait", json!(["11.1", value]));
-        let value = self.secret("an unknown argument");
+        let value = self.new_secret("an unknown argument");
         self.call(node, "argument", "job_wait", json!({"password": value}));
-        let value = self.secret("a wrong filter");
+        let value = self.new_secret("a wrong filter");
         self.call(node, "filter", "job_history", json!([{"limit": value}]));
-        let value = self.secret("malformed json");
+        let value = self.new_secret("malformed json");
         let body = format!("{{\"jsonrpc\": \"2.0\", \"password\": \"{value}\", ]");
         let reply = node.connect().request("POST", "/", &node.admin(), &[], body.as_bytes());
-        self.keep("malformed JSON", &reply.expect("an answer"));
-        let value = self.secret("malformed xml");
+        self.record_reply("malformed JSON", &reply.expect("an answer"));
+        let value = self.new_secret("malformed xml");
         let body = format!("<methodCall><methodName>x</methodName><{value}></methodCall>");
         let reply = node.connect().request("POST", "/", &node.admin(), &[], body.as_bytes());
         // The error may name the element; it is the caller's own, and is kept nowhere.
         reply.expect("an answer");
         // The names of what is not there come back to who asked, shortened, and go nowhere else.
         for (place, method, params) in [
-            ("job name", "job_exec", json!([self.secret("job name")])),
-            ("job id", "job_info", json!([self.secret("job id")])),
+            ("job name", "job_exec", json!([self.new_secret("job name")])),
+            ("job id", "job_info", json!([self.new_secret("job id")])),
         ] {
             let answer = node.call(&node.admin(), method, params);
             assert!(answer.is_err(), "{place}");
         }
-        let method = self.secret("method name");
+        let method = self.new_secret("method name");
         assert!(node.call(&node.admin(), &method, json!([])).is_err());
     }
 
-    fn heads(&mut self, node: &TestNode) {
-        let (foreign, cookie) = (self.secret("a header"), self.secret("a cookie"));
-        let (query, beyond) = (self.secret("a query"), self.secret("beyond 256 bytes"));
+    fn plant_in_headers(&mut self, node: &TestNode) {
+        let (foreign, cookie) = (self.new_secret("a header"), self.new_secret("a cookie"));
+        let (query, beyond) = (self.new_secret("a query"), self.new_secret("beyond 256 bytes"));
         let agent = format!("{}{beyond}", "a".repeat(256));
         let headers = [
             ("X-Foo", foreign.as_str()),
@@ -163,49 +163,51 @@ impl Planted {
         );
         let reply = reply.expect("an answer");
         assert_eq!(reply.json()["result"]["result_code"], 0, "{}", reply.text());
-        self.keep("headers", &reply);
-        let path = format!("/api/v1/reboot?h=a&password={}", self.secret("the query of an act"));
+        self.record_reply("headers", &reply);
+        let path =
+            format!("/api/v1/reboot?h=a&password={}", self.new_secret("the query of an act"));
         let reply = node.connect().request("POST", &path, &node.admin(), &[], b"");
-        self.keep("an act", &reply.expect("an answer"));
-        let path = self.secret("a path");
+        self.record_reply("an act", &reply.expect("an answer"));
+        let path = self.new_secret("a path");
         let reply = node.get(&Login::None, &format!("/{path}"));
-        self.keep("path", &reply);
+        self.record_reply("path", &reply);
         // A login where only its form is known: people paste passwords into the name.
         // (A name that could be a user's is kept; one that could not is not.)
-        let (user, password) = (self.secret("A pasted one"), self.secret("a wrong password"));
+        let (user, password) =
+            (self.new_secret("A pasted one"), self.new_secret("a wrong password"));
         let reply =
             node.connect().request("POST", "/", &Login::basic(&user, &password), &[], b"{}");
-        self.keep("wrong login", &reply.expect("an answer"));
-        let token = format!("tb1.1.{}.x", self.secret("a forged token"));
+        self.record_reply("wrong login", &reply.expect("an answer"));
+        let token = format!("tb1.1.{}.x", self.new_secret("a forged token"));
         let reply = node.connect().request("POST", "/", &Login::Bearer(token), &[], b"{}");
-        self.keep("forged token", &reply.expect("an answer"));
+        self.record_reply("forged token", &reply.expect("an answer"));
     }
 
-    fn configuration(&mut self, node: &TestNode) {
+    fn plant_in_config(&mut self, node: &TestNode) {
         let schema = json!({"type": "object", "properties": {
             "port": {"type": "integer"}, "key": {"type": "string", "secret": true}}});
         let set = self.job(node, "config_schema_set", json!({"path": "app/web", "schema": schema}));
         assert_eq!(set["result"]["result_code"], 0, "{set}");
-        let value = self.secret("a secret value");
+        let value = self.new_secret("a secret value");
         let set = self.job(node, "config_set", json!({"path": "app/web/key", "value": value}));
         assert_eq!(set["result"]["result_code"], 0, "{set}");
-        let value = self.secret("a merged secret");
+        let value = self.new_secret("a merged secret");
         let merge = json!({"path": "app/web", "value": {"port": 1, "key": value}});
         let set = self.job(node, "config_merge", merge);
         assert_eq!(set["result"]["result_code"], 0, "{set}");
-        let value = self.secret("a secret in a map");
+        let value = self.new_secret("a secret in a map");
         let map = json!({"path": "app/web", "value": {"port": 2, "key": value}});
         let set = self.job(node, "config_set", map);
         assert_eq!(set["result"]["result_code"], 0, "{set}");
-        let value = self.secret("a secret from above");
+        let value = self.new_secret("a secret from above");
         let map = json!({"path": "app", "value": {"web": {"port": 3, "key": value}}});
         let set = self.job(node, "config_set", map);
         assert_eq!(set["result"]["result_code"], 0, "{set}");
-        let value = self.secret("a secret that does not fit");
+        let value = self.new_secret("a secret that does not fit");
         let port = json!({"path": "app/web", "value": {"port": "none", "key": value}});
         let set = self.job(node, "config_set", port);
         assert_eq!(set["result"]["result_code"], 2, "{set}");
-        let value = self.secret("a secret of a dry run");
+        let value = self.new_secret("a secret of a dry run");
         let params = json!({"path": "app/web/key", "value": value});
         let call = json!(["config_set", {"params": params, "dry_run": true}]);
         self.call(node, "dry run", "job_exec", call);
@@ -214,47 +216,49 @@ impl Planted {
         self.job(node, "config_rollback", json!({"revision": revision, "path": "app/web"}));
     }
 
-    fn feeds_and_volumes(&mut self, node: &TestNode) {
+    fn plant_in_feeds_and_volumes(&mut self, node: &TestNode) {
         // No job passes the filter, so the feed sends nothing.
-        let hook = format!("https://{}/{}", node.address, self.secret("the address of a chat"));
+        let hook = format!("https://{}/{}", node.address, self.new_secret("the address of a chat"));
         let feed = json!({"name": "ops", "as": "slack", "to": hook, "what": {"users": ["nobody"]}});
         let volume = json!({"vol_type": "s3", "url": "https://s3.example/fw", "username": "key",
-                            "password": self.secret("the key of a bucket")});
+                            "password": self.new_secret("the key of a bucket")});
         for (name, params) in
             [("feed_set", feed), ("remote_volume_add", volume), ("feed_list", json!({}))]
         {
             let done = self.job(node, name, params);
             assert_eq!(done["result"]["result_code"], 0, "{done}");
         }
-        let refused = json!({"name": "ops", "secret": self.secret("a refused key of a webhook")});
+        let refused =
+            json!({"name": "ops", "secret": self.new_secret("a refused key of a webhook")});
         self.job(node, "feed_set", refused);
     }
 
-    fn credentials(&mut self, node: &TestNode) {
+    fn plant_in_credentials(&mut self, node: &TestNode) {
         let credential = |secret: Value| json!({"name": "bmc-a", "user": "ops", "secret": secret});
         for place in ["a credential", "a replaced credential"] {
-            let params = credential(json!(self.secret(place)));
+            let params = credential(json!(self.new_secret(place)));
             let set = self.job(node, "credential_set", params);
             assert_eq!(set["result"]["result_code"], 0, "{set}");
         }
-        let params = credential(json!([self.secret("a credential of the wrong type")]));
+        let params = credential(json!([self.new_secret("a credential of the wrong type")]));
         self.job(node, "credential_set", params);
-        let mut params = credential(json!(self.secret("a credential too long for IPMI")));
+        let mut params = credential(json!(self.new_secret("a credential too long for IPMI")));
         params["ipmi"] = json!(true);
         self.job(node, "credential_set", params);
-        let params = credential(json!(self.secret("a credential of a dry run")));
+        let params = credential(json!(self.new_secret("a credential of a dry run")));
         let call = json!(["credential_set", {"params": params, "dry_run": true}]);
         self.call(node, "dry run", "job_exec", call);
     }
 
-    fn certificate(&mut self, node: &TestNode) {
+    fn plant_in_certificate(&mut self, node: &TestNode) {
         let key = rcgen::KeyPair::generate().expect("a key");
         let pem = key.serialize_pem();
         let line = pem.lines().nth(1).expect("a line of base64").to_owned();
         self.secrets.push(("a private key", line));
-        let keys = Keys::load(&node.data).expect("the node's keys");
+        let keys = NodeKeys::load(&node.data).expect("the node's keys");
         let authority = std::fs::read_to_string(&node.ca_file).expect("the authority");
-        let authority = Authority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
+        let authority =
+            CertificateAuthority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
         let identity = Identity::read(&node.data).expect("the node's identity");
         let hosts = [node.address.ip().to_string()];
         let now = Time(super::super::principals::now_us());
@@ -269,11 +273,11 @@ impl Planted {
         self.secrets.push(("a private key that does not fit", line));
         let set = self.job(node, "cert_update", json!({"key": other, "cert": cert}));
         assert_eq!(set["result"]["result_code"], 1, "{set}");
-        let value = self.secret("no private key at all");
+        let value = self.new_secret("no private key at all");
         self.job(node, "cert_update", json!({"key": value, "cert": cert}));
     }
 
-    fn logins(&mut self, node: &TestNode) {
+    fn plant_in_logins(&mut self, node: &TestNode) {
         let params = json!(["admin", node.password, 3600]);
         let made = node.call(&Login::None, "user_login", params).expect("a token");
         let token = made["token"].as_str().expect("a text").to_owned();
@@ -283,18 +287,18 @@ impl Planted {
         let login = Login::Bearer(token.clone());
         node.exec_as(&login, "node_list", json!({}));
         assert_eq!(node.call(&login, "user_logout", json!([token])), Ok(json!(true)));
-        let value = self.secret("a password of user_login");
+        let value = self.new_secret("a password of user_login");
         let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_login",
                           "params": ["admin", value]});
         let reply =
             node.connect().request("POST", "/", &Login::None, &[], body.to_string().as_bytes());
-        self.keep("user_login", &reply.expect("an answer"));
+        self.record_reply("user_login", &reply.expect("an answer"));
         let (secret, password) =
-            (self.secret("a wrong one-time secret"), self.secret("its new one"));
+            (self.new_secret("a wrong one-time secret"), self.new_secret("its new one"));
         let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_init",
                           "params": ["canary_later", secret, password]});
         let reply =
             node.connect().request("POST", "/", &Login::None, &[], body.to_string().as_bytes());
-        self.keep("user_init", &reply.expect("an answer"));
+        self.record_reply("user_init", &reply.expect("an answer"));
     }
 }

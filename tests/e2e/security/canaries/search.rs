@@ -9,35 +9,35 @@ use std::time::{Duration, Instant};
 use tiebeam_tests::TestNode;
 
 /// The first bytes of everything that zstd has compressed.
-const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 /// Bytes that a compressed block may unfold to.
-const UNFOLDED_BYTES_MAX: usize = 64 << 20;
+const FRAME_BYTES_MAX: usize = 64 << 20;
 
 /// What is searched: named bytes.
 #[derive(Default)]
 pub(crate) struct Haystack(Vec<(String, Vec<u8>)>);
 
 /// The forms of a text: itself, hex, and base64 at each of the three places it can begin.
-fn forms(text: &str) -> Vec<Vec<u8>> {
+fn encodings(text: &str) -> Vec<Vec<u8>> {
     let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
     let mut forms = vec![text.as_bytes().to_vec(), hex.into_bytes()];
     for shift in 0..3 {
         let padded = [vec![0; shift], text.as_bytes().to_vec()].concat();
         let encoded = STANDARD_NO_PAD.encode(padded);
         // What stands at its ends depends on its neighbours.
-        let whole = &encoded.as_bytes()[4..encoded.len() - 4];
-        forms.push(whole.to_vec());
+        let middle = &encoded.as_bytes()[4..encoded.len() - 4];
+        forms.push(middle.to_vec());
     }
     forms
 }
 
 /// Every compressed block in a file, unfolded.
-fn unfolded(bytes: &[u8]) -> Vec<u8> {
-    let starts = bytes.windows(4).enumerate().filter(|(_, window)| *window == ZSTD);
+fn decompress_frames(bytes: &[u8]) -> Vec<u8> {
+    let starts = bytes.windows(4).enumerate().filter(|(_, window)| *window == ZSTD_MAGIC);
     let blocks = starts.filter_map(|(at, _)| {
         let mut out = Vec::new();
         let block = zstd::stream::read::Decoder::with_buffer(&bytes[at..]).ok()?.single_frame();
-        let mut block = std::io::Read::take(block, UNFOLDED_BYTES_MAX as u64);
+        let mut block = std::io::Read::take(block, FRAME_BYTES_MAX as u64);
         // A block that is cut off gives what it has.
         let _ = std::io::Read::read_to_end(&mut block, &mut out);
         Some(out)
@@ -65,22 +65,22 @@ impl Haystack {
             } else if kind.is_file() {
                 let bytes = std::fs::read(&path).unwrap_or_default();
                 let name = path.display().to_string();
-                self.add(&format!("{name}, unfolded"), unfolded(&bytes));
+                self.add(&format!("{name}, unfolded"), decompress_frames(&bytes));
                 self.add(&name, bytes);
             }
         }
     }
 
-    pub(crate) fn finds(&self, text: &str) -> bool {
+    pub(crate) fn contains(&self, text: &str) -> bool {
         let secrets = [("it", text.to_owned())];
-        let needles = Needles::of(&secrets);
+        let needles = Needles::new(&secrets);
         self.0.iter().any(|(_, bytes)| !needles.find(bytes).is_empty())
     }
 
     /// Fails if one of these is anywhere, in any form.
     #[track_caller]
-    pub(crate) fn holds_none(&self, secrets: &[(&'static str, String)]) {
-        let needles = Needles::of(secrets);
+    pub(crate) fn assert_absent(&self, secrets: &[(&'static str, String)]) {
+        let needles = Needles::new(secrets);
         let mut found = Vec::new();
         for (name, bytes) in &self.0 {
             for (place, at) in needles.find(bytes) {
@@ -94,23 +94,23 @@ impl Haystack {
 }
 
 /// Bytes by which a place that may hold a secret is recognised.
-const HEAD: usize = 8;
+const PREFIX_LEN: usize = 8;
 
 /// All forms of all secrets, by their first bytes, so that a file is read once and not once for
 /// each of them.
 struct Needles<'a> {
-    by_head: HashMap<[u8; HEAD], Vec<(&'a str, Vec<u8>)>>,
+    by_head: HashMap<[u8; PREFIX_LEN], Vec<(&'a str, Vec<u8>)>>,
     first: [bool; 256],
 }
 
 impl<'a> Needles<'a> {
-    fn of(secrets: &'a [(&'static str, String)]) -> Needles<'a> {
+    fn new(secrets: &'a [(&'static str, String)]) -> Needles<'a> {
         let mut needles = Needles { by_head: HashMap::new(), first: [false; 256] };
         for (place, text) in secrets {
-            assert!(text.len() >= HEAD, "{place} is too short to be looked for");
-            for form in forms(text) {
+            assert!(text.len() >= PREFIX_LEN, "{place} is too short to be looked for");
+            for form in encodings(text) {
                 // Less than that of a short text in base64 says nothing.
-                let Some(head) = form.first_chunk::<HEAD>().copied() else { continue };
+                let Some(head) = form.first_chunk::<PREFIX_LEN>().copied() else { continue };
                 needles.first[usize::from(head[0])] = true;
                 needles.by_head.entry(head).or_default().push((place, form));
             }
@@ -121,13 +121,13 @@ impl<'a> Needles<'a> {
     /// Whose secrets are in these bytes, and where.
     fn find(&self, bytes: &[u8]) -> Vec<(&'a str, usize)> {
         let mut found = Vec::new();
-        for (at, window) in bytes.windows(HEAD).enumerate() {
+        for (at, window) in bytes.windows(PREFIX_LEN).enumerate() {
             if !self.first[usize::from(window[0])] {
                 continue;
             }
-            let head: [u8; HEAD] = window.try_into().expect("a window has this size");
-            let Some(whole) = self.by_head.get(&head) else { continue };
-            let here = whole.iter().filter(|(_, form)| bytes[at..].starts_with(form));
+            let head: [u8; PREFIX_LEN] = window.try_into().expect("a window has this size");
+            let Some(candidates) = self.by_head.get(&head) else { continue };
+            let here = candidates.iter().filter(|(_, form)| bytes[at..].starts_with(form));
             found.extend(here.map(|(place, _)| (*place, at)));
         }
         found
@@ -162,21 +162,21 @@ pub(crate) struct Process {
     pub(crate) environment: String,
 }
 
-fn shown(pid: u32, file: &str) -> String {
+fn read_proc_file(pid: u32, file: &str) -> String {
     let bytes = std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).replace('\0', " ")
 }
 
 /// A process and all below it.
-fn tree(pid: u32) -> Vec<u32> {
+fn process_tree(pid: u32) -> Vec<u32> {
     let mut all = vec![pid];
     for entry in std::fs::read_dir("/proc").expect("/proc").flatten() {
         let Ok(child) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
-        let stat = shown(child, "stat");
+        let stat = read_proc_file(child, "stat");
         // The name in brackets may hold blanks; the parent is the second word behind it.
         let parent = stat.rsplit(") ").next().and_then(|rest| rest.split(' ').nth(1));
         if parent == Some(&pid.to_string()) {
-            all.extend(tree(child));
+            all.extend(process_tree(child));
         }
     }
     all
@@ -186,11 +186,11 @@ fn tree(pid: u32) -> Vec<u32> {
 pub(crate) fn processes_when_started(daemon: u32, program: &str) -> Vec<Process> {
     let until = Instant::now() + Duration::from_secs(30);
     loop {
-        let found: Vec<Process> = tree(daemon)
+        let found: Vec<Process> = process_tree(daemon)
             .into_iter()
             .map(|pid| Process {
-                arguments: shown(pid, "cmdline"),
-                environment: shown(pid, "environ"),
+                arguments: read_proc_file(pid, "cmdline"),
+                environment: read_proc_file(pid, "environ"),
             })
             .collect();
         if found.iter().any(|process| process.arguments.starts_with(program)) {

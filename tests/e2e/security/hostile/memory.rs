@@ -1,7 +1,7 @@
 //! A flood takes a bounded amount of memory, and gives it back.
 
 use super::super::principals::new_network;
-use super::{endpoint, is_well, nested_json, node};
+use super::{assert_healthy, endpoint, nested_json, start_node};
 use serde_json::json;
 use std::io::Write;
 use std::net::TcpStream;
@@ -17,7 +17,7 @@ const DURING_KIB: u64 = 256 << 10;
 /// … and afterwards: State and the log both keep the 16 MB of configuration that the flood set.
 const AFTER_KIB: u64 = 48 << 10;
 /// How long the node may take to give memory back.
-const CALM: Duration = Duration::from_secs(20);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Connections that do nothing.
 const IDLE: usize = 300;
 /// Handshakes that are begun and left; a source has 16 turns.
@@ -49,8 +49,8 @@ fn flood(endpoint: &RawEndpoint, login: &Login, number: usize) {
     assert_eq!(reply.expect("an answer").status, 200);
 }
 
-fn settle(node: &TestNode, before: u64) -> u64 {
-    let until = Instant::now() + CALM;
+fn wait_for_release(node: &TestNode, before: u64) -> u64 {
+    let until = Instant::now() + RELEASE_TIMEOUT;
     loop {
         let now = resident_kib(node.pid());
         if now <= before + AFTER_KIB || Instant::now() > until {
@@ -61,8 +61,8 @@ fn settle(node: &TestNode, before: u64) -> u64 {
 }
 
 #[test]
-fn a_flood_is_served_within_bounds_and_gives_its_memory_back() {
-    let mut node = node();
+fn request_flood_uses_bounded_memory_and_releases_it() {
+    let mut node = start_node();
     let (endpoint, login, pid) = (endpoint(&node), node.admin(), node.pid());
     for _ in 0..50 {
         node.connect().call(&login, "job_exec", json!(["node_list"])).expect("a result");
@@ -86,12 +86,12 @@ fn a_flood_is_served_within_bounds_and_gives_its_memory_back() {
             })
             .collect();
         // Another source has its own turns.
-        let mut other = endpoint.entered_from(new_network()).open().expect("a turn");
+        let mut other = endpoint.with_source(new_network()).open().expect("a turn");
         assert!(other.call(&login, "user_state", json!([])).is_ok());
         drop(begun);
         let floods: Vec<_> = (0..16)
             .map(|number| {
-                let (endpoint, login) = (endpoint.entered_from(new_network()), &login);
+                let (endpoint, login) = (endpoint.with_source(new_network()), &login);
                 scope.spawn(move || flood(&endpoint, login, number))
             })
             .collect();
@@ -101,9 +101,9 @@ fn a_flood_is_served_within_bounds_and_gives_its_memory_back() {
         drop(idle);
     });
     let most = most.load(Ordering::Relaxed);
-    let after = settle(&node, before);
+    let after = wait_for_release(&node, before);
     println!("resident: {before} KiB before, at most {most} KiB, {after} KiB after");
-    is_well(&mut node);
+    assert_healthy(&mut node);
     assert!(most <= before + DURING_KIB, "{before} KiB before, {most} KiB during");
     assert!(after <= before + AFTER_KIB, "{before} KiB before, {after} KiB after");
 }

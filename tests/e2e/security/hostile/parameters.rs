@@ -1,15 +1,15 @@
 //! Poison in every parameter of every job, made from the declarations: a new job is covered the
 //! day it is declared.
 
-use super::super::protocols::{Form, Lines, Outcome};
-use super::{POISON, endpoint, is_well, node};
+use super::super::protocols::{Outcome, ProtocolForm, RpcTestSession};
+use super::{PAYLOADS, assert_healthy, endpoint, start_node};
 use serde_json::{Map, Value, json};
 use tiebeam_core::declaration::ParamType;
 use tiebeam_jobs::JOBS;
 use tiebeam_proto::Kind;
 
 /// The shapes in which a poisoned text can stand in a parameter of this type.
-fn shapes(kind: ParamType, text: &str) -> Vec<Value> {
+fn payload_values(kind: ParamType, text: &str) -> Vec<Value> {
     match kind {
         ParamType::Lines | ParamType::List => vec![json!([text]), json!(text), json!([[text]])],
         ParamType::Dict => vec![json!({ text: text }), json!(text)],
@@ -21,7 +21,7 @@ fn shapes(kind: ParamType, text: &str) -> Vec<Value> {
 
 /// An answer that a client can work with: a result with a known code, or an error that is neither
 /// "internal" nor empty; one line of text without control characters.
-fn is_clear(outcome: &Outcome) -> bool {
+fn is_well_formed(outcome: &Outcome) -> bool {
     let is_line = |text: &str| !text.is_empty() && !text.chars().any(char::is_control);
     match outcome {
         Outcome::Result(Value::Object(result)) => {
@@ -43,24 +43,24 @@ fn kwargs(kind: Kind, params: &Map<String, Value>) -> Value {
 }
 
 #[test]
-fn poison_in_every_parameter_of_every_job() {
-    let mut node = node();
+fn injection_in_any_job_parameter_gets_a_well_formed_response() {
+    let mut node = start_node();
     let endpoint = endpoint(&node);
-    let mut lines = Lines::new(&node.admin(), || endpoint.open());
+    let mut lines = RpcTestSession::new(&node.admin(), || endpoint.open());
     let (mut calls, mut unclear) = (0, Vec::new());
     for job in JOBS {
         let declared = &job.declaration;
         let example = declared.example_values().first().cloned().expect("an example");
         let example = example.as_object().expect("an example is a map");
         for param in declared.params {
-            for poison in POISON {
-                for value in shapes(param.kind, poison) {
+            for poison in PAYLOADS {
+                for value in payload_values(param.kind, poison) {
                     let mut params = example.clone();
                     params.insert(param.name.to_owned(), value);
                     let call = json!([declared.name, kwargs(declared.kind, &params)]);
-                    let outcome = lines.ask(Form::Single, "job_exec", &call);
+                    let outcome = lines.call(ProtocolForm::Single, "job_exec", &call);
                     calls += 1;
-                    if !is_clear(&outcome) {
+                    if !is_well_formed(&outcome) {
                         let text = format!("{} {} {poison:?}", declared.name, param.name);
                         unclear.push(format!("{text}: {outcome:?}"));
                     }
@@ -71,14 +71,14 @@ fn poison_in_every_parameter_of_every_job() {
     println!("{calls} calls");
     assert!(unclear.is_empty(), "{}", unclear.join("\n"));
     assert!(!std::path::Path::new("/tmp/tiebeam-was-here").exists(), "nothing runs a shell");
-    is_well(&mut node);
+    assert_healthy(&mut node);
 }
 
 #[test]
-fn poison_beside_the_parameters() {
-    let mut node = node();
+fn injection_in_ids_options_and_filters_gets_a_well_formed_response() {
+    let mut node = start_node();
     let endpoint = endpoint(&node);
-    let mut lines = Lines::new(&node.admin(), || endpoint.open());
+    let mut lines = RpcTestSession::new(&node.admin(), || endpoint.open());
     let ids = [
         "",
         " 11.1",
@@ -95,7 +95,7 @@ fn poison_beside_the_parameters() {
         "11.99999999999999999999999",
     ];
     let mut asked = Vec::new();
-    for text in POISON.iter().chain(&ids).copied() {
+    for text in PAYLOADS.iter().chain(&ids).copied() {
         for method in ["job_info", "job_result", "job_file", "job_finished", "job_cancel"] {
             asked.push((method, json!([text])));
         }
@@ -121,10 +121,10 @@ fn poison_beside_the_parameters() {
         asked.push((text, json!([])));
     }
     for (method, params) in asked {
-        for form in [Form::Single, Form::RestEnveloped] {
-            let outcome = lines.ask(form, method, &params);
+        for form in [ProtocolForm::Single, ProtocolForm::RestEnveloped] {
+            let outcome = lines.call(form, method, &params);
             // A reason of one harmless line is no error.
-            let clear = is_clear(&outcome) || matches!(outcome, Outcome::Result(_));
+            let clear = is_well_formed(&outcome) || matches!(outcome, Outcome::Result(_));
             assert!(clear, "{form:?} {method:?} {params}: {outcome:?}");
         }
     }
@@ -138,16 +138,16 @@ fn poison_beside_the_parameters() {
             ("job_exec", json!(["config_wait", {"params": {"revision": number}, "wait_s": 0}])),
             ("user_login", json!(["admin", node.password, number])),
         ] {
-            let outcome = lines.ask(Form::Single, method, &params);
+            let outcome = lines.call(ProtocolForm::Single, method, &params);
             assert!(outcome.code() != -32603, "{method} {params}: {outcome:?}");
         }
     }
-    is_well(&mut node);
+    assert_healthy(&mut node);
 }
 
 #[test]
-fn poison_in_the_routes_that_act() {
-    let mut node = node();
+fn injection_in_rest_action_routes_is_rejected() {
+    let mut node = start_node();
     for (method, route) in [
         ("POST", "jobs?task_name=reboot&tc_worker_id="),
         ("POST", "jobs?tc_worker_id=a&task_name="),
@@ -158,7 +158,7 @@ fn poison_in_the_routes_that_act() {
         ("POST", "advice?h=a&rule="),
         ("DELETE", "jobs/"),
     ] {
-        for poison in POISON.into_iter().chain(["<script>"]) {
+        for poison in PAYLOADS.into_iter().chain(["<script>"]) {
             let encoded = poison.bytes().map(|byte| format!("%{byte:02x}")).collect::<Vec<_>>();
             let (path, page) =
                 (format!("/api/v1/{route}{}", encoded.concat()), [("Accept", "text/html")]);
@@ -169,5 +169,5 @@ fn poison_in_the_routes_that_act() {
             assert!(is_harmless, "{route}{poison:?}: {} {}", reply.status, reply.text());
         }
     }
-    is_well(&mut node);
+    assert_healthy(&mut node);
 }

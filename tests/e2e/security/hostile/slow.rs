@@ -1,7 +1,7 @@
 //! Clients that take their time. All of them at once, so that the test takes as long as the
 //! longest limit: 30 s for a body.
 
-use super::{endpoint, is_well, node};
+use super::{assert_healthy, endpoint, start_node};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::io::{Read, Write};
@@ -11,10 +11,10 @@ use tiebeam_tests::raw_connection::RawEndpoint;
 /// Longer than every limit that is waited for, by far.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Limits of the wire: nobody is closed much earlier.
-const HEAD: Duration = Duration::from_secs(10);
-const BODY: Duration = Duration::from_secs(30);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much earlier than its limit a clock may read.
-const EARLY: Duration = Duration::from_millis(500);
+const TOLERANCE: Duration = Duration::from_millis(500);
 
 /// A head that never ends, some of it at once or byte by byte.
 fn slow_head(endpoint: &RawEndpoint, by_byte: bool) {
@@ -28,8 +28,8 @@ fn slow_head(endpoint: &RawEndpoint, by_byte: bool) {
             break;
         }
     }
-    assert!(wire.closed(), "a head that does not end is closed");
-    assert!(began.elapsed() >= HEAD - EARLY && began.elapsed() < PATIENCE);
+    assert!(wire.wait_for_close(), "a head that does not end is closed");
+    assert!(began.elapsed() >= HEAD_TIMEOUT - TOLERANCE && began.elapsed() < PATIENCE);
 }
 
 /// A body that never ends: answered, or closed.
@@ -49,7 +49,7 @@ fn slow_body(endpoint: &RawEndpoint, password: &str, with_login: bool) {
         Err(error) => assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "{error}"),
     }
     assert!(began.elapsed() < PATIENCE);
-    assert!(!with_login || began.elapsed() >= BODY - EARLY);
+    assert!(!with_login || began.elapsed() >= BODY_TIMEOUT - TOLERANCE);
 }
 
 /// A handshake that never ends, or never begins.
@@ -62,13 +62,13 @@ fn slow_handshake(endpoint: &RawEndpoint, first: &[u8]) {
     let waits =
         |kind| matches!(kind, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut);
     assert!(!ended.is_err_and(|error| waits(error.kind())), "a silent client is closed");
-    assert!(began.elapsed() >= HEAD - EARLY && began.elapsed() < PATIENCE);
+    assert!(began.elapsed() >= HEAD_TIMEOUT - TOLERANCE && began.elapsed() < PATIENCE);
 }
 
 #[test]
-fn who_is_slow_is_closed_and_who_is_not_is_served() {
-    let mut node = node();
-    let endpoint = endpoint(&node).with_patience(PATIENCE);
+fn slow_clients_are_disconnected_while_others_are_served() {
+    let mut node = start_node();
+    let endpoint = endpoint(&node).with_timeout(PATIENCE);
     std::thread::scope(|scope| {
         let (node, endpoint) = (&node, &endpoint);
         for _ in 0..4 {
@@ -83,5 +83,5 @@ fn who_is_slow_is_closed_and_who_is_not_is_served() {
         let state = node.call(&node.admin(), "user_state", serde_json::json!([]));
         assert_eq!(state.expect("others are served")["user"], "admin");
     });
-    is_well(&mut node);
+    assert_healthy(&mut node);
 }

@@ -5,7 +5,7 @@
 
 use super::ipmi::IpmiSim;
 use super::{GROUP, Lab, Reach, host, slurm, sshd};
-use crate::full::systemd::machine::{Tree, leader_of, prepare_host, signal};
+use crate::full::systemd::machine::{MachineRootFs, find_init_pid, prepare_host, signal};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -34,8 +34,8 @@ const HIERARCHIES: [&str; 3] =
 pub struct Container {
     /// Its BMC.
     pub bmc: IpmiSim,
-    applied: Option<(Sender<()>, JoinHandle<()>)>,
-    tree: Tree,
+    power_thread: Option<(Sender<()>, JoinHandle<()>)>,
+    tree: MachineRootFs,
 }
 
 impl Container {
@@ -53,24 +53,25 @@ impl Container {
     #[track_caller]
     fn plug_in(lab: &Lab, base: &Path, machine: u32) -> Container {
         let name = format!("{}-{machine}", lab.folder.file_name().expect("a name").display());
-        let (tree, bmc) = (Tree::new(&name, base), IpmiSim::start(lab, machine));
-        install(lab, &tree, machine);
-        let applied = Board::new(lab, &name, &tree, machine);
+        let (tree, bmc) = (MachineRootFs::new(&name, base), IpmiSim::start(lab, machine));
+        install_units(lab, &tree, machine);
+        let hardware = ContainerHardware::new(lab, &name, &tree, machine);
         let ((plug, socket), power_file) = (mpsc::channel(), bmc.power_file.clone());
-        let thread =
-            lab.inside(|| std::thread::spawn(move || applied.follow(&power_file, &socket)));
-        Container { bmc, applied: Some((plug, thread)), tree }
+        let thread = lab.in_device_netns(|| {
+            std::thread::spawn(move || hardware.run_power_loop(&power_file, &socket))
+        });
+        Container { bmc, power_thread: Some((plug, thread)), tree }
     }
 
     /// The id of each boot so far, as the machine itself has noted it.
-    pub fn boots(&self) -> Vec<String> {
+    pub fn boot_ids(&self) -> Vec<String> {
         read(&self.tree.root().join("boots")).lines().map(str::to_owned).collect()
     }
 }
 
 impl Drop for Container {
     fn drop(&mut self) {
-        if let Some((plug, thread)) = self.applied.take() {
+        if let Some((plug, thread)) = self.power_thread.take() {
             drop(plug);
             let _ = thread.join();
         }
@@ -79,7 +80,7 @@ impl Drop for Container {
 
 /// Writes the units of a machine.
 #[track_caller]
-fn install(lab: &Lab, tree: &Tree, machine: u32) {
+fn install_units(lab: &Lab, tree: &MachineRootFs, machine: u32) {
     tree.chroot(&["useradd", "--system", "sshd"]);
     let hosts = format!("127.0.0.1 localhost n{machine:04}\n");
     fs::write(tree.root().join("etc/hosts"), hosts).expect("a file in the tree");
@@ -111,7 +112,7 @@ fn install(lab: &Lab, tree: &Tree, machine: u32) {
 }
 
 /// The hardware of a machine. It runs on the devices' side.
-struct Board {
+struct ContainerHardware {
     machine: u32,
     nspawn: Command,
     /// Containers that shared control groups would stop each other's services.
@@ -119,9 +120,9 @@ struct Board {
     system: Option<Child>,
 }
 
-impl Board {
+impl ContainerHardware {
     #[track_caller]
-    fn new(lab: &Lab, name: &str, tree: &Tree, machine: u32) -> Board {
+    fn new(lab: &Lab, name: &str, tree: &MachineRootFs, machine: u32) -> ContainerHardware {
         let roots = HIERARCHIES.iter().map(Path::new);
         let mounted = roots.filter(|root| root.join("cgroup.procs").exists());
         let groups: Vec<PathBuf> = mounted.map(|root| root.join(name)).collect();
@@ -141,11 +142,11 @@ impl Board {
             .stdout(
                 File::create(lab.write(&format!("console-{machine}.log"), "")).expect("a file"),
             );
-        Board { machine, nspawn, groups, system: None }
+        ContainerHardware { machine, nspawn, groups, system: None }
     }
 
     /// Does what the BMC and the system ask for, until the plug is pulled.
-    fn follow(mut self, power_file: &Path, socket: &Receiver<()>) {
+    fn run_power_loop(mut self, power_file: &Path, socket: &Receiver<()>) {
         let mut done = 0;
         while socket.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             let request = read(power_file).lines().nth(done).map(str::to_owned);
@@ -153,8 +154,8 @@ impl Board {
             let ended = self.system.as_mut().and_then(|system| system.try_wait().ok()?);
             match request.as_deref() {
                 Some("0") => {
-                    self.reach(Reach::Silent);
-                    self.cut();
+                    self.set_reachability(Reach::Silent);
+                    self.cut_power();
                 }
                 Some("1") if self.system.is_none() => self.start(),
                 Some("reset") if self.system.is_some() => self.start(),
@@ -164,18 +165,18 @@ impl Board {
         }
     }
 
-    fn reach(&self, reach: Reach) {
+    fn set_reachability(&self, reach: Reach) {
         run(&mut command("nft", &[reach.rules(self.machine)]), "").ok();
     }
 
     fn start(&mut self) {
-        self.cut();
-        self.reach(Reach::Open);
+        self.cut_power();
+        self.set_reachability(Reach::Open);
         self.system = Some(self.nspawn.spawn().expect("a shell can be started"));
     }
 
     /// Kills PID 1, and with it all inside. The container would outlive a killed `systemd-nspawn`.
-    fn cut(&mut self) {
+    fn cut_power(&mut self) {
         let Some(mut system) = self.system.take() else { return };
         let begun = Instant::now();
         while matches!(system.try_wait(), Ok(None)) {
@@ -184,16 +185,16 @@ impl Board {
                 assert!(std::thread::panicking(), "the container ends: not within {PATIENCE:?}");
                 return;
             }
-            leader_of(system.id()).into_iter().for_each(|pid| signal(pid, Signal::SIGKILL));
+            find_init_pid(system.id()).into_iter().for_each(|pid| signal(pid, Signal::SIGKILL));
             std::thread::sleep(TICK);
         }
         self.groups.iter().for_each(|group| remove_group(group));
     }
 }
 
-impl Drop for Board {
+impl Drop for ContainerHardware {
     fn drop(&mut self) {
-        self.cut();
+        self.cut_power();
     }
 }
 

@@ -50,12 +50,13 @@ impl IpmiSim {
         let mut sim = command("ipmi_sim", &["-n", "-c", &settings, "-f", &controller, "-s", &name]);
         let place = format!("{address}:623");
         let listens = |_: &Process| run(&mut command("ss", &["-uln"]), "").ok().contains(&place);
-        let process = lab.inside(|| Process::start(lab, &name, &mut sim).ready_when(listens));
+        let process =
+            lab.in_device_netns(|| Process::start(lab, &name, &mut sim).wait_until_ready(listens));
         IpmiSim { power_file: power_file.into(), _process: process }
     }
 
     /// Every request to set the power so far: true for on.
-    pub fn switched(&self) -> Vec<bool> {
+    pub fn power_requests(&self) -> Vec<bool> {
         self.requests().iter().filter(|line| *line != "reset").map(|line| line == "1").collect()
     }
 

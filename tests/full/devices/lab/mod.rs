@@ -21,8 +21,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
-use tiebeam_tests::net::Net;
-use tiebeam_tests::node::own_place;
+use tiebeam_tests::net::TestNetwork;
+use tiebeam_tests::node::allocate_address_and_dir;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, need, run};
 
@@ -33,7 +33,7 @@ pub const USER: &str = "ops";
 /// That user's password, which members have as the credential `bmc-a`.
 pub const PASSWORD: &str = "canary-bmc-4711";
 /// All addresses of machines and BMCs.
-const ROOM: &str = "10.78.0.0/16";
+const DEVICE_SUBNET: &str = "10.78.0.0/16";
 /// The packet filter of the devices' side. [`Reach::rules`] fills its sets.
 const FILTER: &str = "add table ip room
 add chain ip room way { type filter hook input priority 0; }
@@ -75,7 +75,7 @@ pub fn bmc(machine: u32) -> Ipv4Addr {
 }
 
 /// The fields of a device whose BMC is of this kind.
-pub fn with_bmc(machine: u32, kind: &str) -> Value {
+pub fn device_fields(machine: u32, kind: &str) -> Value {
     json!({"address": host(machine),
            "bmc": {"kind": kind, "address": bmc(machine), "credential": "bmc-a"}})
 }
@@ -91,7 +91,7 @@ pub fn store_credential(node: &TestNode, name: &str, secret: &str) {
 pub struct Lab {
     /// For the files of the components.
     pub folder: PathBuf,
-    net: Net,
+    net: TestNetwork,
 }
 
 impl Lab {
@@ -101,22 +101,22 @@ impl Lab {
         if !probes.iter().all(|probe| need(GROUP, probe)) {
             return None;
         }
-        let lab = Lab { net: Net::new(GROUP, 1)?, folder: own_place().1 };
+        let lab = Lab { net: TestNetwork::new(GROUP, 1)?, folder: allocate_address_and_dir().1 };
         let gateway = lab.net.address(0).ip().to_string();
-        run(&mut command("ip", &["route", "add", ROOM, "via", &gateway]), "").ok();
-        lab.configure("ip", &["route", "add", "local", ROOM, "dev", "lo"]);
+        run(&mut command("ip", &["route", "add", DEVICE_SUBNET, "via", &gateway]), "").ok();
+        lab.configure("ip", &["route", "add", "local", DEVICE_SUBNET, "dev", "lo"]);
         lab.configure("nft", &[FILTER]);
         Some(lab)
     }
 
     /// Does something on the devices' side.
-    fn inside<T>(&self, act: impl FnOnce() -> T) -> T {
-        self.net.on(0, act)
+    fn in_device_netns<T>(&self, act: impl FnOnce() -> T) -> T {
+        self.net.in_namespace(0, act)
     }
 
     #[track_caller]
     fn configure(&self, program: &str, arguments: &[&str]) {
-        self.inside(|| run(&mut command(program, arguments), "")).ok();
+        self.in_device_netns(|| run(&mut command(program, arguments), "")).ok();
     }
 
     /// From now on every packet to these addresses is dropped.
@@ -128,7 +128,7 @@ impl Lab {
 
     /// Sets how much of a machine answers, until the next call.
     #[track_caller]
-    pub fn reach(&self, machine: u32, reach: Reach) {
+    pub fn set_reachability(&self, machine: u32, reach: Reach) {
         self.configure("nft", &[&reach.rules(machine)]);
     }
 
@@ -136,7 +136,9 @@ impl Lab {
     #[track_caller]
     pub fn listen(&self, address: Ipv4Addr, port: u16) -> TcpListener {
         // A child that another test is starting may still hold an earlier listener for a moment.
-        self.inside(|| eventually("the port is free", || TcpListener::bind((address, port)).ok()))
+        self.in_device_netns(|| {
+            eventually("the port is free", || TcpListener::bind((address, port)).ok())
+        })
     }
 
     /// Writes a file below the lab's folder, and gives its path.
@@ -150,7 +152,7 @@ impl Lab {
 
     /// Writes a shell script below the lab's folder, and gives its path.
     #[track_caller]
-    pub fn script(&self, name: &str, text: &str) -> String {
+    pub fn write_script(&self, name: &str, text: &str) -> String {
         let path = self.write(name, &format!("#!/bin/sh\n{text}\n"));
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("it is ours");
         path
@@ -162,7 +164,7 @@ impl Lab {
         let real = run(&mut command("sh", &["-c", "command -v \"$0\"", program]), "").ok();
         let calls = self.write(&format!("calls/{program}"), "");
         let text = format!("printf '%s\\0' \"$*\" >>{calls}\nexec {} \"$@\"", real.trim());
-        self.script(&format!("bin/{program}"), &text);
+        self.write_script(&format!("bin/{program}"), &text);
     }
 
     /// The arguments of each call since [`Lab::record`].
@@ -184,7 +186,7 @@ impl Lab {
 
     /// A cluster of one member that has the credential `bmc-a`.
     #[track_caller]
-    pub fn member(&self) -> TestNode {
+    pub fn start_node(&self) -> TestNode {
         let node = TestNode::start(self.options());
         store_credential(&node, "bmc-a", PASSWORD);
         node
@@ -192,7 +194,7 @@ impl Lab {
 
     /// A cluster that has the credential `bmc-a`.
     #[track_caller]
-    pub fn members(&self, count: usize) -> TestCluster {
+    pub fn start_cluster(&self, count: usize) -> TestCluster {
         // The load of other tests must not make an election.
         let cluster = TestCluster::start(count, &self.options().set("raft.election_ticks", "60"));
         store_credential(&cluster.nodes[cluster.master()], "bmc-a", PASSWORD);

@@ -49,14 +49,14 @@ impl Pdus {
             let mut snmpd = command("snmpd", &["-f", "-Lo", "-C", "-c", &settings]);
             snmpd.args(["-I", "pass,vacm_conf"]).env("MIBS", "");
             snmpd.env("SNMP_PERSISTENT_DIR", lab.folder.join(&name));
-            let process = lab.inside(|| Process::start(lab, &name, &mut snmpd));
-            process.ready_when(|process| process.printed().contains("NET-SNMP version"))
+            let process = lab.in_device_netns(|| Process::start(lab, &name, &mut snmpd));
+            process.wait_until_ready(|process| process.output().contains("NET-SNMP version"))
         });
         Pdus { log_file: log_file.into(), _daemons: daemons }
     }
 
     /// From now on an outlet such as `pdu7:12` acknowledges an off and stays on.
-    pub fn jam(&self, outlet: &str) {
+    pub fn jam_outlet(&self, outlet: &str) {
         let file = format!("{}-stuck-{outlet}", self.log_file.display());
         std::fs::write(file, "").expect("a file in the lab");
     }

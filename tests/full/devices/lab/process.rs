@@ -28,17 +28,17 @@ impl Process {
 
     /// Waits until the program is ready.
     #[track_caller]
-    pub fn ready_when(mut self, is_ready: impl Fn(&Process) -> bool) -> Process {
+    pub fn wait_until_ready(mut self, is_ready: impl Fn(&Process) -> bool) -> Process {
         eventually("the component is ready", || {
             let ended = self.child.try_wait().expect("it is our child");
-            assert_eq!(ended, None, "the component has ended:\n{}", self.printed());
+            assert_eq!(ended, None, "the component has ended:\n{}", self.output());
             is_ready(&self).then_some(())
         });
         self
     }
 
     /// What the program has printed so far.
-    pub fn printed(&self) -> String {
+    pub fn output(&self) -> String {
         read(&self.log_file)
     }
 

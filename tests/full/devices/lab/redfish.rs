@@ -2,7 +2,7 @@
 //!
 //! This is its HTTPS; the answers come from its [`Firmware`].
 
-use super::redfish_state::{Fault, Firmware};
+use super::redfish_state::{RedfishFault, RedfishState};
 use super::{Lab, bmc};
 use bytes::Bytes;
 use http::{Request, Response};
@@ -32,30 +32,35 @@ static SPACES: [u8; 10_000] = [b' '; 10_000];
 /// Serves the BMCs of all labs: a socket stays in the network in which it was bound.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 
-type Shared = Arc<Mutex<Firmware>>;
+type Shared = Arc<Mutex<RedfishState>>;
 
-fn lock(firmware: &Shared) -> MutexGuard<'_, Firmware> {
+fn lock(firmware: &Shared) -> MutexGuard<'_, RedfishState> {
     firmware.lock().expect("nobody has panicked with the firmware")
 }
 
 /// A BMC on port 443. Its port and its connections close when it is dropped.
-pub struct Redfish {
+pub struct MockRedfishBmc {
     firmware: Shared,
     accepting: JoinHandle<()>,
 }
 
-impl Redfish {
+impl MockRedfishBmc {
     /// Starts the BMC of a machine with a new key, which it has signed itself.
     #[track_caller]
-    pub fn start(lab: &Lab, machine: u32) -> Redfish {
+    pub fn start(lab: &Lab, machine: u32) -> MockRedfishBmc {
         let key = KeyPair::generate().expect("a key");
         let certificate = CertificateParams::default().self_signed(&key).expect("a certificate");
-        Redfish::start_with(lab, machine, &certificate, &key)
+        MockRedfishBmc::start_with(lab, machine, &certificate, &key)
     }
 
     /// Starts the BMC of a machine with this certificate.
     #[track_caller]
-    pub fn start_with(lab: &Lab, machine: u32, shown: &Certificate, key: &KeyPair) -> Redfish {
+    pub fn start_with(
+        lab: &Lab,
+        machine: u32,
+        shown: &Certificate,
+        key: &KeyPair,
+    ) -> MockRedfishBmc {
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ServerConfig::builder_with_provider(provider)
@@ -65,15 +70,15 @@ impl Redfish {
             .with_single_cert(vec![shown.der().clone()], key)
             .expect("the key fits");
         let listener = lab.listen(bmc(machine), 443);
-        let firmware = Arc::new(Mutex::new(Firmware::of(machine)));
+        let firmware = Arc::new(Mutex::new(RedfishState::new(machine)));
         let accepting = RUNTIME.spawn(accept(listener, Arc::new(tls).into(), firmware.clone()));
-        Redfish { firmware, accepting }
+        MockRedfishBmc { firmware, accepting }
     }
 
     /// Waits until a path was read so many more times.
     #[track_caller]
     pub fn wait_for_reads(&self, path: &str, more: usize) {
-        let reads = || self.firmware().requests.iter().filter(|(_, read)| read == path).count();
+        let reads = || self.state().requests.iter().filter(|(_, read)| read == path).count();
         let before = reads();
         eventually(&format!("{path} is read"), || (reads() >= before + more).then_some(()));
     }
@@ -81,16 +86,16 @@ impl Redfish {
     /// Waits until so many resets have come.
     #[track_caller]
     pub fn wait_for_resets(&self, count: usize) {
-        eventually("the reset arrives", || (self.firmware().resets.len() >= count).then_some(()));
+        eventually("the reset arrives", || (self.state().resets.len() >= count).then_some(()));
     }
 
     /// The BMC's state. It answers nobody while this is held.
-    pub fn firmware(&self) -> MutexGuard<'_, Firmware> {
+    pub fn state(&self) -> MutexGuard<'_, RedfishState> {
         lock(&self.firmware)
     }
 }
 
-impl Drop for Redfish {
+impl Drop for MockRedfishBmc {
     fn drop(&mut self) {
         self.accepting.abort();
     }
@@ -105,39 +110,39 @@ async fn accept(listener: std::net::TcpListener, tls: TlsAcceptor, firmware: Sha
         let (handshake, firmware) = (tls.accept(stream), firmware.clone());
         connections.spawn(async move {
             let Ok(stream) = handshake.await else { return };
-            let service = service_fn(|request| answer(firmware.clone(), request));
+            let service = service_fn(|request| handle_request(firmware.clone(), request));
             let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
         });
     }
 }
 
-async fn answer(
+async fn handle_request(
     firmware: Shared,
     request: Request<Incoming>,
-) -> hyper::Result<Response<Either<Full<Bytes>, Flood>>> {
+) -> hyper::Result<Response<Either<Full<Bytes>, FloodBody>>> {
     let (head, body) = request.into_parts();
     let body = serde_json::from_slice(&body.collect().await?.to_bytes()).unwrap_or_default();
-    let reply = lock(&firmware).answer(&head, &body).map(Bytes::from);
+    let reply = lock(&firmware).respond(&head, &body).map(Bytes::from);
     let delay = lock(&firmware).delay;
     tokio::time::sleep(delay).await;
-    while lock(&firmware).holds(&head) {
+    while lock(&firmware).should_stall(&head) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let floods = lock(&firmware).fault == Some(Fault::Flood) && reply.status() == 200;
+    let floods = lock(&firmware).fault == Some(RedfishFault::Flood) && reply.status() == 200;
     Ok(reply.map(|body| match floods {
-        true => Either::Right(Flood { firmware, sent_bytes: 0, end: Some(body) }),
+        true => Either::Right(FloodBody { firmware, sent_bytes: 0, end: Some(body) }),
         false => Either::Left(Full::new(body)),
     }))
 }
 
 /// A body that announces no length, so that the reader has to count.
-struct Flood {
+struct FloodBody {
     firmware: Shared,
     sent_bytes: usize,
     end: Option<Bytes>,
 }
 
-impl Body for Flood {
+impl Body for FloodBody {
     type Data = Bytes;
     type Error = Infallible;
 

@@ -20,28 +20,28 @@ const RESET: &str = "/redfish/v1/Systems/1/Oem/Switch";
 
 /// What is wrong with the answers to a caller who has logged in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum RedfishFault {
     /// Each answer is right, behind 100 MB of spaces.
     Flood,
     /// Each answer redirects to a new path.
-    Maze,
+    EndlessRedirects,
     /// Each answer redirects to the same path below this URL.
     Moved(String),
     /// Each answer is an error that quotes the password.
-    Gossip,
+    LeakPassword,
     /// The answer to a reset is an error that quotes the password.
-    GossipAtReset,
+    LeakPasswordOnReset,
 }
 
 /// The state of one BMC.
 #[derive(Default)]
-pub struct Firmware {
+pub struct RedfishState {
     /// The body for each path.
     pub tree: Value,
     /// How long each answer takes.
     pub delay: Duration,
     /// What is wrong with the BMC.
-    pub fault: Option<Fault>,
+    pub fault: Option<RedfishFault>,
     /// HTTP Basic is neither offered nor taken.
     pub wants_session: bool,
     /// So many of the next resets are acknowledged and change nothing.
@@ -76,9 +76,9 @@ fn error(status: u16, message: &str) -> Response<String> {
     reply(status, &[], &json!({"error": {"code": "Base.1.0.GeneralError", "message": message}}))
 }
 
-impl Firmware {
+impl RedfishState {
     /// The firmware of a healthy machine whose power is on.
-    pub fn of(machine: u32) -> Firmware {
+    pub fn new(machine: u32) -> RedfishState {
         let link = |path: &str| json!({"@odata.id": path});
         let tree = json!({
             ROOT: {"@odata.id": ROOT, "RedfishVersion": "1.6.0",
@@ -89,19 +89,19 @@ impl Firmware {
                      "UUID": format!("ac3e0000-1234-4abc-8def-{machine:012}"),
                      "PowerState": "On", "Status": {"Health": "OK", "HealthRollup": "OK"}},
         });
-        let mut firmware = Firmware { tree, ..Firmware::default() };
-        firmware.list_resets(&["On", "ForceOff", "GracefulShutdown"]);
+        let mut firmware = RedfishState { tree, ..RedfishState::default() };
+        firmware.set_reset_types(&["On", "ForceOff", "GracefulShutdown"]);
         firmware
     }
 
     /// Sets the reset types that the system lists.
-    pub fn list_resets(&mut self, types: &[&str]) {
+    pub fn set_reset_types(&mut self, types: &[&str]) {
         let action = json!({"target": RESET, "ResetType@Redfish.AllowableValues": types});
         self.tree[SYSTEM]["Actions"] = json!({"#ComputerSystem.Reset": action});
     }
 
     /// Shows a task that writes firmware, in a state such as `Running`.
-    pub fn show_update(&mut self, state: &str) {
+    pub fn set_update_state(&mut self, state: &str) {
         let (service, tasks) = ("/redfish/v1/TaskService", "/redfish/v1/TaskService/Tasks");
         self.tree[ROOT]["Tasks"] = json!({"@odata.id": service});
         self.tree[service] = json!({"Tasks": {"@odata.id": tasks}});
@@ -110,25 +110,27 @@ impl Firmware {
     }
 
     /// Notes a request and answers it.
-    pub fn answer(&mut self, head: &Parts, body: &Value) -> Response<String> {
+    pub fn respond(&mut self, head: &Parts, body: &Value) -> Response<String> {
         let path = head.uri.path().trim_end_matches('/');
         self.requests.push((head.method.clone(), path.to_owned()));
-        let is_in = self.admits(head);
+        let is_in = self.authenticate(head);
         match (head.method.as_str(), path, &self.fault) {
             ("GET", ROOT, _) => reply(200, &[], &self.tree[ROOT]),
             ("POST", SESSIONS, _) => self.open_session(body),
             _ if !is_in && self.wants_session => error(401, "open a session"),
             _ if !is_in => reply(401, &[("www-authenticate", "Basic realm=\"bmc\"")], &json!({})),
             ("DELETE", ..) if self.sessions.remove(path) => reply(204, &[], &Value::Null),
-            (.., Some(Fault::Maze)) => {
+            (.., Some(RedfishFault::EndlessRedirects)) => {
                 let next = format!("{ROOT}/Maze/{}", self.requests.len());
                 reply(307, &[("location", &next)], &Value::Null)
             }
-            (.., Some(Fault::Moved(url))) => {
+            (.., Some(RedfishFault::Moved(url))) => {
                 reply(307, &[("location", &format!("{url}{path}"))], &Value::Null)
             }
-            (.., Some(Fault::Gossip)) => error(500, &format!("cannot hash {PASSWORD}")),
-            ("POST", RESET, Some(Fault::GossipAtReset)) => {
+            (.., Some(RedfishFault::LeakPassword)) => {
+                error(500, &format!("cannot hash {PASSWORD}"))
+            }
+            ("POST", RESET, Some(RedfishFault::LeakPasswordOnReset)) => {
                 error(403, &format!("{USER} with {PASSWORD} has no licence"))
             }
             ("POST", RESET, _) => self.reset(body["ResetType"].as_str().unwrap_or_default()),
@@ -138,14 +140,14 @@ impl Firmware {
     }
 
     /// Whether the answer to a request has to wait.
-    pub fn holds(&self, head: &Parts) -> bool {
+    pub fn should_stall(&self, head: &Parts) -> bool {
         match head.method {
             Method::POST => self.holds_resets,
             _ => self.holds_update && head.uri.path() == UPDATE,
         }
     }
 
-    fn admits(&mut self, head: &Parts) -> bool {
+    fn authenticate(&mut self, head: &Parts) -> bool {
         let header = |name: &str| head.headers.get(name)?.to_str().ok();
         let Some(basic) = header("authorization").and_then(|text| text.strip_prefix("Basic "))
         else {
@@ -153,17 +155,17 @@ impl Firmware {
         };
         let login = String::from_utf8(STANDARD.decode(basic).expect("Base64")).expect("UTF-8");
         let (user, password) = login.split_once(':').expect("a user and a password");
-        self.knows(user, password) && !self.wants_session
+        self.check_password(user, password) && !self.wants_session
     }
 
-    fn knows(&mut self, user: &str, password: &str) -> bool {
+    fn check_password(&mut self, user: &str, password: &str) -> bool {
         self.passwords.push(password.to_owned());
         (user, password) == (USER, PASSWORD)
     }
 
     fn open_session(&mut self, body: &Value) -> Response<String> {
         let text = |key: &str| body[key].as_str().unwrap_or_default();
-        if !self.knows(text("UserName"), text("Password")) {
+        if !self.check_password(text("UserName"), text("Password")) {
             return error(401, "wrong password");
         }
         let path = format!("{SESSIONS}/{}", self.requests.len());

@@ -61,7 +61,7 @@ fn start_munge(lab: &Lab, folder: &str) -> Process {
     let mut munged =
         command("munged", &files.map(|file| format!("--{file}={folder}/munge.{file}")));
     Process::start(lab, "munged", munged.args(["--foreground", "--force"]))
-        .ready_when(|_| lab.folder.join("slurm/munge.pid-file").exists())
+        .wait_until_ready(|_| lab.folder.join("slurm/munge.pid-file").exists())
 }
 
 impl Slurm {
@@ -86,7 +86,7 @@ impl Slurm {
         let mut others = vec![start_munge(lab, &folder)];
         let mut slurmctld = program(&configuration, "slurmctld", &["-D", "-c"]);
         let controller = Process::start(lab, "slurmctld", &mut slurmctld)
-            .ready_when(|_| TcpStream::connect(("127.0.0.1", CONTROLLER_PORT)).is_ok());
+            .wait_until_ready(|_| TcpStream::connect(("127.0.0.1", CONTROLLER_PORT)).is_ok());
         for name in alive {
             let mut slurmd = program(&configuration, "slurmd", &["-D", "-N", name]);
             others.push(Process::start(lab, &format!("slurmd-{name}"), &mut slurmd));
@@ -126,7 +126,7 @@ impl Slurm {
 
     /// Runs a batch job on a machine, until the returned file is removed or the lab closes.
     #[track_caller]
-    pub fn occupy(&self, lab: &Lab, name: &str) -> String {
+    pub fn start_batch_job(&self, lab: &Lab, name: &str) -> String {
         let file = lab.write(&format!("slurm/job-on-{name}"), "");
         let script =
             format!("#!/bin/sh\necho runs >{file}\nwhile [ -e {file} ]; do sleep 0.2; done");

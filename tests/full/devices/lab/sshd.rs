@@ -72,7 +72,7 @@ impl Sshd {
         // not make a device busy, and no mistake in a test may reboot it.
         if !lab.folder.join("stubs").exists() {
             for program in ["ps", "systemctl", "who"] {
-                lab.script(&format!("stubs/{program}"), "");
+                lab.write_script(&format!("stubs/{program}"), "");
             }
         }
         // With another HOME the shell reads no start-up file of whoever runs the tests.
@@ -80,13 +80,13 @@ impl Sshd {
         let lines = format!("SetEnv HOME={home} PATH={home}/stubs:/usr/bin:/bin\n{line}");
         let settings = settings_file(lab, address, &lines);
         let mut sshd = command("/usr/sbin/sshd", &["-D", "-e", "-f", &settings]);
-        let process = lab.inside(|| Process::start(lab, &name, &mut sshd));
-        Sshd(process.ready_when(|process| process.printed().contains("Server listening")))
+        let process = lab.in_device_netns(|| Process::start(lab, &name, &mut sshd));
+        Sshd(process.wait_until_ready(|process| process.output().contains("Server listening")))
     }
 
     /// How many logins have worked.
-    pub fn logins(&self) -> usize {
-        self.0.printed().matches("Accepted publickey").count()
+    pub fn login_count(&self) -> usize {
+        self.0.output().matches("Accepted publickey").count()
     }
 
     /// From now on the daemon accepts and says nothing.

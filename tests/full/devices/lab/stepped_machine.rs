@@ -2,47 +2,47 @@
 //!
 //! It has a real `sshd` and the lab's Redfish BMC. Its boot id is a file, and its reboot a script.
 
-use super::redfish::Redfish;
+use super::redfish::MockRedfishBmc;
 use super::sshd::{self, Sshd};
-use super::{Lab, Reach, host, with_bmc};
+use super::{Lab, Reach, device_fields, host};
 use serde_json::json;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::TestNode;
 use tiebeam_tests::node::read;
 
 /// The registered and trusted device `m1`, `m2`, ….
-pub struct Puppet<'a> {
+pub struct SteppedMachine<'a> {
     /// The name of the device.
     pub name: String,
     /// Its BMC, whose requests do nothing to the machine.
-    pub bmc: Redfish,
+    pub bmc: MockRedfishBmc,
     machine: u32,
     lab: &'a Lab,
     _sshd: Sshd,
 }
 
-impl<'a> Puppet<'a> {
+impl<'a> SteppedMachine<'a> {
     /// Starts machines 1 to `N`. They are up, and have all the time that a test can take.
     #[track_caller]
-    pub fn start<const N: usize>(lab: &'a Lab, node: &TestNode) -> [Puppet<'a>; N] {
+    pub fn start<const N: usize>(lab: &'a Lab, node: &TestNode) -> [SteppedMachine<'a>; N] {
         sshd::store_key(lab, node, sshd::KEY);
         let all = std::array::from_fn(|at| {
-            Puppet::register(lab, node, u32::try_from(at + 1).expect("a handful"))
+            SteppedMachine::register(lab, node, u32::try_from(at + 1).expect("a handful"))
         });
         node.output("device_trust", json!({"devices": format!("m[1-{N}]")}));
         all
     }
 
     #[track_caller]
-    fn register(lab: &'a Lab, node: &TestNode, machine: u32) -> Puppet<'a> {
-        let (bmc, _sshd) = (Redfish::start(lab, machine), Sshd::start(lab, host(machine)));
-        bmc.firmware().list_resets(&["On", "ForceOff", "ForceRestart", "GracefulShutdown"]);
-        let puppet = Puppet { name: format!("m{machine}"), bmc, machine, lab, _sshd };
+    fn register(lab: &'a Lab, node: &TestNode, machine: u32) -> SteppedMachine<'a> {
+        let (bmc, _sshd) = (MockRedfishBmc::start(lab, machine), Sshd::start(lab, host(machine)));
+        bmc.state().set_reset_types(&["On", "ForceOff", "ForceRestart", "GracefulShutdown"]);
+        let puppet = SteppedMachine { name: format!("m{machine}"), bmc, machine, lab, _sshd };
         puppet.write("requests", "");
-        let mut fields = with_bmc(machine, "redfish");
+        let mut fields = device_fields(machine, "redfish");
         fields["ssh"] = sshd::login();
         fields["ssh"]["boot_id"] = json!(["cat", puppet.write("boot", "first")]);
-        fields["ssh"]["reboot"] = json!(["sh", puppet.on_request("")]);
+        fields["ssh"]["reboot"] = json!(["sh", puppet.set_reboot_script("")]);
         fields["devices"] = json!(puppet.name);
         fields["down_s"] = json!(300);
         node.output("device_set", fields);
@@ -55,14 +55,14 @@ impl<'a> Puppet<'a> {
     }
 
     /// Sets what a request by ssh runs in the machine's folder, and gives the script's path.
-    pub fn on_request(&self, script: &str) -> String {
+    pub fn set_reboot_script(&self, script: &str) -> String {
         self.write("reboot", &format!("cd \"${{0%/*}}\" || exit\necho >>requests\n{script}\n"))
     }
 
     /// A request by ssh gets no answer until the machine has booted, or the test is over.
     pub fn hold_requests(&self) {
         let alive = format!("[ -d /proc/{} ]", std::process::id());
-        self.on_request(&format!("while grep -q first boot && {alive}; do sleep 0.2; done"));
+        self.set_reboot_script(&format!("while grep -q first boot && {alive}; do sleep 0.2; done"));
     }
 
     /// How many requests to reboot have come by ssh.
@@ -79,13 +79,13 @@ impl<'a> Puppet<'a> {
     }
 
     /// Sets how much of the machine answers.
-    pub fn reach(&self, reach: Reach) {
-        self.lab.reach(self.machine, reach);
+    pub fn set_reachability(&self, reach: Reach) {
+        self.lab.set_reachability(self.machine, reach);
     }
 
     /// The machine is up, with another boot id than at first.
-    pub fn come_up(&self) {
+    pub fn finish_boot(&self) {
         self.write("boot", "second");
-        self.reach(Reach::Open);
+        self.set_reachability(Reach::Open);
     }
 }

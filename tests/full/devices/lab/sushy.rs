@@ -49,13 +49,14 @@ impl Sushy {
         let settings = write("settings", &settings.concat());
         let arguments = ["-m", "sushy_tools.emulator.main", "--fake", "--config", &settings];
         let mut python = command(format!("{packages}/bin/python"), &arguments);
-        let process = lab.inside(|| Process::start(lab, &name, python.env("TMPDIR", &lab.folder)));
-        Some(Sushy(process.ready_when(|_| TcpStream::connect((address, 443)).is_ok())))
+        let process =
+            lab.in_device_netns(|| Process::start(lab, &name, python.env("TMPDIR", &lab.folder)));
+        Some(Sushy(process.wait_until_ready(|_| TcpStream::connect((address, 443)).is_ok())))
     }
 
     /// How many requests to change the power of this machine have come.
     pub fn resets(&self, machine: u32) -> usize {
         let request = format!("POST /redfish/v1/Systems/{}/Actions", system(machine));
-        self.0.printed().matches(&request).count()
+        self.0.output().matches(&request).count()
     }
 }

@@ -1,10 +1,10 @@
 //! Invariants of everything: at times while a run goes on, and at its end on every node.
 
-use super::super::apply::carry_out;
-use super::super::history::{self, Kept};
+use super::super::apply::apply_entry;
+use super::super::history::{self, HashedRecord};
 use super::super::ledger::Ledger;
-use super::super::linearizability::Observed;
-use super::{Checked, hold, job_records};
+use super::super::linearizability::ObservedCall;
+use super::{CheckResult, job_records, require};
 use memchr::memmem;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::{State, snapshot as state_bytes};
@@ -17,42 +17,46 @@ use tiebeam_replica::env::mem::MemDisk;
 const SECRET: &[u8] = b"canary";
 
 /// What can be looked at while the nodes run.
-pub(in super::super) fn status<'a>(
+pub(in super::super) fn check_running<'a>(
     ledger: &mut Ledger,
     disks: impl Iterator<Item = &'a MemDisk>,
-) -> Checked {
+) -> CheckResult {
     for disk in disks {
-        no_secret_is_new(ledger, disk)?;
+        no_secret_in_new_writes(ledger, disk)?;
     }
-    the_chain_holds(ledger)
+    chain_is_intact(ledger)
 }
 
 /// Everything of one node, at the end: it is healed, has applied all, and its history is synced.
-pub(in super::super) fn whole(ledger: &mut Ledger, disk: &MemDisk, state: &State) -> Checked {
+pub(in super::super) fn check_node_at_end(
+    ledger: &mut Ledger,
+    disk: &MemDisk,
+    state: &State,
+) -> CheckResult {
     secrets_are_nowhere(ledger, disk)?;
-    let (kept, head) = history::read_all(disk);
-    records_are_archived_once(ledger, &kept, head, state)?;
+    let (stored, head) = history::read_all(disk);
+    records_are_archived_once(ledger, &stored, head, state)?;
     let digest = state.digest();
     let first = *ledger.digest.get_or_insert(digest);
-    hold(first == digest, (18, "nodes_are_the_same"), || {
+    require(first == digest, (18, "nodes_are_the_same"), || {
         format!("two nodes differ at entry {}", state.applied)
     })
 }
 
 /// Everything of the run, at the end. All nodes were found equal.
-pub(in super::super) fn everything_at_the_end(ledger: &mut Ledger, state: &State) -> Checked {
-    status(ledger, std::iter::empty())?;
+pub(in super::super) fn check_run_at_end(ledger: &mut Ledger, state: &State) -> CheckResult {
+    check_running(ledger, std::iter::empty())?;
     for (path, history) in &mut ledger.registers {
-        in_order(path, history.judge())?;
+        require_linearizable(path, history.check_window())?;
     }
     let records = job_records(ledger.records.iter().map(|record| &*record.canonical));
     every_job_has_one_record(ledger, &records)?;
     acknowledged_changes_survive(ledger, &records, state)?;
     failures_change_nothing(ledger, &records)?;
-    cancels_come_true(ledger, &records)?;
-    genesis_leads_here(ledger, state)?;
+    cancels_match_outcomes(ledger, &records)?;
+    replay_matches_state(ledger, state)?;
     let unfinished = ledger.stages.iter().find(|(_, stage)| **stage < Stage::Finished);
-    hold(unfinished.is_none(), (7, "jobs_end_in_time"), || format!("{unfinished:?}"))
+    require(unfinished.is_none(), (7, "jobs_end_in_time"), || format!("{unfinished:?}"))
 }
 
 /// 1: what a caller was told of a change is in the history: same job, same revision, same hash.
@@ -60,20 +64,20 @@ pub(super) fn acknowledged_changes_survive(
     ledger: &Ledger,
     records: &[JobRecord],
     state: &State,
-) -> Checked {
+) -> CheckResult {
     let name = (1, "acknowledged_changes_survive");
     let by_job: BTreeMap<&str, &JobRecord> =
         records.iter().map(|record| (&*record.job, record)).collect();
-    for told in &ledger.acknowledged {
-        let record = by_job.get(told.job.as_str());
+    for ack in &ledger.acknowledged {
+        let record = by_job.get(ack.job.as_str());
         let same = record.is_some_and(|record| {
-            record.outcome == Some(told.outcome) && record.result.result_revision == told.revision
+            record.outcome == Some(ack.outcome) && record.result.result_revision == ack.revision
         });
-        hold(same, name, || format!("told {told:?}, kept {record:?}"))?;
-        let Some(revision) = told.revision else { continue };
-        let kept = ledger.revisions.get(&revision).copied();
-        hold(told.hash == kept && revision <= state.revision, name, || {
-            format!("revision {revision} of {} is not what was acknowledged", told.job)
+        require(same, name, || format!("told {ack:?}, kept {record:?}"))?;
+        let Some(revision) = ack.revision else { continue };
+        let stored = ledger.revisions.get(&revision).copied();
+        require(ack.hash == stored && revision <= state.revision, name, || {
+            format!("revision {revision} of {} is not what was acknowledged", ack.job)
         })?;
     }
     Ok(())
@@ -84,19 +88,19 @@ pub(super) fn acknowledged_changes_survive(
 pub(in super::super) fn registers_are_linearizable(
     ledger: &mut Ledger,
     path: &'static str,
-    ended: Option<Observed>,
-) -> Checked {
-    in_order(path, ledger.registers.entry(path).or_default().ends(ended))
+    ended: Option<ObservedCall>,
+) -> CheckResult {
+    require_linearizable(path, ledger.registers.entry(path).or_default().end_call(ended))
 }
 
-fn in_order(path: &str, judged: Result<(), String>) -> Checked {
+fn require_linearizable(path: &str, judged: Result<(), String>) -> CheckResult {
     let name = (2, "registers_are_linearizable");
-    judged.or_else(|why| hold(false, name, || format!("{path}: {why}")))
+    judged.or_else(|why| require(false, name, || format!("{path}: {why}")))
 }
 
 /// 6: a job that did not end well changed nothing, and one is in doubt only with evidence: it
 /// ran commands, and the end of one was not known.
-pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) -> Checked {
+pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (6, "effects_happen_once");
     for record in records {
         let doubt = record.outcome == Some(Outcome::Indeterminate);
@@ -105,21 +109,23 @@ pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) ->
         // Only a story brings other code.
         let text = record.result.result_desc.as_deref().unwrap_or_default();
         let same = !ledger.watched || !text.contains("code changed");
-        hold((!doubt || evidence) && same, name, || format!("{} is in doubt: {text}", record.job))?;
+        require((!doubt || evidence) && same, name, || {
+            format!("{} is in doubt: {text}", record.job)
+        })?;
         let quiet = record.outcome == Some(Outcome::Ok) || record.result.result_revision.is_none();
-        hold(quiet, name, || format!("{} failed and changed", record.job))?;
+        require(quiet, name, || format!("{} failed and changed", record.job))?;
         for command in record.commands.iter().filter(|command| command.result == "ok") {
             let sequence = tiebeam_core::job::parse_job_id(&record.job).map_or(0, |(_, at)| at);
             let key = (sequence, command.name.clone(), command.node);
             let ran = command.name == "config_change" || ledger.started.contains(&key);
-            hold(ran, name, || format!("{key:?} is said to have run and has not"))?;
+            require(ran, name, || format!("{key:?} is said to have run and has not"))?;
         }
         for command in record.commands.iter().filter(|command| command.is_definite()) {
             let sequence = tiebeam_core::job::parse_job_id(&record.job).map_or(0, |(_, at)| at);
             let key = (sequence, command.name.clone(), command.node);
             let known = ledger.ended.get(&key).copied();
             let so = !ledger.started.contains(&key) || known == Some(command.result.as_str());
-            hold(so, name, || {
+            require(so, name, || {
                 format!("{key:?} is said to be {}, it ended {known:?}", command.result)
             })?;
         }
@@ -129,64 +135,69 @@ pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) ->
 
 /// 10: a job that was told to be cancelled ended so and did nothing; one that was told to stop has
 /// an end; and none is cancelled that nobody asked for.
-pub(super) fn cancels_come_true(ledger: &Ledger, records: &[JobRecord]) -> Checked {
+pub(super) fn cancels_match_outcomes(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (10, "cancels_are_definite");
     let sequence = |record: &JobRecord| tiebeam_core::job::parse_job_id(&record.job).map(|id| id.1);
     let ended: BTreeMap<u64, &JobRecord> =
         records.iter().filter_map(|record| Some((sequence(record)?, record))).collect();
-    for (job, told) in &ledger.cancels {
+    for (job, result) in &ledger.cancels {
         let record = ended.get(job);
         let cancelled = |record: &&&JobRecord| record.outcome == Some(Outcome::Cancelled);
-        let right = match *told {
+        let right = match *result {
             "cancelled" => {
                 record.filter(cancelled).is_some_and(|record| record.commands.is_empty())
             }
             "stopping" => record.is_some_and(|record| record.outcome.is_some()),
             _ => true,
         };
-        hold(right, name, || format!("job {job} was told {told:?} and ended as {record:?}"))?;
+        require(right, name, || format!("job {job} was told {result:?} and ended as {record:?}"))?;
     }
     for (job, record) in &ended {
         let asked = record.outcome != Some(Outcome::Cancelled) || ledger.cancels.contains_key(job);
         let known = record.outcome != Some(Outcome::Cancelled)
             || record.commands.iter().all(|command| command.result != "indeterminate");
-        hold(asked && known, name, || format!("{} ended as {record:?}", record.job))?;
+        require(asked && known, name, || format!("{} ended as {record:?}", record.job))?;
     }
     Ok(())
 }
 
 /// 11: the records that apply made follow each other. Looks at what is new since the last look.
-fn the_chain_holds(ledger: &mut Ledger) -> Checked {
+fn chain_is_intact(ledger: &mut Ledger) -> CheckResult {
     for record in &ledger.records[ledger.verified.index as usize..] {
         let follows = ledger.verified.extend(&record.canonical) == record.link;
-        hold(follows, (11, "records_are_archived_once"), || "the chain is broken".to_owned())?;
+        require(follows, (11, "records_are_archived_once"), || "the chain is broken".to_owned())?;
     }
     Ok(())
 }
 
 /// 11: the history on a disk is the chain that apply made.
-fn records_are_archived_once(ledger: &Ledger, kept: &[Kept], head: Head, state: &State) -> Checked {
+fn records_are_archived_once(
+    ledger: &Ledger,
+    stored: &[HashedRecord],
+    head: Head,
+    state: &State,
+) -> CheckResult {
     let name = (11, "records_are_archived_once");
-    hold(head.index == state.chain.index && head.hash == state.chain.head, name, || {
+    require(head.index == state.chain.index && head.hash == state.chain.head, name, || {
         format!("the history ends at {}, State says {}", head.index, state.chain.index)
     })?;
     let made = ledger.records.iter().map(|record| &*record.canonical);
-    let same = made.eq(kept.iter().map(|(_, record)| &**record));
-    hold(same, name, || "the history is not what apply archived".to_owned())
+    let same = made.eq(stored.iter().map(|(_, record)| &**record));
+    require(same, name, || "the history is not what apply archived".to_owned())
 }
 
 /// 11: every job that somebody was told of is in the history once.
-fn every_job_has_one_record(ledger: &Ledger, records: &[JobRecord]) -> Checked {
+fn every_job_has_one_record(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (11, "records_are_archived_once");
     let ids: BTreeSet<&str> = records.iter().map(|record| &*record.job).collect();
     let jobs = records.iter().filter(|record| !record.job.is_empty()).count();
-    hold(ids.len() == jobs, name, || "a job has two records".to_owned())?;
+    require(ids.len() == jobs, name, || "a job has two records".to_owned())?;
     let lost = ledger.jobs.iter().find(|job| !ids.contains(job.as_str()));
-    hold(lost.is_none(), name, || format!("{lost:?} has no record"))
+    require(lost.is_none(), name, || format!("{lost:?} has no record"))
 }
 
 /// 16: no secret is anywhere on the disk.
-fn secrets_are_nowhere(ledger: &Ledger, disk: &MemDisk) -> Checked {
+fn secrets_are_nowhere(ledger: &Ledger, disk: &MemDisk) -> CheckResult {
     if ledger.secrets.is_empty() {
         return Ok(());
     }
@@ -194,26 +205,26 @@ fn secrets_are_nowhere(ledger: &Ledger, disk: &MemDisk) -> Checked {
 }
 
 /// 16, in what was written since the last look.
-fn no_secret_is_new(ledger: &Ledger, disk: &MemDisk) -> Checked {
+fn no_secret_in_new_writes(ledger: &Ledger, disk: &MemDisk) -> CheckResult {
     if ledger.secrets.is_empty() {
         return Ok(());
     }
     no_secret(disk.find_new(SECRET.len() - 1, |bytes| memmem::find(bytes, SECRET).is_some()))
 }
 
-fn no_secret(found: Option<String>) -> Checked {
-    hold(found.is_none(), (16, "secrets_are_nowhere"), || format!("a secret is in {found:?}"))
+fn no_secret(found: Option<String>) -> CheckResult {
+    require(found.is_none(), (16, "secrets_are_nowhere"), || format!("a secret is in {found:?}"))
 }
 
 /// 18: all entries from the first one lead to the same State, byte for byte.
-fn genesis_leads_here(ledger: &Ledger, state: &State) -> Checked {
+fn replay_matches_state(ledger: &Ledger, state: &State) -> CheckResult {
     let mut again = ledger.genesis.clone();
     for entry in &ledger.entries {
-        carry_out(&mut again, entry).map_err(super::no_assertion_fails)?;
+        apply_entry(&mut again, entry).map_err(super::no_assertion_fails)?;
     }
     let name = (18, "nodes_are_the_same");
-    hold(again.digest() == state.digest(), name, || "the whole log leads elsewhere".to_owned())?;
+    require(again.digest() == state.digest(), name, || "the whole log leads elsewhere".to_owned())?;
     let bytes = state_bytes::encode(state);
     let read = state_bytes::decode(&bytes).map(|read| state_bytes::encode(&read));
-    hold(read.is_ok_and(|read| read == bytes), name, || "a snapshot is not its State".to_owned())
+    require(read.is_ok_and(|read| read == bytes), name, || "a snapshot is not its State".to_owned())
 }

@@ -2,9 +2,9 @@
 //! whichever node is first, and again on every other node and replay.
 
 use super::super::clients::REGISTERS;
-use super::super::ledger::{Ledger, Print};
-use super::super::linearizability::Written;
-use super::{Checked, hold};
+use super::super::ledger::{Ledger, StateFingerprint};
+use super::super::linearizability::AppliedWrite;
+use super::{CheckResult, require};
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use tiebeam_core::effect::{ApplyResult, Effect, EventBody};
@@ -51,12 +51,12 @@ impl Applied<'_> {
 
 /// Looks at one applied entry: one that is new, or one that another node, or a former life of this
 /// one, has applied already.
-pub(in super::super) fn after_entry(ledger: &mut Ledger, applied: &Applied) -> Checked {
-    let place = Ledger::place(applied.entry.index);
+pub(in super::super) fn after_entry(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
+    let place = Ledger::position(applied.entry.index);
     if place < ledger.entries.len() {
         return nodes_are_the_same(ledger, applied);
     }
-    hold(place == ledger.entries.len(), (18, "nodes_are_the_same"), || {
+    require(place == ledger.entries.len(), (18, "nodes_are_the_same"), || {
         format!("entry {} was applied before the ones below it", applied.entry.index)
     })?;
     revisions_increase_and_keep_their_hash(ledger, applied)?;
@@ -68,16 +68,16 @@ pub(in super::super) fn after_entry(ledger: &mut Ledger, applied: &Applied) -> C
     nobody_does_what_they_may_not(applied)?;
     rollbacks_bring_no_login_back(applied)?;
     members_change_one_by_one(ledger, applied)?;
-    nothing_waits_for_who_is_gone(applied)?;
-    note_intent(ledger, applied);
-    note_writes(ledger, applied);
+    no_job_waits_for_removed_node(applied)?;
+    record_intent(ledger, applied);
+    record_writes(ledger, applied);
     ledger.entries.push(applied.entry.clone());
-    ledger.prints.push(Print::of(applied.after));
+    ledger.prints.push(StateFingerprint::new(applied.after));
     Ok(())
 }
 
 /// Notes a command that may start from now on.
-fn note_intent(ledger: &mut Ledger, applied: &Applied) {
+fn record_intent(ledger: &mut Ledger, applied: &Applied) {
     if let Some(Body::Intent(intent)) = applied.proposal.map(|proposal| &proposal.body)
         && matches!(applied.answer, ApplyResult::Done)
     {
@@ -87,7 +87,7 @@ fn note_intent(ledger: &mut Ledger, applied: &Applied) {
 }
 
 /// Notes what a new revision did to the registers.
-fn note_writes(ledger: &mut Ledger, applied: &Applied) {
+fn record_writes(ledger: &mut Ledger, applied: &Applied) {
     let (before, after) = (&applied.before.config, &applied.after.config);
     if !ledger.watched || before.hash() == after.hash() {
         return;
@@ -98,41 +98,41 @@ fn note_writes(ledger: &mut Ledger, applied: &Applied) {
         }
         let revision = applied.after.revision;
         let value = after.value(at).and_then(|value| value["n"].as_u64());
-        let written = Written { value, revision };
-        ledger.registers.entry(name).or_default().writes(written);
+        let written = AppliedWrite { value, revision };
+        ledger.registers.entry(name).or_default().record_write(written);
     }
 }
 
 /// 3: a revision is the one before and one, and has one hash for ever.
-fn revisions_increase_and_keep_their_hash(ledger: &mut Ledger, applied: &Applied) -> Checked {
+fn revisions_increase_and_keep_their_hash(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let (before, after) = (applied.before, applied.after);
     let name = (3, "revisions_increase_and_keep_their_hash");
     let hash = after.config.hash();
     let changed = hash != before.config.hash();
     let step = after.revision - before.revision;
-    hold(step == u64::from(step == 1) && (step == 1 || !changed), name, || {
+    require(step == u64::from(step == 1) && (step == 1 || !changed), name, || {
         format!("entry {} went from {} to {}", after.applied, before.revision, after.revision)
     })?;
     let known = *ledger.revisions.entry(after.revision).or_insert(hash);
-    hold(known == hash, name, || format!("revision {} has two hashes", after.revision))
+    require(known == hash, name, || format!("revision {} has two hashes", after.revision))
 }
 
 /// 4: no job id is given twice.
-fn job_ids_are_unique(ledger: &mut Ledger, applied: &Applied) -> Checked {
+fn job_ids_are_unique(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let (Some(_), ApplyResult::Job { id, .. }) = (applied.submission(), applied.answer) else {
         return Ok(());
     };
     let new = ledger.jobs.insert(id.clone());
-    hold(new, (4, "job_ids_are_unique"), || format!("{id} was given twice"))
+    require(new, (4, "job_ids_are_unique"), || format!("{id} was given twice"))
 }
 
 /// 5: a job's stages go up, and nothing follows its last one.
-fn stages_never_go_back(ledger: &mut Ledger, applied: &Applied) -> Checked {
+fn stages_never_go_back(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     for effect in applied.effects {
         let Effect::Event(event) = effect else { continue };
-        let EventBody::Stage { job, stage, .. } = &event.what else { continue };
+        let EventBody::Stage { job, stage, .. } = &event.body else { continue };
         let known = ledger.stages.insert(job.to_string(), *stage);
-        hold(known.is_none_or(|known| known < *stage), (5, "stages_never_go_back"), || {
+        require(known.is_none_or(|known| known < *stage), (5, "stages_never_go_back"), || {
             format!("{job} went from {known:?} to {stage:?}")
         })?;
     }
@@ -140,7 +140,7 @@ fn stages_never_go_back(ledger: &mut Ledger, applied: &Applied) -> Checked {
 }
 
 /// 6: one call, repeated under its request id or not, makes one job.
-fn effects_happen_once(ledger: &mut Ledger, applied: &Applied) -> Checked {
+fn effects_happen_once(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let (Some(submission), ApplyResult::Job { id, .. }) = (applied.submission(), applied.answer)
     else {
         return Ok(());
@@ -148,51 +148,53 @@ fn effects_happen_once(ledger: &mut Ledger, applied: &Applied) -> Checked {
     let Some(request) = &submission.request.request_id else { return Ok(()) };
     let whose = (submission.user.clone(), request.clone());
     let first = ledger.requests.insert(whose, id.clone());
-    hold(first.is_none(), (6, "effects_happen_once"), || {
+    require(first.is_none(), (6, "effects_happen_once"), || {
         format!("request {request} made {id} after {first:?}")
     })
 }
 
 /// 10: what a caller was told of a cancel is what became of the job.
-fn cancels_are_definite(ledger: &mut Ledger, applied: &Applied) -> Checked {
+fn cancels_are_definite(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let name = (10, "cancels_are_definite");
-    if let (Some(Body::Cancel(cancel)), ApplyResult::Cancel(told)) =
+    if let (Some(Body::Cancel(cancel)), ApplyResult::Cancel(result)) =
         (applied.proposal.map(|proposal| &proposal.body), applied.answer)
     {
         if cancel.late {
             // Nobody asked for it: the job waited beyond its deadline, or has begun meanwhile.
-            return hold(*told == "too_late", name, || format!("job {} was {told}", cancel.job));
+            return require(*result == "too_late", name, || {
+                format!("job {} was {result}", cancel.job)
+            });
         }
-        ledger.cancels.entry(cancel.job).or_insert(told);
+        ledger.cancels.entry(cancel.job).or_insert(result);
         let runs = applied.before.running.contains(&cancel.job);
         let waits = applied.before.waiting.contains(&cancel.job);
-        let right = match *told {
+        let right = match *result {
             "cancelled" => waits,
             "stopping" => runs,
             _ => !runs && !waits,
         };
-        hold(right, name, || format!("job {} was told {told}", cancel.job))?;
-        if *told == "stopping" {
+        require(right, name, || format!("job {} was told {result}", cancel.job))?;
+        if *result == "stopping" {
             ledger.stopped.entry(cancel.job).or_insert(applied.entry.index);
         }
-        if *told == "cancelled" {
+        if *result == "cancelled" {
             let gone = !applied.after.jobs.contains_key(&cancel.job);
             let quiet = applied.after.revision == applied.before.revision;
-            hold(gone && quiet, name, || format!("job {} goes on", cancel.job))?;
+            require(gone && quiet, name, || format!("job {} goes on", cancel.job))?;
         }
     }
     Ok(())
 }
 
 /// 11: records come in the order of the chain.
-fn records_follow_each_other(ledger: &mut Ledger, applied: &Applied) -> Checked {
+fn records_follow_each_other(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     for archived in applied.archived() {
         let previous = ledger.records.last().map(|last| last.link.this.clone());
         let previous = previous.unwrap_or_else(|| chain::to_text(&chain::GENESIS));
         let follows = archived.link.index == ledger.records.len() as u64 + 1
             && archived.link.previous == previous
             && chain::holds(&archived.link, &archived.canonical);
-        hold(follows, (11, "records_are_archived_once"), || {
+        require(follows, (11, "records_are_archived_once"), || {
             format!("record {} does not follow", archived.link.index)
         })?;
         ledger.records.push(archived.clone());
@@ -201,29 +203,29 @@ fn records_follow_each_other(ledger: &mut Ledger, applied: &Applied) -> Checked 
 }
 
 /// 14: a job that took effect was its user's to do, in the State before it.
-fn nobody_does_what_they_may_not(applied: &Applied) -> Checked {
+fn nobody_does_what_they_may_not(applied: &Applied) -> CheckResult {
     let Some(submission) = applied.submission() else { return Ok(()) };
     let ApplyResult::Job { record: Some(record), id } = applied.answer else { return Ok(()) };
     let may = applied.before.authorize(&submission.user, &submission.needs).is_ok();
     let declined = record.outcome == Some(Outcome::Declined);
-    hold(may || declined, (14, "nobody_does_what_they_may_not"), || {
+    require(may || declined, (14, "nobody_does_what_they_may_not"), || {
         format!("{} did {id} ({})", submission.user, submission.name)
     })
 }
 
 /// 18: an entry that is applied on another node, or again, is the same entry, and leads to the same
 /// State and records.
-fn nodes_are_the_same(ledger: &Ledger, applied: &Applied) -> Checked {
+fn nodes_are_the_same(ledger: &Ledger, applied: &Applied) -> CheckResult {
     let index = applied.entry.index;
     let name = (18, "nodes_are_the_same");
-    let first = &ledger.entries[Ledger::place(index)];
-    hold(first == applied.entry, name, || format!("entry {index} is another one now"))?;
-    hold(ledger.print(index) == Some(Print::of(applied.after)), name, || {
+    let first = &ledger.entries[Ledger::position(index)];
+    require(first == applied.entry, name, || format!("entry {index} is another one now"))?;
+    require(ledger.fingerprint(index) == Some(StateFingerprint::new(applied.after)), name, || {
         format!("entry {index} led to another State")
     })?;
     for archived in applied.archived() {
         let first = ledger.records.get(archived.link.index as usize - 1);
-        hold(first == Some(archived), name, || {
+        require(first == Some(archived), name, || {
             format!("record {} is another one now", archived.link.index)
         })?;
     }
@@ -231,11 +233,11 @@ fn nodes_are_the_same(ledger: &Ledger, applied: &Applied) -> Checked {
 }
 
 /// 23, 24: what is proposed is proposed by a member; members change one at a time, and one votes.
-fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> Checked {
+fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let (before, after) = (applied.before, applied.after);
     if let Some(proposal) = applied.proposal {
         let node = proposal.header.proposer;
-        hold(before.members.contains_key(&node), (23, "removed_is_out"), || {
+        require(before.members.contains_key(&node), (23, "removed_is_out"), || {
             format!("entry {} was proposed by node {node}, no member", applied.entry.index)
         })?;
     }
@@ -248,7 +250,7 @@ fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> Checked 
     let (old, new) = (roles(before), roles(after));
     let moved: BTreeSet<u64> = old.symmetric_difference(&new).map(|(raft, _)| *raft).collect();
     let votes = new.iter().any(|(_, votes)| *votes);
-    hold(moved.len() <= 1 && votes, (24, "quorum_is_not_given_away"), || {
+    require(moved.len() <= 1 && votes, (24, "quorum_is_not_given_away"), || {
         format!("entry {} made {old:?} {new:?}", applied.entry.index)
     })?;
     let seated = new.iter().filter(|(raft, votes)| *votes && !old.contains(&(*raft, true)));
@@ -257,11 +259,11 @@ fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> Checked 
 }
 
 /// 8: no job waits for a command on a node that is no member: it ended, if without a known end.
-fn nothing_waits_for_who_is_gone(applied: &Applied) -> Checked {
+fn no_job_waits_for_removed_node(applied: &Applied) -> CheckResult {
     let after = applied.after;
     for job in after.running.iter().filter_map(|sequence| after.jobs.get(sequence)) {
         let gone = job.open_commands().find(|open| !after.members.contains_key(&open.node));
-        hold(gone.is_none(), (8, "commands_start_once"), || {
+        require(gone.is_none(), (8, "commands_start_once"), || {
             let (id, node) = (&job.record.job, gone.map(|open| open.node));
             format!("{id} waits for a command on node {node:?}, which is no member")
         })?;
@@ -270,18 +272,18 @@ fn nothing_waits_for_who_is_gone(applied: &Applied) -> Checked {
 }
 
 /// 22: a rollback gives nobody a login or a password back.
-fn rollbacks_bring_no_login_back(applied: &Applied) -> Checked {
+fn rollbacks_bring_no_login_back(applied: &Applied) -> CheckResult {
     let name = (22, "rollbacks_bring_no_login_back");
     if applied.submission().is_none_or(|submission| &*submission.name != "config_rollback") {
         return Ok(());
     }
     for user in users(applied.after) {
-        let back = applied.after.is_enabled(&user) && !applied.before.is_enabled(&user);
-        hold(!back, name, || format!("{user} can log in again"))?;
+        let back = applied.after.is_user_enabled(&user) && !applied.before.is_user_enabled(&user);
+        require(!back, name, || format!("{user} can log in again"))?;
     }
     for (user, credential) in &applied.after.credentials {
         let same = applied.before.credentials.get(user) == Some(credential);
-        hold(same, name, || format!("{user} has another password"))?;
+        require(same, name, || format!("{user} has another password"))?;
     }
     Ok(())
 }

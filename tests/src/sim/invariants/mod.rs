@@ -18,7 +18,9 @@ pub(super) mod nodes;
 #[cfg(test)]
 mod tests;
 
-pub(super) use ends::{everything_at_the_end, registers_are_linearizable, status, whole};
+pub(super) use ends::{
+    check_node_at_end, check_run_at_end, check_running, registers_are_linearizable,
+};
 pub(super) use entries::{Applied, after_entry};
 pub(super) use nodes::*;
 
@@ -45,36 +47,36 @@ impl fmt::Display for Violation {
     }
 }
 
-type Checked = Result<(), Violation>;
+type CheckResult = Result<(), Violation>;
 
-fn hold(
+fn require(
     holds: bool,
     (number, invariant): (u32, &'static str),
     detail: impl FnOnce() -> String,
-) -> Checked {
+) -> CheckResult {
     if holds { Ok(()) } else { Err(Violation { number, invariant, detail: detail() }) }
 }
 
 /// A job's id, how it ended, its revision and its warnings.
-type End = (String, Option<Outcome>, Option<u64>, Vec<String>);
+type JobEnd = (String, Option<Outcome>, Option<u64>, Vec<String>);
 
 /// What a run came to, without the times that are displayed.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Essence {
+pub struct RunFingerprint {
     revisions: Vec<[u8; 32]>,
-    jobs: Vec<End>,
+    jobs: Vec<JobEnd>,
     clock_us: u64,
 }
 
-impl Essence {
-    pub(super) fn of(ledger: &Ledger, state: &State) -> Essence {
+impl RunFingerprint {
+    pub(super) fn new(ledger: &Ledger, state: &State) -> RunFingerprint {
         let records = job_records(ledger.records.iter().map(|record| &*record.canonical));
         let job = |record: JobRecord| {
             let result = record.result;
             let job = record.job.to_string();
             (job, record.outcome, result.result_revision, result.result_warnings)
         };
-        Essence {
+        RunFingerprint {
             revisions: ledger.revisions.values().copied().collect(),
             jobs: records.into_iter().map(job).collect(),
             clock_us: state.clock_us,
@@ -83,13 +85,16 @@ impl Essence {
 }
 
 /// 19: the same run with and without jumps of the wall clock came to the same.
-pub(super) fn wall_clocks_change_nothing(with: &Essence, without: &Essence) -> Checked {
-    hold(with == without, (19, "wall_clocks_change_nothing"), || {
+pub(super) fn wall_clocks_change_nothing(
+    with: &RunFingerprint,
+    without: &RunFingerprint,
+) -> CheckResult {
+    require(with == without, (19, "wall_clocks_change_nothing"), || {
         let differ = with.jobs.iter().zip(&without.jobs).find(|(one, other)| one != other);
         format!("first difference in jobs: {differ:?}")
     })
 }
 
-fn job_records<'a>(kept: impl Iterator<Item = &'a [u8]>) -> Vec<JobRecord> {
-    kept.filter_map(|canonical| serde_json::from_slice(canonical).ok()).collect()
+fn job_records<'a>(stored: impl Iterator<Item = &'a [u8]>) -> Vec<JobRecord> {
+    stored.filter_map(|canonical| serde_json::from_slice(canonical).ok()).collect()
 }

@@ -1,10 +1,10 @@
 //! Invariants of what single nodes do: lead, answer, start commands, come back.
 
 use super::super::agent::CommandId;
-use super::super::ledger::{Ledger, Print};
+use super::super::ledger::{Ledger, StateFingerprint};
 use super::super::machine::Machine;
 use super::super::process::Process;
-use super::{Checked, Violation, hold};
+use super::{CheckResult, Violation, require};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::job::Command;
@@ -14,44 +14,48 @@ use tiebeam_replica::node::Halt;
 
 /// Entries that a learner may lack when its seat as a voter takes effect: what came since its
 /// operator looked.
-const LACKS_MAX: u64 = 500;
+const PROMOTION_LAG_MAX: u64 = 500;
 
 /// 1, at the start of a node that is alone: the log reaches at least as far as somebody was told.
-pub(in super::super) fn acknowledged_entries_are_there(ledger: &Ledger, last: u64) -> Checked {
-    let told = ledger.acknowledged_index;
-    hold(last >= told, (1, "acknowledged_changes_survive"), || {
-        format!("entry {told} was acknowledged, the log ends at {last}")
+pub(in super::super) fn acknowledged_entries_are_there(ledger: &Ledger, last: u64) -> CheckResult {
+    let acknowledged = ledger.acknowledged_index;
+    require(last >= acknowledged, (1, "acknowledged_changes_survive"), || {
+        format!("entry {acknowledged} was acknowledged, the log ends at {last}")
     })
 }
 
 /// 1, at the start of any node: the log still has what the node had promised to keep. Every answer
 /// rests on a majority of such promises.
-pub(in super::super) fn what_was_promised_is_there(promised: u64, last: u64) -> Checked {
-    hold(last >= promised, (1, "acknowledged_changes_survive"), || {
+pub(in super::super) fn durable_entries_survive(promised: u64, last: u64) -> CheckResult {
+    require(last >= promised, (1, "acknowledged_changes_survive"), || {
         format!("entry {promised} was durable on this node, its log ends at {last}")
     })
 }
 
 /// 1: no leader finds that a member has forgotten what it acknowledged, unless its disk was lost.
-pub(in super::super) fn no_log_is_lost(why: &Halt, lost: bool) -> Checked {
-    hold(lost, (1, "acknowledged_changes_survive"), || format!("a sound node halted: {why:?}"))
+pub(in super::super) fn no_log_is_lost(why: &Halt, lost: bool) -> CheckResult {
+    require(lost, (1, "acknowledged_changes_survive"), || format!("a sound node halted: {why:?}"))
 }
 
 /// 3: one node leads in a term.
-pub(in super::super) fn one_leads_in_a_term(ledger: &mut Ledger, term: u64, node: u32) -> Checked {
+pub(in super::super) fn one_leads_in_a_term(
+    ledger: &mut Ledger,
+    term: u64,
+    node: u32,
+) -> CheckResult {
     let leader = *ledger.leaders.entry(term).or_insert(node);
-    hold(leader == node, (3, "one_leads_in_a_term"), || {
+    require(leader == node, (3, "one_leads_in_a_term"), || {
         format!("nodes {leader} and {node} lead in term {term}")
     })
 }
 
 /// 7: after everything was healed, no job is left.
 pub(in super::super) fn jobs_end_in_time<'a>(
-    boards: impl Iterator<Item = &'a State>,
+    states: impl Iterator<Item = &'a State>,
     waited_us: u64,
-) -> Checked {
-    for state in boards {
-        hold(state.jobs.is_empty(), (7, "jobs_end_in_time"), || {
+) -> CheckResult {
+    for state in states {
+        require(state.jobs.is_empty(), (7, "jobs_end_in_time"), || {
             let left: Vec<&str> = state.jobs.values().map(|job| &*job.record.job).collect();
             format!("{left:?} did not end within {waited_us} µs")
         })?;
@@ -60,7 +64,10 @@ pub(in super::super) fn jobs_end_in_time<'a>(
 }
 
 /// 7: after everything was healed, there is a master and every node has what it has.
-pub(in super::super) fn the_cluster_comes_back(machines: &[&Machine], waited_us: u64) -> Checked {
+pub(in super::super) fn the_cluster_comes_back(
+    machines: &[&Machine],
+    waited_us: u64,
+) -> CheckResult {
     let name = (7, "the_cluster_comes_back");
     let applied: Vec<Option<u64>> = machines
         .iter()
@@ -70,7 +77,7 @@ pub(in super::super) fn the_cluster_comes_back(machines: &[&Machine], waited_us:
     let masters = running.clone().filter(|process| process.is_master()).count();
     let gaps = running.filter(|process| process.archive.has_gap()).count();
     let equal = applied.windows(2).all(|two| two[0] == two[1]);
-    hold(masters == 1 && gaps == 0 && equal, name, || {
+    require(masters == 1 && gaps == 0 && equal, name, || {
         format!("{waited_us} µs later: {masters} masters, {gaps} gaps, applied {applied:?}")
     })
 }
@@ -83,20 +90,20 @@ pub(in super::super) fn commands_start_once(
     name: &CommandId,
     (node, ordered_at): (u32, u64),
     command: &Command,
-) -> Checked {
+) -> CheckResult {
     let rule = (8, "commands_start_once");
     let key = (name.0, name.1.clone(), node);
     let intent = ledger.intents.get(&key).copied();
-    hold(intent == Some(command.epoch), rule, || {
+    require(intent == Some(command.epoch), rule, || {
         format!("{name:?} starts under epoch {}, its intent is of {intent:?}", command.epoch)
     })?;
-    hold(!ledger.fenced.contains(&key), rule, || format!("{name:?} starts after its fence"))?;
+    require(!ledger.fenced.contains(&key), rule, || format!("{name:?} starts after its fence"))?;
     let stopped = ledger.stopped.get(&name.0).filter(|index| **index <= ordered_at);
-    hold(stopped.is_none(), (10, "cancels_are_definite"), || {
+    require(stopped.is_none(), (10, "cancels_are_definite"), || {
         format!("{name:?} starts on node {node}, which knows that it was cancelled at {stopped:?}")
     })?;
     let new = ledger.started.insert(key);
-    hold(new, rule, || format!("{name:?} starts twice on node {node}"))
+    require(new, rule, || format!("{name:?} starts twice on node {node}"))
 }
 
 /// 8: only a command that has not started is fenced.
@@ -104,33 +111,39 @@ pub(in super::super) fn commands_are_fenced(
     ledger: &mut Ledger,
     name: &CommandId,
     node: u32,
-) -> Checked {
+) -> CheckResult {
     let key = (name.0, name.1.clone(), node);
     let started = ledger.started.contains(&key);
     ledger.fenced.insert(key);
-    hold(!started, (8, "commands_start_once"), || format!("{name:?} is fenced after its start"))
+    require(!started, (8, "commands_start_once"), || format!("{name:?} is fenced after its start"))
 }
 
 /// 9: a read sees at least every revision that was acknowledged before it was asked for.
-pub(in super::super) fn reads_see_what_was_committed(state: &State, floor: u64) -> Checked {
-    hold(state.revision >= floor, (9, "reads_see_what_was_committed"), || {
+pub(in super::super) fn reads_see_what_was_committed(state: &State, floor: u64) -> CheckResult {
+    require(state.revision >= floor, (9, "reads_see_what_was_committed"), || {
         format!("a read saw revision {}, {floor} had been acknowledged", state.revision)
     })
 }
 
 /// 12: after the log failed nothing new is acknowledged.
-pub(in super::super) fn a_failed_disk_is_silent(may: bool, index: u64) -> Checked {
-    hold(may, (12, "a_failed_disk_is_silent"), || {
+pub(in super::super) fn a_failed_disk_is_silent(may: bool, index: u64) -> CheckResult {
+    require(may, (12, "a_failed_disk_is_silent"), || {
         format!("entry {index} was acknowledged after the log had failed")
     })
 }
 
 /// 13: a node that starts from a damaged folder starts with a State that was there.
-pub(in super::super) fn damage_is_detected(ledger: &Ledger, state: &State, what: &str) -> Checked {
-    let known = ledger.print(state.applied);
-    hold(known.is_none_or(|known| known == Print::of(state)), (13, "damage_is_detected"), || {
-        format!("{what}: the node started with another State at entry {}", state.applied)
-    })
+pub(in super::super) fn damage_is_detected(
+    ledger: &Ledger,
+    state: &State,
+    what: &str,
+) -> CheckResult {
+    let known = ledger.fingerprint(state.applied);
+    require(
+        known.is_none_or(|known| known == StateFingerprint::new(state)),
+        (13, "damage_is_detected"),
+        || format!("{what}: the node started with another State at entry {}", state.applied),
+    )
 }
 
 /// 13: a node that starts from a damaged folder knows everything that it knew.
@@ -138,17 +151,20 @@ pub(in super::super) fn damage_hides_nothing(
     ledger: &Ledger,
     state: &State,
     what: &str,
-) -> Checked {
-    hold(state.applied >= ledger.acknowledged_index, (13, "damage_is_detected"), || {
-        let told = ledger.acknowledged_index;
-        format!("{what}: the node started at entry {}, {told} was acknowledged", state.applied)
+) -> CheckResult {
+    require(state.applied >= ledger.acknowledged_index, (13, "damage_is_detected"), || {
+        let acknowledged = ledger.acknowledged_index;
+        format!(
+            "{what}: the node started at entry {}, {acknowledged} was acknowledged",
+            state.applied
+        )
     })?;
     damage_is_detected(ledger, state, what)
 }
 
 /// 13: a node whose log is damaged below what it acknowledged does not start.
-pub(in super::super) fn a_damaged_log_is_refused(refused: bool) -> Checked {
-    hold(refused, (13, "damage_is_detected"), || "a node started on a damaged log".to_owned())
+pub(in super::super) fn a_damaged_log_is_refused(refused: bool) -> CheckResult {
+    require(refused, (13, "damage_is_detected"), || "a node started on a damaged log".to_owned())
 }
 
 /// 13: a node that was only stopped starts again.
@@ -160,8 +176,11 @@ pub(in super::super) fn a_stopped_node_starts<T>(
 }
 
 /// 15: a call, repeated or not, is answered with a job of its own user.
-pub(in super::super) fn callers_are_told_of_their_own(user: &str, record: &JobRecord) -> Checked {
-    hold(*record.user == *user, (15, "callers_are_told_of_their_own"), || {
+pub(in super::super) fn callers_are_told_of_their_own(
+    user: &str,
+    record: &JobRecord,
+) -> CheckResult {
+    require(*record.user == *user, (15, "callers_are_told_of_their_own"), || {
         format!("{user} was told of {}, a job of {}", record.job, record.user)
     })
 }
@@ -172,20 +191,22 @@ pub(in super::super) fn no_assertion_fails(text: String) -> Violation {
 }
 
 /// 18: a State that came as a leader's snapshot is the one that its entries lead to.
-pub(in super::super) fn installed_states_are_known(ledger: &Ledger, state: &State) -> Checked {
-    hold(ledger.print(state.applied) == Some(Print::of(state)), (18, "nodes_are_the_same"), || {
-        format!("a snapshot at entry {} is not what the entries lead to", state.applied)
-    })
+pub(in super::super) fn installed_states_are_known(ledger: &Ledger, state: &State) -> CheckResult {
+    require(
+        ledger.fingerprint(state.applied) == Some(StateFingerprint::new(state)),
+        (18, "nodes_are_the_same"),
+        || format!("a snapshot at entry {} is not what the entries lead to", state.applied),
+    )
 }
 
 /// 20: no member that lacks acknowledged history leads.
-pub(in super::super) fn who_leads_has_the_history(process: &Process) -> Checked {
-    has_the_history(process.identity.node, process.archive.gap().map(|gap| gap.last))
+pub(in super::super) fn who_leads_has_the_history(process: &Process) -> CheckResult {
+    history_is_complete(process.identity.node, process.archive.gap().map(|gap| gap.last))
 }
 
 /// 20: the same, of a node and the newest record that it lacks.
-pub(super) fn has_the_history(node: u32, lacks: Option<u64>) -> Checked {
-    hold(lacks.is_none(), (20, "who_leads_has_the_history"), || {
+pub(super) fn history_is_complete(node: u32, lacks: Option<u64>) -> CheckResult {
+    require(lacks.is_none(), (20, "who_leads_has_the_history"), || {
         format!("node {node} leads and lacks record {lacks:?}")
     })
 }
@@ -197,79 +218,86 @@ pub(in super::super) fn what_is_dropped_is_in_histories(
     own: u64,
     voters: &BTreeSet<u64>,
     record: u64,
-) -> Checked {
-    let seen = |member: &u64| ledger.held.get(member).copied().unwrap_or_default();
-    let from = seen(&own).from;
-    let has = |member: &&u64| seen(member).from <= from && seen(member).to >= record;
+) -> CheckResult {
+    let range_of = |member: &u64| ledger.held.get(member).copied().unwrap_or_default();
+    let from = range_of(&own).from;
+    let has = |member: &&u64| range_of(member).from <= from && range_of(member).to >= record;
     let holders = voters.iter().filter(has).count();
-    hold(holders > voters.len() / 2, (20, "what_is_dropped_is_in_histories"), || {
-        let held: Vec<_> = voters.iter().map(|voter| (voter, seen(voter))).collect();
+    require(holders > voters.len() / 2, (20, "what_is_dropped_is_in_histories"), || {
+        let held: Vec<_> = voters.iter().map(|voter| (voter, range_of(voter))).collect();
         format!("{own} dropped the log's records up to {record}, {holders} have them: {held:?}")
     })
 }
 
 /// 21: a request that was read gets one answer.
-pub(in super::super) fn requests_are_answered_once(ledger: &mut Ledger, attempt: u64) -> Checked {
+pub(in super::super) fn requests_are_answered_once(
+    ledger: &mut Ledger,
+    attempt: u64,
+) -> CheckResult {
     let new = ledger.answered.insert(attempt);
-    hold(new, (21, "requests_are_answered_once"), || {
+    require(new, (21, "requests_are_answered_once"), || {
         format!("attempt {attempt} was answered twice")
     })
 }
 
 /// 21: a request that was read gets an answer, unless the node crashes.
-pub(in super::super) fn requests_are_answered(open: usize, waited_us: u64) -> Checked {
-    hold(open == 0, (21, "requests_are_answered_once"), || {
+pub(in super::super) fn requests_are_answered(open: usize, waited_us: u64) -> CheckResult {
+    require(open == 0, (21, "requests_are_answered_once"), || {
         format!("{open} requests are without an answer after {waited_us} µs")
     })
 }
 
 /// 23: who was removed answers no read that was sent after the removal was known.
-pub(in super::super) fn who_was_removed_does_not_answer(
+pub(in super::super) fn removed_node_is_silent(
     sent_us: u64,
     removed_us: Option<u64>,
-) -> Checked {
-    hold(removed_us.is_none_or(|removed_us| sent_us < removed_us), (23, "removed_is_out"), || {
-        format!(
-            "a read that was sent at {sent_us} was answered by a node removed at {removed_us:?}"
-        )
-    })
+) -> CheckResult {
+    require(
+        removed_us.is_none_or(|removed_us| sent_us < removed_us),
+        (23, "removed_is_out"),
+        || {
+            format!(
+                "a read that was sent at {sent_us} was answered by a node removed at {removed_us:?}"
+            )
+        },
+    )
 }
 
 /// 23: raft counts the voters and learners that State has at the same entry.
-pub(in super::super) fn the_group_is_what_state_says(state: &State, group: &Membership) -> Checked {
+pub(in super::super) fn membership_matches_state(state: &State, group: &Membership) -> CheckResult {
     let seated = |votes: bool| {
         let members = state.members.values().filter(move |member| member.voter == votes);
         members.map(|member| member.raft_id).collect()
     };
-    let said = Membership { voters: seated(true), learners: seated(false) };
-    hold(*group == said, (23, "removed_is_out"), || {
-        format!("at entry {} raft counts {group:?}, State says {said:?}", state.applied)
+    let expected = Membership { voters: seated(true), learners: seated(false) };
+    require(*group == expected, (23, "removed_is_out"), || {
+        format!("at entry {} raft counts {group:?}, State says {expected:?}", state.applied)
     })
 }
 
 /// 24: a voter's seat is given to a node that has nearly everything: `held` is what is durable on
 /// it, if it has a disk.
-pub(in super::super) fn who_is_seated_has_caught_up(
+pub(in super::super) fn new_voter_is_caught_up(
     raft_id: u64,
     index: u64,
     held: Option<u64>,
-) -> Checked {
-    let near = held.is_some_and(|held| held + LACKS_MAX >= index);
-    hold(near, (24, "quorum_is_not_given_away"), || {
+) -> CheckResult {
+    let near = held.is_some_and(|held| held + PROMOTION_LAG_MAX >= index);
+    require(near, (24, "quorum_is_not_given_away"), || {
         format!("{raft_id:#x} became a voter at entry {index} and has {held:?}")
     })
 }
 
 /// 25: a master whose disk does not answer leaves its place to a voter whose disk does.
-pub(in super::super) fn a_master_whose_disk_hangs_goes(since_us: u64, most_us: u64) -> Checked {
-    hold(since_us <= most_us, (25, "a_master_whose_disk_hangs_goes"), || {
+pub(in super::super) fn a_master_whose_disk_hangs_goes(since_us: u64, most_us: u64) -> CheckResult {
+    require(since_us <= most_us, (25, "a_master_whose_disk_hangs_goes"), || {
         format!("it has led for {since_us} µs without a disk")
     })
 }
 
 /// 26: each member hears soon that an entry is committed, and not with the next heartbeat.
-pub(in super::super) fn commits_are_told_to_all(since_us: u64, most_us: u64) -> Checked {
-    hold(since_us <= most_us, (26, "commits_are_told_to_all"), || {
+pub(in super::super) fn commits_are_told_to_all(since_us: u64, most_us: u64) -> CheckResult {
+    require(since_us <= most_us, (26, "commits_are_told_to_all"), || {
         format!("a member that is well has not heard of a commit for {since_us} µs")
     })
 }

@@ -1,7 +1,7 @@
 //! The log writer's turn: groups and leaders' snapshots become durable, in their order.
 
-use super::{Batch, Halt, Process, Work, head_of};
-use crate::sim::injected_bugs::Plant;
+use super::{Batch, Halt, Process, WriterTask, chain_head};
+use crate::sim::injected_bugs::InjectedBug;
 use tiebeam_core::snapshot as state_bytes;
 use tiebeam_replica::compaction::SnapshotPosition;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
@@ -11,22 +11,22 @@ use tiebeam_replica::{Input, WriteBatch};
 impl Process {
     /// The log writer's turn: everything that waits. Returns the newest group written.
     pub(in super::super) fn write(&mut self) -> Result<Option<u64>, Halt> {
-        self.reached("persist.before")?;
+        self.crash_point("persist.before")?;
         let mut newest = None;
         while let Some(work) = self.writing.pop_front() {
             match work {
-                Work::Append(group) => {
+                WriterTask::Append(group) => {
                     self.append(&group)?;
                     newest = Some(group.number);
                     if group.reset.is_some() {
                         self.installed_group = Some(group.number);
                     }
                 }
-                Work::Compact(index) => {
+                WriterTask::Compact(index) => {
                     let compacted = self.log.compact_to(index).map(drop);
-                    self.survives(compacted)?;
+                    self.ignore_unless_crashed(compacted)?;
                 }
-                Work::Install(meta, body) => match self.install(meta, body) {
+                WriterTask::Install(meta, body) => match self.install(meta, body) {
                     Ok(batch) => self.installed = Some(batch),
                     Err(halt) => {
                         // Without the snapshot, the group behind it would leave a log without one.
@@ -37,9 +37,9 @@ impl Process {
                 },
             }
         }
-        self.reached("persist.after")?;
-        let prepared = self.log.prepare().map(drop);
-        self.survives(prepared)?;
+        self.crash_point("persist.after")?;
+        let prepared = self.log.preallocate_step().map(drop);
+        self.ignore_unless_crashed(prepared)?;
         Ok(newest)
     }
 
@@ -57,9 +57,9 @@ impl Process {
         let first = group.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
         self.promised = self.promised.min(first).min(floor);
         if let Err(error) = self.log.append(group) {
-            self.alive()?;
+            self.check_alive()?;
             self.log_failed = true;
-            if self.identity.plant != Some(Plant::IgnoreFailedSync) {
+            if self.identity.plant != Some(InjectedBug::IgnoreFailedSync) {
                 self.receive(Input::PersistFailed);
                 return Err(Halt::Exits(format!("the log failed: {error}")));
             }
@@ -74,20 +74,20 @@ impl Process {
 
     /// Makes a leader's snapshot durable: the history leaps, then the snapshot gets its name.
     fn install(&mut self, meta: SnapshotMeta, body: Vec<u8>) -> Result<Batch, Halt> {
-        self.reached("install.before")?;
+        self.crash_point("install.before")?;
         let state = state_bytes::decode(&body).map_err(|error| Halt::Exits(error.to_string()))?;
-        let leapt = self.archive.leap(head_of(&state));
-        self.disk_went("the history", leapt)?;
-        self.reached("install.history.after")?;
+        let leapt = self.archive.skip_to(chain_head(&state));
+        self.exit_on_disk_error("the history", leapt)?;
+        self.crash_point("install.history.after")?;
         let saved = snapshot::save(self.disk.clone(), SNAPSHOT_FOLDER, meta.clone(), &body);
         if let Err(error) = saved {
-            self.alive()?;
+            self.check_alive()?;
             return Err(Halt::Exits(format!("the snapshot cannot be installed: {error}")));
         }
-        self.reached("install.snapshot.after")?;
+        self.crash_point("install.snapshot.after")?;
         self.membership = meta.membership.clone();
-        let place = SnapshotPosition { index: meta.mark.index, record: state.chain.index };
-        self.prefix.installed(place);
+        let place = SnapshotPosition { index: meta.position.index, record: state.chain.index };
+        self.prefix.on_snapshot_installed(place);
         self.offer(meta.clone(), body);
         Ok(Batch::Install(Box::new(state), meta.membership))
     }

@@ -28,16 +28,16 @@ impl Blame {
 /// A list of `{path, revision, job, user, time}`, or the same by path.
 pub fn render(blame: &Value, screen: &Screen) -> String {
     let rows: Vec<Vec<_>> = match blame {
-        _ if screen.json => return screen.value(blame),
+        _ if screen.json => return screen.render_value(blame),
         Value::Array(list) => list
             .iter()
             .map(|leaf| row(leaf["path"].as_str().unwrap_or_default(), leaf, screen))
             .collect(),
         Value::Object(map) => map.iter().map(|(path, leaf)| row(path, leaf, screen)).collect(),
-        other => return screen.value(other),
+        other => return screen.render_value(other),
     };
-    let time = format!("time ({})", screen.zone());
-    screen.rows(&["path", "revision", "job", "user", &time], &rows)
+    let time = format!("time ({})", screen.time_zone());
+    screen.render_table(&["path", "revision", "job", "user", &time], &rows)
 }
 
 fn row(path: &str, leaf: &Value, screen: &Screen) -> Vec<(String, Tone)> {
@@ -45,7 +45,7 @@ fn row(path: &str, leaf: &Value, screen: &Screen) -> Vec<(String, Tone)> {
         Value::Null => String::new(),
         value => screen.inline(value),
     };
-    let time = screen.time(leaf["time"].as_str().unwrap_or_default());
+    let time = screen.format_time(leaf["time"].as_str().unwrap_or_default());
     [path.to_owned(), cell("revision"), cell("job"), cell("user"), time]
         .map(|text| (text, Tone::Plain))
         .into()

@@ -1,7 +1,7 @@
 //! Previews a change as a diff, asks for confirmation, and applies exactly that change. The
 //! subcommands that write share it.
 
-use super::{conflict, note_revision, params, plan_again, run_job, set};
+use super::{conflict_error, note_revision, params, recheck_plan, run_job, set};
 use crate::StartOptions;
 use crate::cli::output::diff;
 use crate::cli::output::exit::Exit;
@@ -25,38 +25,38 @@ pub(super) struct PendingChange<'a> {
     /// Skips the confirmation.
     pub yes: bool,
     /// The [`last_change`] at the time when the person read the old value, if that was earlier.
-    pub read_at: Option<Value>,
+    pub base_revision: Option<Value>,
 }
 
 impl PendingChange<'_> {
     /// Shows the diff, asks, and makes the change unless something else has changed there since.
     /// `params` makes the job's parameters with what `expect_revision` is to be.
-    pub(super) fn make(
+    pub(super) fn confirm_and_run(
         self,
         session: &mut Session,
         params: impl Fn(Value) -> Value,
     ) -> Result<Exit, Failure> {
         let last_change = last_change(session, self.path)?;
-        if self.read_at.is_some_and(|then| then != last_change) {
+        if self.base_revision.is_some_and(|base| base != last_change) {
             let text = format!("{} was changed while the editor was open", self.path);
             let hint = format!("`tiebeam config log {}` names the change; edit again", self.path);
-            return Err(conflict(&text, &hint));
+            return Err(conflict_error(&text, &hint));
         }
-        let diff = &planned(session, self.job, params(Value::Null))?;
+        let diff = &dry_run_diff(session, self.job, params(Value::Null))?;
         if diff.as_array().is_some_and(Vec::is_empty) {
             session.note("nothing to change");
             return Ok(Exit::Ok);
         }
-        let expected = expected(diff, self.path, last_change);
+        let expected = expected_revision(diff, self.path, last_change);
         if !self.yes {
-            if !confirmed(diff, &self.question)? {
+            if !confirm_diff(diff, &self.question)? {
                 return Ok(Exit::JobFailed);
             }
             if expected.is_null() {
-                plan_again(session, self.job, params(Value::Null), diff)?;
+                recheck_plan(session, self.job, params(Value::Null), diff)?;
             }
         }
-        change(session, self.job, params(expected), self.reason)
+        apply_change(session, self.job, params(expected), self.reason)
     }
 }
 
@@ -70,29 +70,29 @@ pub(super) fn confirm_and_apply(
     reason: Option<String>,
 ) -> Result<Exit, Failure> {
     if let Some(question) = question {
-        let diff = planned(session, job, params.clone())?;
-        if !confirmed(&diff, question)? {
+        let diff = dry_run_diff(session, job, params.clone())?;
+        if !confirm_diff(&diff, question)? {
             return Ok(Exit::JobFailed);
         }
-        plan_again(session, job, params.clone(), &diff)?;
+        recheck_plan(session, job, params.clone(), &diff)?;
     }
-    change(session, job, params, reason)
+    apply_change(session, job, params, reason)
 }
 
 /// The diff that a job would make.
-fn planned(session: &mut Session, job: &str, params: Value) -> Result<Value, Failure> {
+fn dry_run_diff(session: &mut Session, job: &str, params: Value) -> Result<Value, Failure> {
     let dry = StartOptions { dry_run: true, ..StartOptions::default() };
     let plan = run_job(session, job, params, &dry)?.result_plan.unwrap_or_default();
     Ok(plan["diff"].clone())
 }
 
-fn confirmed(diff: &Value, question: &str) -> Result<bool, Failure> {
-    print_stderr(&diff::render(diff, &Screen::of_stderr(false)));
+fn confirm_diff(diff: &Value, question: &str) -> Result<bool, Failure> {
+    print_stderr(&diff::render(diff, &Screen::for_stderr(false)));
     prompt::confirm(question)
 }
 
 /// Runs the job and prints what it changed.
-fn change(
+fn apply_change(
     session: &mut Session,
     job: &str,
     params: Value,
@@ -100,7 +100,7 @@ fn change(
 ) -> Result<Exit, Failure> {
     let options = StartOptions { reason, ..StartOptions::default() };
     let result = run_job(session, job, params, &options)?;
-    session.print_end(&set::render(&result, &session.screen))?;
+    session.print_result(&set::render(&result, &session.screen))?;
     note_revision(session, &result);
     Ok(Exit::Ok)
 }
@@ -114,7 +114,7 @@ pub(super) fn last_change(session: &mut Session, path: &str) -> Result<Value, Fa
 }
 
 /// The value for `expect_revision`: 0 if the diff shows that the path is new.
-fn expected(diff: &Value, path: &str, last_change: Value) -> Value {
+fn expected_revision(diff: &Value, path: &str, last_change: Value) -> Value {
     let added = |change: &Value| {
         let below = change["path"].as_str().and_then(|added| path.strip_prefix(added));
         change["op"] == "add" && below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -128,13 +128,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_there_is_nothing_yet_nothing_is_expected() {
+    fn new_path_expects_revision_zero() {
         let below = json!([{"op": "add", "path": "app/web/port", "value": 80}]);
-        assert_eq!(expected(&below, "app/web", json!(17)), json!(17));
-        let whole = json!([{"op": "add", "path": "app/web", "value": {"port": 80}}]);
-        assert_eq!(expected(&whole, "app/web", json!(17)), json!(0));
+        assert_eq!(expected_revision(&below, "app/web", json!(17)), json!(17));
+        let exact = json!([{"op": "add", "path": "app/web", "value": {"port": 80}}]);
+        assert_eq!(expected_revision(&exact, "app/web", json!(17)), json!(0));
         let above = json!([{"op": "add", "path": "app/new", "value": {"web": {"port": 80}}}]);
-        assert_eq!(expected(&above, "app/new/web", json!(17)), json!(0));
-        assert_eq!(expected(&above, "app/newer", json!(17)), json!(17));
+        assert_eq!(expected_revision(&above, "app/new/web", json!(17)), json!(0));
+        assert_eq!(expected_revision(&above, "app/newer", json!(17)), json!(17));
     }
 }

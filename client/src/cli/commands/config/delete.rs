@@ -29,9 +29,9 @@ impl Delete {
             question: format!("Delete {}?", self.path),
             reason: self.reason,
             yes: self.yes,
-            read_at: None,
+            base_revision: None,
         };
-        change.make(session, |expected| {
+        change.confirm_and_run(session, |expected| {
             params([("path", json!(self.path)), ("expect_revision", expected)])
         })
     }

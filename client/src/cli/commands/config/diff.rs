@@ -25,7 +25,7 @@ impl Diff {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let from = match self.from {
             Some(from) => json!(from),
-            None => before_last(session)?,
+            None => previous_revision(session)?,
         };
         let params = params([("from", from), ("to", json!(self.to))]);
         let result = run_job(session, "config_diff", params, &StartOptions::default())?;
@@ -35,7 +35,7 @@ impl Diff {
 }
 
 /// The revision before the newest one. Numbers may have gaps, so the log is asked.
-fn before_last(session: &mut Session) -> Result<Value, Failure> {
+fn previous_revision(session: &mut Session) -> Result<Value, Failure> {
     let log =
         run_job(session, "config_log", params([("limit", json!(2))]), &StartOptions::default())?;
     let revision = log.result_output.map(|log| log[1]["revision"].clone()).unwrap_or_default();

@@ -30,20 +30,20 @@ pub struct Edit {
 
 impl Edit {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let read_at = Some(last_change(session, &self.path)?);
-        let asked = params([("path", json!(self.path))]);
-        let found = run_job(session, "config_get", asked, &StartOptions::default())?;
+        let base_revision = Some(last_change(session, &self.path)?);
+        let query = params([("path", json!(self.path))]);
+        let found = run_job(session, "config_get", query, &StartOptions::default())?;
         let before = jobfile::yaml(&found.result_output.unwrap_or(json!({})));
-        let file = write_new(&before)?;
-        let after = edited(&file)?;
+        let file = write_temp_file(&before)?;
+        let after = run_editor(&file)?;
         if after == before {
             remove(&file);
             session.note("nothing to change");
             return Ok(Exit::Ok);
         }
-        let kept = format!("your text is kept in {}", file.display());
+        let file_hint = format!("your text is kept in {}", file.display());
         let value: Value = yaml::from_str(&after)
-            .map_err(|error| Failure::usage_hint(error.to_string(), &kept))?;
+            .map_err(|error| Failure::usage_hint(error.to_string(), &file_hint))?;
         session.warn(super::ambiguous_numbers(&after));
         let change = PendingChange {
             job: "config_set",
@@ -51,24 +51,24 @@ impl Edit {
             question: format!("Put this in place of {}?", self.path),
             reason: self.reason,
             yes: false,
-            read_at,
+            base_revision,
         };
-        let made = change.make(session, |expected| {
+        let result = change.confirm_and_run(session, |expected| {
             let mut params = params([("path", json!(self.path)), ("expect_revision", expected)]);
             // Null is a value here, so it must not be left out like an option.
             params["value"] = value.clone();
             params
         });
-        match made {
+        match result {
             Ok(Exit::Ok) => remove(&file),
-            _ => session.note(&kept),
+            _ => session.note(&file_hint),
         }
-        made
+        result
     }
 }
 
 /// Writes a new file that nobody else can read.
-fn write_new(text: &str) -> Result<PathBuf, Failure> {
+fn write_temp_file(text: &str) -> Result<PathBuf, Failure> {
     let name = format!("tiebeam-{}.yaml", uuid::Uuid::now_v7().simple());
     let path = std::env::temp_dir().join(name);
     let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
@@ -80,7 +80,7 @@ fn write_new(text: &str) -> Result<PathBuf, Failure> {
 }
 
 /// Runs the editor, and returns the file's content afterwards.
-fn edited(path: &Path) -> Result<String, Failure> {
+fn run_editor(path: &Path) -> Result<String, Failure> {
     let named = ["VISUAL", "EDITOR"].iter().find_map(|name| std::env::var(name).ok());
     let editor = named.filter(|text| !text.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
     // With its arguments, as in `code --wait`.

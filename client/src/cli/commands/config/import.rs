@@ -2,7 +2,7 @@
 
 use super::confirm::PendingChange;
 use super::params;
-use crate::cli::args::file_values::{Contents, RealContents};
+use crate::cli::args::file_values::{CachedFiles, FileSource};
 use crate::cli::output::exit::Exit;
 use crate::cli::output::failure::Failure;
 use crate::cli::session::Session;
@@ -35,8 +35,8 @@ pub struct Import {
 
 impl Import {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
-        let content = RealContents::default().read(&self.file.to_string_lossy())?;
-        let (path, value, left_out) = chosen(&self.file, &content, self.path.as_deref())?;
+        let content = CachedFiles::default().read(&self.file.to_string_lossy())?;
+        let (path, value, left_out) = select_import(&self.file, &content, self.path.as_deref())?;
         if let Ok(text) = yaml::decode(&content) {
             session.warn(super::ambiguous_numbers(&text));
         }
@@ -44,16 +44,16 @@ impl Import {
             session.note(&format!("not imported: {}", left_out.join(", ")));
         }
         // Said only if it matters: an older master does not know this parameter.
-        let nulls = if holds_null(&value) { json!("keep") } else { Value::Null };
+        let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };
         let change = PendingChange {
             job: "config_merge",
             path: &path,
             question: format!("Merge this into {path}?"),
             reason: self.reason,
             yes: self.yes,
-            read_at: None,
+            base_revision: None,
         };
-        change.make(session, |expected| {
+        change.confirm_and_run(session, |expected| {
             let (value, nulls) = (value.clone(), nulls.clone());
             let path = ("path", json!(path));
             params([path, ("value", value), ("expect_revision", expected), ("nulls", nulls)])
@@ -61,31 +61,31 @@ impl Import {
     }
 }
 
-fn holds_null(value: &Value) -> bool {
+fn contains_null(value: &Value) -> bool {
     match value {
         Value::Null => true,
-        Value::Array(items) => items.iter().any(holds_null),
-        Value::Object(members) => members.values().any(holds_null),
+        Value::Array(items) => items.iter().any(contains_null),
+        Value::Object(members) => members.values().any(contains_null),
         _ => false,
     }
 }
 
 /// Returns the target path, the value to merge, and the sections of the file that are left out.
-fn chosen(
+fn select_import(
     file: &Path,
     content: &[u8],
     path: Option<&str>,
 ) -> Result<(String, Value, Vec<String>), Failure> {
     let name = file.display();
-    let wrong = |error: YamlError| Failure::usage(format!("{name}: {error}"));
-    let document = yaml::decode(content).and_then(|text| yaml::read(&text)).map_err(wrong)?;
+    let invalid = |error: YamlError| Failure::usage(format!("{name}: {error}"));
+    let document = yaml::decode(content).and_then(|text| yaml::read(&text)).map_err(invalid)?;
     let document = document.ok_or_else(|| {
         Failure::usage_hint(
             format!("{name} is empty: there is nothing to import"),
             "`tiebeam config rollback` takes a change back",
         )
     })?;
-    let Value::Object(mut content) = document.to_value().map_err(wrong)? else {
+    let Value::Object(mut content) = document.to_value().map_err(invalid)? else {
         return Err(Failure::usage(format!("{name} holds no mapping (`name: value`)")));
     };
     if let Some(path) = path {
@@ -107,19 +107,20 @@ mod tests {
     #[test]
     fn only_app_is_taken_from_a_published_file() {
         let text = "# revision: 18\napp: {web: {port: 80}}\nusers: {alice: {id: 1}}\n";
-        let (path, value, left) = chosen(Path::new("f"), text.as_bytes(), None).unwrap();
+        let (path, value, left) = select_import(Path::new("f"), text.as_bytes(), None).unwrap();
         assert_eq!((path.as_str(), value), ("app", json!({"web": {"port": 80}})));
         assert_eq!(left, ["users"]);
-        let (path, value, left) = chosen(Path::new("f"), b"port: 80", Some("app/web")).unwrap();
+        let (path, value, left) =
+            select_import(Path::new("f"), b"port: 80", Some("app/web")).unwrap();
         assert_eq!((path.as_str(), value, left.len()), ("app/web", json!({"port": 80}), 0));
         for nothing in ["users: {}", "", "# nothing\n", "- a", "app: ~"] {
-            assert!(chosen(Path::new("f"), nothing.as_bytes(), None).is_err(), "{nothing}");
+            assert!(select_import(Path::new("f"), nothing.as_bytes(), None).is_err(), "{nothing}");
         }
     }
 
     /// What was published, and not touched, changes nothing.
     #[test]
-    fn texts_of_a_published_file_stay_texts() {
+    fn published_strings_stay_strings() {
         let texts = [
             "no",
             "y",
@@ -150,6 +151,6 @@ mod tests {
         ];
         let app = json!({"list": texts, "in": {"map": texts.map(|text| json!({text: text}))}});
         let text = tiebeam_proto::jobfile::yaml(&json!({"app": app}));
-        assert_eq!(chosen(Path::new("f"), text.as_bytes(), None).unwrap().1, app, "{text}");
+        assert_eq!(select_import(Path::new("f"), text.as_bytes(), None).unwrap().1, app, "{text}");
     }
 }

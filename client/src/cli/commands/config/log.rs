@@ -25,7 +25,9 @@ pub struct Log {
 impl Log {
     pub(super) fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let since = match &self.since {
-            Some(text) if text.parse::<u64>().is_err() => Some(crate::cli::args::time::read(text)?),
+            Some(text) if text.parse::<u64>().is_err() => {
+                Some(crate::cli::args::time::parse_time(text)?)
+            }
             since => since.clone(),
         };
         let params = params([
@@ -42,11 +44,11 @@ impl Log {
 /// A list of `{revision, time, user, job, reason, summary}`.
 pub fn render(log: &Value, screen: &Screen) -> String {
     let Some(list) = log.as_array().filter(|_| !screen.json) else {
-        return screen.value(log);
+        return screen.render_value(log);
     };
     let rows: Vec<Vec<_>> = list.iter().map(|entry| row(entry, screen)).collect();
-    let time = format!("time ({})", screen.zone());
-    screen.rows(&["revision", &time, "user", "job", "reason", "summary"], &rows)
+    let time = format!("time ({})", screen.time_zone());
+    screen.render_table(&["revision", &time, "user", "job", "reason", "summary"], &rows)
 }
 
 fn row(entry: &Value, screen: &Screen) -> Vec<(String, Tone)> {
@@ -54,7 +56,7 @@ fn row(entry: &Value, screen: &Screen) -> Vec<(String, Tone)> {
         Value::Null => String::new(),
         value => screen.inline(value),
     };
-    let time = screen.time(entry["time"].as_str().unwrap_or_default());
+    let time = screen.format_time(entry["time"].as_str().unwrap_or_default());
     [cell("revision"), time, cell("user"), cell("job"), cell("reason"), cell("summary")]
         .map(|text| (text, Tone::Plain))
         .into()

@@ -31,11 +31,11 @@ use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 #[command(name = "config", verbatim_doc_comment)]
 pub struct Config {
     #[command(subcommand)]
-    below: Below,
+    below: ConfigSubcommand,
 }
 
 #[derive(clap::Subcommand, Clone, Debug)]
-enum Below {
+enum ConfigSubcommand {
     Get(get::Get),
     Set(set::Set),
     Edit(edit::Edit),
@@ -51,16 +51,16 @@ enum Below {
 impl Execute for Config {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         match self.below {
-            Below::Get(command) => command.run(session),
-            Below::Set(command) => command.run(session),
-            Below::Edit(command) => command.run(session),
-            Below::Delete(command) => command.run(session),
-            Below::Diff(command) => command.run(session),
-            Below::Log(command) => command.run(session),
-            Below::Blame(command) => command.run(session),
-            Below::Rollback(command) => command.run(session),
-            Below::Undo(command) => command.run(session),
-            Below::Import(command) => command.run(session),
+            ConfigSubcommand::Get(command) => command.run(session),
+            ConfigSubcommand::Set(command) => command.run(session),
+            ConfigSubcommand::Edit(command) => command.run(session),
+            ConfigSubcommand::Delete(command) => command.run(session),
+            ConfigSubcommand::Diff(command) => command.run(session),
+            ConfigSubcommand::Log(command) => command.run(session),
+            ConfigSubcommand::Blame(command) => command.run(session),
+            ConfigSubcommand::Rollback(command) => command.run(session),
+            ConfigSubcommand::Undo(command) => command.run(session),
+            ConfigSubcommand::Import(command) => command.run(session),
         }
     }
 }
@@ -73,13 +73,13 @@ fn run_job(
     options: &StartOptions,
 ) -> Result<ResultObject, Failure> {
     let result = session.client()?.run(job, params, options)?;
-    print_stderr(&job_result::notes(&result, &Screen::of_stderr(false)));
+    print_stderr(&job_result::render_notes(&result, &Screen::for_stderr(false)));
     Ok(result)
 }
 
 /// Plans a change again right before it is made, and fails if it is not what was shown any more.
 /// What somebody else changes between this look and the call itself is not noticed.
-fn plan_again(
+fn recheck_plan(
     session: &mut Session,
     job: &str,
     params: Value,
@@ -87,18 +87,18 @@ fn plan_again(
 ) -> Result<(), Failure> {
     let dry = StartOptions { dry_run: true, ..StartOptions::default() };
     let plan = session.client()?.run(job, params, &dry)?.result_plan.unwrap_or_default();
-    as_shown(shown, &plan["diff"])
+    check_same_diff(shown, &plan["diff"])
 }
 
-fn as_shown(shown: &Value, now: &Value) -> Result<(), Failure> {
+fn check_same_diff(shown: &Value, now: &Value) -> Result<(), Failure> {
     if without_new_secrets(shown) == without_new_secrets(now) {
         return Ok(());
     }
     let text = "the configuration has changed since the diff was shown";
-    Err(conflict(text, "run it again, and look at the new diff"))
+    Err(conflict_error(text, "run it again, and look at the new diff"))
 }
 
-fn conflict(text: &str, hint: &str) -> Failure {
+fn conflict_error(text: &str, hint: &str) -> Failure {
     let error = RpcError::new(ErrorCode::Conflict, format!("{text}; nothing was done"));
     Failure::Call(Error::Rpc(error.hint(hint)))
 }
@@ -143,12 +143,12 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_was_shown_is_done() {
+    fn changed_diff_is_a_conflict() {
         let shown = json!([{"op": "replace", "path": "app/a", "old": 2, "value": 1}]);
-        assert!(as_shown(&shown, &shown).is_ok());
+        assert!(check_same_diff(&shown, &shown).is_ok());
         let now = json!([{"op": "replace", "path": "app/a", "old": 3, "value": 1}]);
-        let refused = as_shown(&shown, &now).unwrap_err();
-        assert_eq!(refused.exit(), Exit::JobFailed);
+        let refused = check_same_diff(&shown, &now).unwrap_err();
+        assert_eq!(refused.exit_status(), Exit::JobFailed);
         assert!(refused.to_string().contains("nothing was done"), "{refused}");
 
         let sealed = |old: &str, new: &str| {
@@ -156,7 +156,7 @@ mod tests {
             json!([{"op": "replace", "path": "app/a", "old": old, "value": value}])
         };
         let shown = sealed("sha256:01", "sha256:02");
-        assert!(as_shown(&shown, &sealed("sha256:01", "sha256:03")).is_ok(), "sealed anew");
-        assert!(as_shown(&shown, &sealed("sha256:04", "sha256:02")).is_err());
+        assert!(check_same_diff(&shown, &sealed("sha256:01", "sha256:03")).is_ok(), "sealed anew");
+        assert!(check_same_diff(&shown, &sealed("sha256:04", "sha256:02")).is_err());
     }
 }

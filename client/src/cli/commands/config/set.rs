@@ -2,7 +2,7 @@
 
 use super::{note_revision, params, run_job};
 use crate::StartOptions;
-use crate::cli::args::file_values::{self, RealContents};
+use crate::cli::args::file_values::{self, CachedFiles};
 use crate::cli::args::params;
 use crate::cli::output::diff;
 use crate::cli::output::exit::Exit;
@@ -43,8 +43,8 @@ impl Set {
         let given = params::parse_value("VALUE", &self.value)?;
         session.warn(given.ambiguous_numbers(&[]));
         let mut parameters = params::Parameters::from([("value".to_owned(), given)]);
-        file_values::substitute(&mut parameters, &mut RealContents::default())?;
-        let value = parameters.remove("value").map(|given| given.kept("VALUE"));
+        file_values::expand_files(&mut parameters, &mut CachedFiles::default())?;
+        let value = parameters.remove("value").map(|given| given.into_value("VALUE"));
         let mut params =
             params([("path", json!(self.path)), ("expect_revision", json!(self.expect_revision))]);
         // Null is a value here, so it must not be left out like an option.
@@ -52,7 +52,7 @@ impl Set {
         let options =
             StartOptions { reason: self.reason, dry_run: self.dry_run, ..StartOptions::default() };
         let result = run_job(session, "config_set", params, &options)?;
-        session.print_end(&render(&result, &session.screen))?;
+        session.print_result(&render(&result, &session.screen))?;
         if !self.dry_run {
             note_revision(session, &result);
         }
@@ -67,7 +67,7 @@ pub fn render(result: &ResultObject, screen: &Screen) -> String {
     match diff {
         Value::Null if !screen.json => String::new(),
         // Some jobs return the diff beside other things.
-        diff if screen.json => screen.value(diff),
+        diff if screen.json => screen.render_value(diff),
         diff if diff["diff"].is_array() => diff::render(&diff["diff"], screen),
         diff => diff::render(diff, screen),
     }

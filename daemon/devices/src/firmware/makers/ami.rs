@@ -1,35 +1,36 @@
 //! AMI's MegaRAC, as in Gigabyte's servers. It follows HPE's Firmware Action Service.
 
-use super::{Profile, Resources};
-use crate::cell::text;
-use crate::firmware::update_task::{Phase, Task};
+use super::{RedfishResources, VendorProfile};
+use crate::check_result::sanitized_string;
+use crate::firmware::update_task::{BmcTask, TaskPhase};
 use serde_json::Value;
 
 struct Ami;
 
-pub fn recognise(resources: Resources<'_>) -> Option<&'static dyn Profile> {
+pub fn recognise(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
     let is_ami = resources.is_made_by("Ami") || resources.has_extension("AMIUpdateService");
     is_ami.then_some(&Ami)
 }
 
-impl Profile for Ami {
+impl VendorProfile for Ami {
     fn name(&self) -> &'static str {
         "AMI"
     }
 
-    fn service_task(&self, service: &Value) -> Option<Task> {
-        let status =
-            text(&service["Oem"]["AMIUpdateService"]["UpdateInformation"]["UpdateStatus"])?;
+    fn service_task(&self, service: &Value) -> Option<BmcTask> {
+        let status = sanitized_string(
+            &service["Oem"]["AMIUpdateService"]["UpdateInformation"]["UpdateStatus"],
+        )?;
         let phase = match status.as_str() {
-            "Completed" => Phase::Done,
+            "Completed" => TaskPhase::Done,
             // Preparing, Downloading, VerifyingFirmware, Flashing.
-            word if word.contains("ing") => Phase::Running,
-            _ => Phase::Failed,
+            word if word.contains("ing") => TaskPhase::Running,
+            _ => TaskPhase::Failed,
         };
         // AMI publishes no list of its words for a failure.
-        Some(Task {
-            is_unclear: phase == Phase::Failed,
-            ..Task::of_service(service, phase, status)
+        Some(BmcTask {
+            is_unclear: phase == TaskPhase::Failed,
+            ..BmcTask::from_service(service, phase, status)
         })
     }
 }

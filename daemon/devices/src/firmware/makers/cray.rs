@@ -1,26 +1,26 @@
 //! The controllers of HPE Cray EX. Their requests are plain Redfish; their images are described for
 //! HPE's Firmware Action Service, which names them in its own way.
 
-use super::{Profile, Resources};
-use crate::cell::text;
-use crate::entry::MachineIdentity;
-use crate::probe_protocol::System;
+use super::{RedfishResources, VendorProfile};
+use crate::check_result::sanitized_string;
+use crate::device_config::MachineIdentity;
+use crate::probe_protocol::BmcSystem;
 
 struct Cray;
 
-pub fn recognise(resources: Resources<'_>) -> Option<&'static dyn Profile> {
+pub fn recognise(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
     let maker = resources.enclosure["Manufacturer"].as_str()?;
     (maker.starts_with("HPE") || maker.starts_with("Cray")).then_some(&Cray)
 }
 
-impl Profile for Cray {
+impl VendorProfile for Cray {
     fn name(&self) -> &'static str {
         "HPE Cray EX"
     }
 
     /// The service calls the maker "cray", and takes the model from the enclosure.
-    fn describe_system(&self, resources: Resources<'_>, system: &mut System) {
-        let model = text(&resources.enclosure["Model"]);
+    fn describe_system(&self, resources: RedfishResources<'_>, system: &mut BmcSystem) {
+        let model = sanitized_string(&resources.enclosure["Model"]);
         system.alias = Some(MachineIdentity {
             maker: Some("cray".to_owned()),
             model,

@@ -1,11 +1,11 @@
 //! Dell's iDRAC 8, 9 and 10, as Dell's iDRAC-Redfish-Scripting and its Ansible modules use them.
 
-use super::{Profile, Resources, Transfer};
-use crate::cell::text;
+use super::{ImageTransfer, RedfishResources, VendorProfile};
+use crate::check_result::sanitized_string;
 use crate::firmware::image::Component;
-use crate::firmware::inventory::Item;
-use crate::firmware::update_task::{Phase, Task};
-use crate::probe_protocol::System;
+use crate::firmware::inventory::FirmwareItem;
+use crate::firmware::update_task::{BmcTask, TaskPhase};
+use crate::probe_protocol::BmcSystem;
 use serde_json::{Value, json};
 
 const PCI_KEYS: [&str; 4] = ["VendorID", "DeviceID", "SubVendorID", "SubDeviceID"];
@@ -17,10 +17,10 @@ enum Idrac {
     V10,
 }
 
-pub const IDRAC_9: &dyn Profile = &Idrac::V9;
+pub const IDRAC_9: &dyn VendorProfile = &Idrac::V9;
 
-pub fn recognise(resources: Resources<'_>) -> Option<&'static dyn Profile> {
-    if !resources.is_made_by("Dell") && !resources.manufacturer_begins("Dell") {
+pub fn recognise(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
+    if !resources.is_made_by("Dell") && !resources.has_manufacturer_prefix("Dell") {
         return None;
     }
     // The manager's model begins with the server's generation: "15G Monolithic".
@@ -37,7 +37,7 @@ fn split_id(id: &str) -> (&str, &str) {
     id.split_once('-').unwrap_or(("", id))
 }
 
-impl Profile for Idrac {
+impl VendorProfile for Idrac {
     fn name(&self) -> &'static str {
         match self {
             Idrac::V8 => "Dell iDRAC 8",
@@ -46,7 +46,7 @@ impl Profile for Idrac {
         }
     }
 
-    fn describe_system(&self, resources: Resources<'_>, system: &mut System) {
+    fn describe_system(&self, resources: RedfishResources<'_>, system: &mut BmcSystem) {
         let id = resources.system["Oem"]["Dell"]["DellSystem"]["SystemID"].as_u64();
         system.system_id = id.map(|id| format!("{id:04X}"));
         // The BIOS of nearly every PowerEdge has the id 159.
@@ -54,7 +54,7 @@ impl Profile for Idrac {
     }
 
     /// `Current-` repeats what runs, and `Previous-` and `Available-` do not run.
-    fn is_worth_reading(&self, id: &str, all: &[&str]) -> bool {
+    fn should_read_item(&self, id: &str, all: &[&str]) -> bool {
         match split_id(id) {
             ("Previous" | "Available", _) => false,
             ("Current", rest) => !all.iter().any(|other| split_id(other) == ("Installed", rest)),
@@ -62,9 +62,10 @@ impl Profile for Idrac {
         }
     }
 
-    fn describe_item(&self, resource: &Value, item: &mut Item) {
+    fn describe_item(&self, resource: &Value, item: &mut FirmwareItem) {
         let own = &resource["Oem"]["Dell"]["DellSoftwareInventory"];
-        let ids: Option<Vec<String>> = PCI_KEYS.iter().map(|key| text(&own[key])).collect();
+        let ids: Option<Vec<String>> =
+            PCI_KEYS.iter().map(|key| sanitized_string(&own[key])).collect();
         item.pci = ids.map(|ids| ids.join(":"));
         let (kind, rest) = split_id(&item.id);
         if !["Installed", "Current"].contains(&kind) {
@@ -82,7 +83,7 @@ impl Profile for Idrac {
         };
     }
 
-    fn obstacle(&self, protocols: &[String]) -> Option<&'static str> {
+    fn update_obstacle(&self, protocols: &[String]) -> Option<&'static str> {
         (*self == Idrac::V8 && !protocols.iter().any(|protocol| protocol == "HTTP")).then_some(
             "this iDRAC 8 does not fetch images; update it by other means to a version that lists \
              the protocol HTTP",
@@ -90,7 +91,7 @@ impl Profile for Idrac {
     }
 
     /// A package names its targets itself.
-    fn target_parameters(&self, transfer: Transfer<'_>) -> Result<Value, String> {
+    fn target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
         Ok(if transfer.is_upload { json!({"Targets": [], "Oem": {}}) } else { json!({}) })
     }
 
@@ -98,51 +99,54 @@ impl Profile for Idrac {
         true
     }
 
-    fn schedules(&self) -> &'static [Component] {
+    fn staged_components(&self) -> &'static [Component] {
         &[Component::Psu]
     }
 
     /// Most failures have the status Warning, so only Dell's own state tells them from a success.
-    fn task(&self, path: &str, resource: &Value) -> Option<Task> {
-        let mut task = Task::of(path, resource)?;
+    fn parse_task(&self, path: &str, resource: &Value) -> Option<BmcTask> {
+        let mut task = BmcTask::from_resource(path, resource)?;
         let own = &resource["Oem"]["Dell"];
-        if let Some(message) = text(&own["Message"]).filter(|message| !task.said.contains(message))
+        if let Some(message) =
+            sanitized_string(&own["Message"]).filter(|message| !task.said.contains(message))
         {
             task.said = format!("{}: {message}", task.said);
         }
-        let words = format!("{} {}", task.said, Task::message_id(resource)).to_lowercase();
+        let words = format!("{} {}", task.said, BmcTask::message_id(resource)).to_lowercase();
         let has = |signs: &[&str]| signs.iter().any(|sign| words.contains(sign));
         let state = own["JobState"].as_str().or(resource["JobState"].as_str()).unwrap_or_default();
         let is_waiting = state == "UserIntervention" || resource["TaskState"] == "UserIntervention";
         let is_completed = resource["TaskState"] == "Completed";
         match state {
-            "Failed" | "RebootFailed" | "CompletedWithErrors" => task.set(Phase::Failed),
+            "Failed" | "RebootFailed" | "CompletedWithErrors" => task.set_phase(TaskPhase::Failed),
             _ if has(&["sup0545"]) || is_waiting && has(&["virtual", "ac cycle"]) => {
-                task.set(Phase::Staged);
+                task.set_phase(TaskPhase::Staged);
                 task.needs_ac_cycle = true;
             }
-            _ if is_waiting && has(&["reboot", "restart"]) => task.set(Phase::Staged),
+            _ if is_waiting && has(&["reboot", "restart"]) => task.set_phase(TaskPhase::Staged),
             _ if is_waiting => task.is_unclear = true,
             "Completed" if resource["TaskStatus"] != "Critical" && !has(&["fail", "unable"]) => {
-                task.set(Phase::Done);
+                task.set_phase(TaskPhase::Done);
             }
-            "Completed" if task.phase == Phase::Done => {
-                task.set(Phase::Failed);
+            "Completed" if task.phase == TaskPhase::Done => {
+                task.set_phase(TaskPhase::Failed);
                 task.is_unclear = true;
             }
-            "Scheduled" => task.set(Phase::Staged),
+            "Scheduled" => task.set_phase(TaskPhase::Staged),
             // The task may end before its job does.
             open if !["", "Completed"].contains(&open) && !task.is_open() && is_completed => {
-                task.set(Phase::Running);
+                task.set_phase(TaskPhase::Running);
             }
-            _ if task.is_open() && has(&[".pr35", " pr35", "sup0200"]) => task.set(Phase::Staged),
+            _ if task.is_open() && has(&[".pr35", " pr35", "sup0200"]) => {
+                task.set_phase(TaskPhase::Staged)
+            }
             _ => {}
         }
         Some(task)
     }
 
-    fn job_lists(&self, resources: Resources<'_>) -> Vec<String> {
-        let service = text(&resources.root["JobService"]["@odata.id"]);
+    fn job_collections(&self, resources: RedfishResources<'_>) -> Vec<String> {
+        let service = sanitized_string(&resources.root["JobService"]["@odata.id"]);
         let manager = resources.manager_path();
         let below = |base: &Option<String>, name: &str| {
             base.as_ref().map(|base| format!("{}/{name}", base.trim_end_matches('/')))
@@ -153,7 +157,11 @@ impl Profile for Idrac {
     }
 
     /// iDRAC 8 clears its queue only by WS-Management.
-    fn clear_queue(&self, resources: Resources<'_>, force: bool) -> Option<(String, Value)> {
+    fn clear_queue_request(
+        &self,
+        resources: RedfishResources<'_>,
+        force: bool,
+    ) -> Option<(String, Value)> {
         let manager = resources.manager_path().filter(|_| *self != Idrac::V8)?;
         let action = "Oem/Dell/DellJobService/Actions/DellJobService.DeleteJobQueue";
         let jobs = if force { "JID_CLEARALL_FORCE" } else { "JID_CLEARALL" };

@@ -1,21 +1,21 @@
 //! Lenovo's XClarity Controller, as its REST API guide and python-redfish-lenovo use it.
 
-use super::{Profile, Resources, Transfer};
+use super::{ImageTransfer, RedfishResources, VendorProfile};
 use serde_json::{Value, json};
 
 struct Xcc;
 
-pub fn recognise(resources: Resources<'_>) -> Option<&'static dyn Profile> {
+pub fn recognise(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
     resources.is_made_by("Lenovo").then_some(&Xcc)
 }
 
-impl Profile for Xcc {
+impl VendorProfile for Xcc {
     fn name(&self) -> &'static str {
         "Lenovo XCC"
     }
 
     /// The controller finds the target in the file, and writes its primary bank by default.
-    fn target_parameters(&self, transfer: Transfer<'_>) -> Result<Value, String> {
+    fn target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
         Ok(if transfer.item_path.trim_end_matches('/').ends_with("/BMC-Backup") {
             json!({"Targets": [transfer.item_path]})
         } else if transfer.is_upload {

@@ -1,6 +1,6 @@
 //! Profiles of makers: the places where a maker's BMC differs from plain Redfish.
 //!
-//! The probe and the jobs ask a [`Profile`], and have no case for a maker themselves. A profile
+//! The probe and the jobs ask a [`VendorProfile`], and have no case for a maker themselves. A profile
 //! only reads resources that the probe has fetched. Each file names the sources that it follows.
 
 mod ami;
@@ -14,15 +14,15 @@ mod supermicro;
 mod tests;
 
 use super::image::Component;
-use super::inventory::Item;
-use super::update_task::Task;
-use crate::cell::text;
-use crate::probe_protocol::System;
+use super::inventory::FirmwareItem;
+use super::update_task::BmcTask;
+use crate::check_result::sanitized_string;
+use crate::probe_protocol::BmcSystem;
 use serde_json::{Value, json};
 
 /// The resources by which a BMC is recognised. One that was not read is null.
 #[derive(Clone, Copy)]
-pub struct Resources<'a> {
+pub struct RedfishResources<'a> {
     /// The service root.
     pub root: &'a Value,
     /// The device's own system.
@@ -35,7 +35,7 @@ pub struct Resources<'a> {
     pub enclosure: &'a Value,
 }
 
-impl Resources<'_> {
+impl RedfishResources<'_> {
     /// Whether the root or the update service has this maker's name, or its extension.
     fn is_made_by(&self, maker: &str) -> bool {
         let is_vendor = self.root["Vendor"].as_str().is_some_and(|v| v.eq_ignore_ascii_case(maker));
@@ -46,22 +46,22 @@ impl Resources<'_> {
         [self.root, self.service, self.system].iter().any(|one| one["Oem"].get(maker).is_some())
     }
 
-    fn manufacturer_begins(&self, maker: &str) -> bool {
+    fn has_manufacturer_prefix(&self, maker: &str) -> bool {
         self.system["Manufacturer"].as_str().is_some_and(|own| own.starts_with(maker))
     }
 
     /// The path of the BMC's own resource.
     fn manager_path(&self) -> Option<String> {
-        text(&self.system["Links"]["ManagedBy"][0]["@odata.id"])
-            .or(text(&self.manager["@odata.id"]))
+        sanitized_string(&self.system["Links"]["ManagedBy"][0]["@odata.id"])
+            .or(sanitized_string(&self.manager["@odata.id"]))
     }
 }
 
 /// A request that gives a BMC an image.
 #[derive(Clone, Copy)]
-pub struct Transfer<'a> {
+pub struct ImageTransfer<'a> {
     /// The BMC.
-    pub resources: Resources<'a>,
+    pub resources: RedfishResources<'a>,
     /// The path of the item that the image is for.
     pub item_path: &'a str,
     /// That item.
@@ -72,19 +72,19 @@ pub struct Transfer<'a> {
     pub is_upload: bool,
 }
 
-impl Transfer<'_> {
+impl ImageTransfer<'_> {
     fn related_item(&self) -> Option<String> {
-        text(&self.item["RelatedItem"][0]["@odata.id"])
+        sanitized_string(&self.item["RelatedItem"][0]["@odata.id"])
     }
 }
 
 /// One maker's ways. Each default is what Redfish itself says.
-pub trait Profile: Sync {
+pub trait VendorProfile: Sync {
     /// The name that the manual uses.
     fn name(&self) -> &'static str;
 
     /// Adds what the maker's extensions say of the machine.
-    fn describe_system(&self, _resources: Resources<'_>, _system: &mut System) {}
+    fn describe_system(&self, _resources: RedfishResources<'_>, _system: &mut BmcSystem) {}
 
     /// The step of the self-test that the machine is in, if the maker has its own field for that.
     fn self_test_step(&self, _system: &Value) -> Option<String> {
@@ -92,20 +92,20 @@ pub trait Profile: Sync {
     }
 
     /// Whether an item is worth a request, by its id and those of all items.
-    fn is_worth_reading(&self, _id: &str, _all: &[&str]) -> bool {
+    fn should_read_item(&self, _id: &str, _all: &[&str]) -> bool {
         true
     }
 
     /// Adds what the maker's extensions say of an item.
-    fn describe_item(&self, _resource: &Value, _item: &mut Item) {}
+    fn describe_item(&self, _resource: &Value, _item: &mut FirmwareItem) {}
 
     /// The items that are listed although they do not run, by their paths.
-    fn spare_items(&self, _manager: &Value, _items: &[(String, Value)]) -> Vec<String> {
+    fn inactive_items(&self, _manager: &Value, _items: &[(String, Value)]) -> Vec<String> {
         Vec::new()
     }
 
     /// The reason for which the BMC takes no image, if the standard fields do not show that.
-    fn obstacle(&self, _protocols: &[String]) -> Option<&'static str> {
+    fn update_obstacle(&self, _protocols: &[String]) -> Option<&'static str> {
         None
     }
 
@@ -113,7 +113,7 @@ pub trait Profile: Sync {
     ///
     /// # Errors
     /// The BMC cannot be told to write this item.
-    fn target_parameters(&self, transfer: Transfer<'_>) -> Result<Value, String> {
+    fn target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
         let is_known = |path: &String| path.contains("/Managers/") || path.ends_with("/Bios");
         let related = transfer.related_item().filter(|path| transfer.is_upload && is_known(path));
         Ok(json!({"Targets": [related.as_deref().unwrap_or(transfer.item_path)]}))
@@ -125,27 +125,31 @@ pub trait Profile: Sync {
     }
 
     /// Components that the BMC writes only during a restart, although their default is none.
-    fn schedules(&self) -> &'static [Component] {
+    fn staged_components(&self) -> &'static [Component] {
         &[]
     }
 
     /// Reads a task or a job.
-    fn task(&self, path: &str, resource: &Value) -> Option<Task> {
-        Task::of(path, resource)
+    fn parse_task(&self, path: &str, resource: &Value) -> Option<BmcTask> {
+        BmcTask::from_resource(path, resource)
     }
 
     /// The update that the update service itself shows.
-    fn service_task(&self, _service: &Value) -> Option<Task> {
+    fn service_task(&self, _service: &Value) -> Option<BmcTask> {
         None
     }
 
     /// The collections in which a job outlives its task, under the same id.
-    fn job_lists(&self, _resources: Resources<'_>) -> Vec<String> {
+    fn job_collections(&self, _resources: RedfishResources<'_>) -> Vec<String> {
         Vec::new()
     }
 
     /// The path and the body of the action that deletes all jobs.
-    fn clear_queue(&self, _resources: Resources<'_>, _force: bool) -> Option<(String, Value)> {
+    fn clear_queue_request(
+        &self,
+        _resources: RedfishResources<'_>,
+        _force: bool,
+    ) -> Option<(String, Value)> {
         None
     }
 }
@@ -153,26 +157,26 @@ pub trait Profile: Sync {
 /// An iDRAC or an OpenBMC under another brand is not recognised, so this reads their items, too.
 struct PlainRedfish;
 
-impl Profile for PlainRedfish {
+impl VendorProfile for PlainRedfish {
     fn name(&self) -> &'static str {
         "Redfish"
     }
 
-    fn is_worth_reading(&self, id: &str, all: &[&str]) -> bool {
-        dell::IDRAC_9.is_worth_reading(id, all)
+    fn should_read_item(&self, id: &str, all: &[&str]) -> bool {
+        dell::IDRAC_9.should_read_item(id, all)
     }
 
-    fn describe_item(&self, resource: &Value, item: &mut Item) {
+    fn describe_item(&self, resource: &Value, item: &mut FirmwareItem) {
         dell::IDRAC_9.describe_item(resource, item);
     }
 
-    fn spare_items(&self, manager: &Value, items: &[(String, Value)]) -> Vec<String> {
-        openbmc::PROFILE.spare_items(manager, items)
+    fn inactive_items(&self, manager: &Value, items: &[(String, Value)]) -> Vec<String> {
+        openbmc::PROFILE.inactive_items(manager, items)
     }
 }
 
 /// The profile of a BMC.
-pub fn recognise(resources: Resources<'_>) -> &'static dyn Profile {
+pub fn detect_profile(resources: RedfishResources<'_>) -> &'static dyn VendorProfile {
     // AMI's firmware also runs under other makers' names, so it comes before those.
     let tests = [
         dell::recognise,

@@ -1,17 +1,20 @@
 use super::*;
-use crate::firmware::update_task::Phase;
+use crate::firmware::update_task::TaskPhase;
 
 const ITEMS: &str = "/redfish/v1/UpdateService/FirmwareInventory";
 
-fn with<T>(all: &Value, ask: impl FnOnce(&'static dyn Profile, Resources<'_>) -> T) -> T {
-    let resources = Resources {
+fn with_profile<T>(
+    all: &Value,
+    ask: impl FnOnce(&'static dyn VendorProfile, RedfishResources<'_>) -> T,
+) -> T {
+    let resources = RedfishResources {
         root: &all["root"],
         system: &all["system"],
         service: &all["service"],
         manager: &all["manager"],
         enclosure: &all["enclosure"],
     };
-    ask(recognise(resources), resources)
+    ask(detect_profile(resources), resources)
 }
 
 #[test]
@@ -32,12 +35,12 @@ fn a_bmc_is_recognised_by_its_own_resources() {
         (json!({"manager": {"Model": "OpenBmc"}}), "OpenBMC"),
         (json!({"system": {"Manufacturer": "Contoso"}}), "Redfish"),
     ] {
-        assert_eq!(with(&all, |profile, _| profile.name()), name);
+        assert_eq!(with_profile(&all, |profile, _| profile.name()), name);
     }
 }
 
 #[test]
-fn targets_have_the_form_that_the_maker_wants() {
+fn update_targets_use_the_vendor_format() {
     let system = json!({"@odata.id": "/s", "Links": {"ManagedBy": [{"@odata.id": "/m"}]}});
     for (vendor, id, is_upload, targets) in [
         ("Dell", "Installed-159-1", false, json!(null)),
@@ -51,9 +54,9 @@ fn targets_have_the_form_that_the_maker_wants() {
     ] {
         let all = json!({"root": {"Vendor": vendor}, "system": system});
         let item_path = &format!("{ITEMS}/{id}");
-        let parameters = with(&all, |profile, resources| {
+        let parameters = with_profile(&all, |profile, resources| {
             let item = &Value::Null;
-            profile.target_parameters(Transfer {
+            profile.target_parameters(ImageTransfer {
                 resources,
                 item_path,
                 item,
@@ -66,36 +69,36 @@ fn targets_have_the_form_that_the_maker_wants() {
 }
 
 #[test]
-fn an_idrac_is_read_by_its_own_job_state() {
+fn an_idrac_task_phase_follows_the_dell_job_state() {
     for (state, job_state, message, phase, is_unclear, needs_ac_cycle) in [
-        ("Completed", "Failed", "Wrong system.", Phase::Failed, false, false),
-        ("Completed", "Completed", "Job completed.", Phase::Done, false, false),
-        ("Completed", "Downloading", "", Phase::Running, false, false),
-        ("Starting", "Scheduled", "", Phase::Staged, false, false),
-        ("UserIntervention", "", "Reboot the server.", Phase::Staged, false, false),
-        ("UserIntervention", "", "Do a virtual AC cycle.", Phase::Staged, false, true),
-        ("UserIntervention", "", "Call us.", Phase::Running, true, false),
+        ("Completed", "Failed", "Wrong system.", TaskPhase::Failed, false, false),
+        ("Completed", "Completed", "Job completed.", TaskPhase::Done, false, false),
+        ("Completed", "Downloading", "", TaskPhase::Running, false, false),
+        ("Starting", "Scheduled", "", TaskPhase::Staged, false, false),
+        ("UserIntervention", "", "Reboot the server.", TaskPhase::Staged, false, false),
+        ("UserIntervention", "", "Do a virtual AC cycle.", TaskPhase::Staged, false, true),
+        ("UserIntervention", "", "Call us.", TaskPhase::Running, true, false),
     ] {
         let resource = json!({"TaskState": state, "TaskStatus": "Warning",
                               "Oem": {"Dell": {"JobState": job_state, "Message": message}}});
         let all = json!({"root": {"Vendor": "Dell"}});
-        let task = with(&all, |profile, _| profile.task("/1", &resource)).unwrap();
+        let task = with_profile(&all, |profile, _| profile.parse_task("/1", &resource)).unwrap();
         let found = (task.phase, task.is_unclear, task.needs_ac_cycle);
         assert_eq!(found, (phase, is_unclear, needs_ac_cycle), "{state} {message}");
     }
 }
 
 #[test]
-fn an_unknown_state_of_an_ilo_is_no_success() {
+fn an_unknown_ilo_state_counts_as_failed() {
     for (state, expected) in [
         ("Idle", None),
-        ("Writing", Some((Phase::Running, false))),
-        ("Complete", Some((Phase::Done, false))),
-        ("Error", Some((Phase::Failed, false))),
-        ("Broken", Some((Phase::Failed, true))),
+        ("Writing", Some((TaskPhase::Running, false))),
+        ("Complete", Some((TaskPhase::Done, false))),
+        ("Error", Some((TaskPhase::Failed, false))),
+        ("Broken", Some((TaskPhase::Failed, true))),
     ] {
         let all = json!({"service": {"Oem": {"Hpe": {"State": state}}}});
-        let task = with(&all, |profile, resources| profile.service_task(resources.service));
+        let task = with_profile(&all, |profile, resources| profile.service_task(resources.service));
         assert_eq!(task.map(|task| (task.phase, task.is_unclear)), expected, "{state}");
     }
 }

@@ -9,40 +9,41 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::Job;
 use tiebeam_core::act::{EXPIRED, RequestPolicy};
-use tiebeam_devices::act::{Act, DeviceRequest, NOT_SENT};
-use tiebeam_devices::cell::{self, CheckFailure};
+use tiebeam_devices::act::{DeviceAction, DeviceRequest, NOT_SENT};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::check_result::{self, CheckFailure};
+use tiebeam_devices::device_config::Device;
 use tiebeam_devices::machine_status::{self, MachineStatus};
-use tiebeam_devices::probe_protocol::{DeviceReport, Survey, SurveyKind};
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind};
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
 
 /// Seconds for which a member that could act is waited for: a new master has heard nobody yet.
-const HEAR_S: u64 = 3;
+const CONTACT_WAIT_S: u64 = 3;
 /// Lines of a command's output that a message has.
-const SAID_LINES: usize = 8;
+const MESSAGE_LINES: usize = 8;
 /// The key of the end that a job has decided on, and that no later run may reconsider.
-pub(crate) const GAVE_UP: &str = "gave-up";
+pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 
 /// A request to the device.
-pub(crate) const REQUEST: RequestPolicy =
+pub(crate) const DEVICE_POLICY: RequestPolicy =
     RequestPolicy { expires: true, counts: true, restores: false };
 /// A request to something else: the scheduler, a ticket system.
-pub(crate) const ASIDE: RequestPolicy = RequestPolicy { counts: false, ..REQUEST };
+pub(crate) const EXTERNAL_POLICY: RequestPolicy = RequestPolicy { counts: false, ..DEVICE_POLICY };
 /// A request that takes back what the job has begun.
-pub(crate) const RESTORING: RequestPolicy = RequestPolicy { restores: true, ..ASIDE };
+pub(crate) const RESTORE_POLICY: RequestPolicy =
+    RequestPolicy { restores: true, ..EXTERNAL_POLICY };
 
 /// The extent to which a request reached the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
     /// Certainly nothing was sent.
-    Nothing,
+    NotSent,
     /// The step did all that it should.
-    All,
+    Complete,
     /// Something may have been sent, and nothing more will be.
-    Some,
+    Partial,
     /// The command may still run; only one that does not expire ends so.
     InDoubt,
 }
@@ -50,37 +51,39 @@ pub(crate) enum Delivery {
 pub(crate) struct RequestResult {
     pub sent: Delivery,
     /// For messages.
-    pub said: String,
+    pub message: String,
     pub output: String,
 }
 
 impl RequestResult {
-    fn of(record: CommandRecord) -> RequestResult {
+    fn from_record(record: CommandRecord) -> RequestResult {
         let sent = match record.status {
             _ if !record.is_definite() => Delivery::InDoubt,
-            _ if record.result == EXPIRED => Delivery::Some,
-            Some(0) => Delivery::All,
+            _ if record.result == EXPIRED => Delivery::Partial,
+            Some(0) => Delivery::Complete,
             status if status == Some(NOT_SENT.into()) || record.started.is_none() => {
-                Delivery::Nothing
+                Delivery::NotSent
             }
-            _ => Delivery::Some,
+            _ => Delivery::Partial,
         };
         let lines = Vec::from_iter(record.output.lines().chain(record.evidence.as_deref()));
-        let said = cell::line(&lines[lines.len().saturating_sub(SAID_LINES)..].join("; "));
-        let said = match sent {
-            Delivery::Nothing => format!("node {} sent nothing: {said}", record.node),
-            _ => said,
+        let message = check_result::sanitize_line(
+            &lines[lines.len().saturating_sub(MESSAGE_LINES)..].join("; "),
+        );
+        let message = match sent {
+            Delivery::NotSent => format!("node {} sent nothing: {message}", record.node),
+            _ => message,
         };
-        RequestResult { sent, said, output: record.output }
+        RequestResult { sent, message, output: record.output }
     }
 
-    fn without_record(sent: Delivery, said: String) -> RequestResult {
-        RequestResult { sent, said, output: String::new() }
+    fn without_record(sent: Delivery, message: String) -> RequestResult {
+        RequestResult { sent, message, output: String::new() }
     }
 }
 
 /// A failure whose `result` is the word of a cell.
-pub(crate) fn check_failure(failure: &CheckFailure) -> JobError {
+pub(crate) fn check_failure_error(failure: &CheckFailure) -> JobError {
     let text = format!("nothing more is sent: {failure}");
     JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
 }
@@ -90,7 +93,7 @@ pub(crate) struct DeviceHandle<'a> {
     /// The job.
     pub run: &'a Run,
     /// As it was when the job began, so that every run asks for the same commands.
-    pub registry: &'a Registry,
+    pub registry: &'a DeviceRegistry,
     pub call: &'a ActParams,
     /// The device.
     pub device: &'a Device,
@@ -101,7 +104,7 @@ impl<'a> DeviceHandle<'a> {
     /// For one run of the job's function.
     pub fn new(
         run: &'a Run,
-        registry: &'a Registry,
+        registry: &'a DeviceRegistry,
         call: &'a ActParams,
         device: &'a Device,
     ) -> Self {
@@ -115,19 +118,19 @@ impl<'a> DeviceHandle<'a> {
 
     /// The job as it is now. An error ends a run that another master has overtaken: such a run must
     /// decide nothing, even if its node leads again.
-    pub fn job(&self) -> Result<Arc<Job>, JobError> {
+    pub fn current_job(&self) -> Result<Arc<Job>, JobError> {
         let job = self.run.world().own_job().filter(|_| self.run.term() == self.term);
         job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
     }
 
     /// An error if the job is to begin nothing more.
     pub fn ensure_not_stopped(&self) -> Result<(), JobError> {
-        let job = self.job()?;
-        let gave_up = job.recorded.get(GAVE_UP).cloned().map(serde_json::from_value);
+        let job = self.current_job()?;
+        let gave_up = job.recorded.get(GAVE_UP_KEY).cloned().map(serde_json::from_value);
         if let Some(Ok((outcome, text))) = gave_up {
             return Err(JobError::Partly { outcome, text, output: Value::Null });
         }
-        JobError::to_stop(&job, self.run.clock().clock_us()).map_or(Ok(()), Err)
+        JobError::stop_reason(&job, self.run.clock().clock_us()).map_or(Ok(()), Err)
     }
 
     /// Cluster time in seconds.
@@ -137,12 +140,12 @@ impl<'a> DeviceHandle<'a> {
 
     /// The time at which the first run reached this key, so that a new master does not restart the
     /// wait.
-    pub async fn mark(&self, key: &str) -> Result<u64, JobError> {
+    pub async fn memoize_time(&self, key: &str) -> Result<u64, JobError> {
         self.memoize(key, async { Ok(self.now_s()) }).await
     }
 
     /// Waits between two polls: the longer a wait has lasted, the rarer the polls.
-    pub async fn pause(&self, began_s: u64) -> Result<(), JobError> {
+    pub async fn backoff(&self, began_s: u64) -> Result<(), JobError> {
         self.run.clock().sleep((self.now_s().saturating_sub(began_s) * 100).clamp(500, 5000)).await;
         self.ensure_not_stopped()
     }
@@ -157,7 +160,7 @@ impl<'a> DeviceHandle<'a> {
         self.run
             .memoize(key, async {
                 let value = decide.await?;
-                self.job()?;
+                self.current_job()?;
                 Ok(value)
             })
             .await
@@ -169,12 +172,13 @@ impl<'a> DeviceHandle<'a> {
         question: SurveyKind,
         checks: &[Check],
     ) -> Result<DeviceReport, JobError> {
-        let base = Survey { timeout_s: question.seconds(), question, ..Survey::default() };
+        let base =
+            DeviceSurvey { timeout_s: question.timeout_s(), question, ..DeviceSurvey::default() };
         let devices = std::slice::from_ref(self.device);
         let checks = |_: &Device| checks.to_vec();
-        self.wait_briefly_until(|| !self.reaching().is_empty()).await;
+        self.wait_briefly_until(|| !self.reaching_nodes().is_empty()).await;
         let found =
-            Box::pin(survey::devices(self.run, self.registry, devices, &base, &checks)).await;
+            Box::pin(survey::probe_devices(self.run, self.registry, devices, &base, &checks)).await;
         self.ensure_not_stopped()?;
         Ok(found.into_values().next().unwrap_or_default())
     }
@@ -184,40 +188,45 @@ impl<'a> DeviceHandle<'a> {
     pub async fn poll_until_reachable(&self, checks: &[Check]) -> Result<DeviceReport, JobError> {
         let began_s = self.now_s();
         loop {
-            let seen = self.poll(SurveyKind::Checks, checks).await?;
-            let Some(Err(failure)) = seen.cells.get(&Check::State) else { return Ok(seen) };
+            let report = self.poll(SurveyKind::Checks, checks).await?;
+            let Some(Err(failure)) = report.cells.get(&Check::State) else { return Ok(report) };
             match self.now_s() >= began_s + self.device.entry.down_s() {
-                true if self.job()?.has_acted() => {
+                true if self.current_job()?.has_acted() => {
                     return Err(JobError::Indeterminate(format!(
                         "nothing can be read: {}",
                         failure.why
                     )));
                 }
-                true => return Err(check_failure(failure)),
-                false => self.pause(began_s).await?,
+                true => return Err(check_failure_error(failure)),
+                false => self.backoff(began_s).await?,
             }
         }
     }
 
     /// The machine now.
     pub async fn status(&self) -> Result<MachineStatus, JobError> {
-        Ok(MachineStatus::of(&self.poll(SurveyKind::Checks, &machine_status::CHECKS).await?))
+        Ok(MachineStatus::from_report(
+            &self.poll(SurveyKind::Checks, &machine_status::CHECKS).await?,
+        ))
     }
 
     /// Waits a moment for something that rests on which members answer.
-    pub async fn wait_briefly_until(&self, is_so: impl Fn() -> bool) {
+    pub async fn wait_briefly_until(&self, condition: impl Fn() -> bool) {
         let began_s = self.now_s();
-        while !is_so() && self.now_s() < began_s + HEAR_S && self.pause(began_s).await.is_ok() {}
+        while !condition()
+            && self.now_s() < began_s + CONTACT_WAIT_S
+            && self.backoff(began_s).await.is_ok()
+        {}
     }
 
-    fn reaching(&self) -> Vec<u32> {
-        survey::members(self.run, &self.device.entry.members()).unwrap_or_default()
+    fn reaching_nodes(&self) -> Vec<u32> {
+        survey::online_via_nodes(self.run, &self.device.entry.via_selectors()).unwrap_or_default()
     }
 
     /// The member that is to send a request. The device's own would cut itself off half way.
     pub async fn sending_member(&self) -> Result<u32, JobError> {
-        let own = self.device.entry.node.filter(|_| self.call.disturbs());
-        let found = || self.reaching().into_iter().find(|node| Some(*node) != own);
+        let own = self.device.entry.node.filter(|_| self.call.is_disruptive());
+        let found = || self.reaching_nodes().into_iter().find(|node| Some(*node) != own);
         self.wait_briefly_until(|| found().is_some()).await;
         found().ok_or_else(|| JobError::failed("no other member of `via` is online"))
     }
@@ -226,37 +235,37 @@ impl<'a> DeviceHandle<'a> {
     pub async fn send(
         &self,
         key: &str,
-        (step, terms): (DeviceRequest, RequestPolicy),
+        (step, policy): (DeviceRequest, RequestPolicy),
         choose: impl Future<Output = Result<u32, JobError>>,
     ) -> Result<RequestResult, JobError> {
-        let job = self.job()?;
+        let job = self.current_job()?;
         let unsent = format!("unsent-{key}");
-        if let Some(Value::String(said)) = job.recorded.get(&unsent) {
-            return Ok(RequestResult::without_record(Delivery::Nothing, said.clone()));
+        if let Some(Value::String(message)) = job.recorded.get(&unsent) {
+            return Ok(RequestResult::without_record(Delivery::NotSent, message.clone()));
         }
         let node = match job.command(key) {
             Some(known) => known.node,
             None => Box::pin(choose).await?,
         };
         // A job of the feature level before may still share its cluster with members of that level.
-        let terms = if self.job()?.aim().is_some() || job.deadline_starts_at_run() {
-            terms
+        let policy = if self.current_job()?.act_target().is_some() || job.deadline_starts_at_run() {
+            policy
         } else {
             RequestPolicy::default()
         };
         match self
             .run
-            .command(CommandRequest { node, terms, ..self.command_request(key, step) })
+            .command(CommandRequest { node, terms: policy, ..self.command_request(key, step) })
             .await
         {
-            Ok(record) => Ok(RequestResult::of(record)),
+            Ok(record) => Ok(RequestResult::from_record(record)),
             Err(JobError::Silent(why)) => {
                 Ok(RequestResult::without_record(Delivery::InDoubt, format!("node {node} {why}")))
             }
             Err(JobError::NotRun(why)) => {
-                let said =
+                let message =
                     self.memoize(&unsent, async { Ok(format!("node {node} {why}")) }).await?;
-                Ok(RequestResult::without_record(Delivery::Nothing, said))
+                Ok(RequestResult::without_record(Delivery::NotSent, message))
             }
             Err(error) => Err(error),
         }
@@ -264,14 +273,14 @@ impl<'a> DeviceHandle<'a> {
 
     fn command_request(&self, key: &str, mut to: DeviceRequest) -> CommandRequest {
         if let DeviceRequest::Program { words, .. } = &mut to {
-            let reason = self.job().ok().and_then(|job| job.record.reason.clone());
+            let reason = self.current_job().ok().and_then(|job| job.record.reason.clone());
             words.insert("reason".to_owned(), reason.unwrap_or_default());
             words.insert("user".to_owned(), self.run.caller().to_owned());
         }
         let target = self.device.target.clone();
-        let logins = self.registry.logins(to.credentials(&target));
-        let timeout_s = to.seconds();
-        let act = Some(Box::new(Act { target, logins, to, grant: None }));
+        let logins = self.registry.select_credentials(to.credentials(&target));
+        let timeout_s = to.time_limit_s();
+        let act = Some(Box::new(DeviceAction { target, logins, to, grant: None }));
         CommandRequest { key: key.to_owned(), act, timeout_s, ..CommandRequest::default() }
     }
 }

@@ -1,25 +1,27 @@
 //! Drains a machine in Slurm before an action, and resumes it afterwards.
 
-use super::device_handle::{ASIDE, Delivery, DeviceHandle, GAVE_UP, RESTORING, RequestResult};
-use super::params::LONGEST_S;
-use super::{members, preconditions};
+use super::device_handle::{
+    Delivery, DeviceHandle, EXTERNAL_POLICY, GAVE_UP_KEY, RESTORE_POLICY, RequestResult,
+};
+use super::params::DURATION_MAX_S;
+use super::{preconditions, quorum_guard};
 use crate::JobError;
 use crate::devices::survey;
 use serde::{Deserialize, Serialize};
 use tiebeam_core::member::NodeState;
-use tiebeam_devices::act::{DRAIN_MARK, DeviceRequest, DrainRequest, NOT_RESPONDING};
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::act::{DRAIN_REASON_PREFIX, DeviceRequest, DrainRequest, NOT_RESPONDING};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::probe_protocol::{Survey, SurveyKind};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
 use tiebeam_devices::slurm;
 use tiebeam_proto::Outcome;
 
 /// Seconds for one `sinfo` and one `squeue`.
-const POLL_S: u64 = 20;
+const POLL_TIMEOUT_S: u64 = 20;
 /// Seconds for which the child jobs of a fleet share one `sinfo`.
-const SHARED_S: u64 = 2;
+const CACHE_AGE_S: u64 = 2;
 /// Times that a change is sent which is not known to have worked. A second one does no harm.
-const TRIES: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 /// A device as Slurm has it.
 #[derive(Serialize, Deserialize)]
@@ -47,7 +49,7 @@ impl SlurmNode {
     /// Whether jobs run there.
     pub fn has_jobs(&self) -> bool {
         // The word counts too, because `PrivateData=jobs` hides other users' jobs from `squeue`.
-        self.jobs > 0 || slurm::shows_jobs(&self.state)
+        self.jobs > 0 || slurm::has_visible_jobs(&self.state)
     }
 }
 
@@ -60,51 +62,53 @@ pub(crate) async fn slurm_state(
     let target = &machine.device.target;
     entry
         .scheduler
-        .ok_or_else(|| CheckFailureKind::Skipped.because("the device has no scheduler"))?;
-    let survey = Survey {
+        .ok_or_else(|| CheckFailureKind::Skipped.with_reason("the device has no scheduler"))?;
+    let survey = DeviceSurvey {
         question: SurveyKind::Slurm,
-        timeout_s: POLL_S,
+        timeout_s: POLL_TIMEOUT_S,
         max_age_s,
         counts_jobs: true,
-        ..Survey::default()
+        ..DeviceSurvey::default()
     };
-    let via = survey::via_slurm(&entry.members());
-    let (member, nodes) = survey::query_any(machine.run, &via, survey).await?;
+    let via = survey::slurm_nodes(&entry.via_selectors());
+    let (member, nodes) = survey::query_with_node(machine.run, &via, survey).await?;
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
     let (node, found) =
-        found.ok_or_else(|| CheckFailureKind::Failed.because("Slurm has no such node"))?;
+        found.ok_or_else(|| CheckFailureKind::Failed.with_reason("Slurm has no such node"))?;
     let state = found.value(&Check::Slurm).as_str().unwrap_or_default().to_owned();
     let reason = found.value(&Check::Reason).as_str().filter(|reason| *reason != NOT_RESPONDING);
-    let reason = reason.filter(|_| !slurm::takes_jobs(&state));
+    let reason = reason.filter(|_| !slurm::is_in_service(&state));
     Ok(SlurmNode {
         member,
         node: node.clone(),
         has_reason: reason.is_some(),
-        foreign_reason: reason.filter(|text| slurm::drain_job(text).is_none()).map(str::to_owned),
+        foreign_reason: reason
+            .filter(|text| slurm::drain_job_id(text).is_none())
+            .map(str::to_owned),
         jobs: found.value(&Check::Jobs).as_u64().unwrap_or(0),
-        queue_error: found.misses().next().map(|failure| failure.why.clone()),
+        queue_error: found.failures().next().map(|failure| failure.why.clone()),
         state,
     })
 }
 
 /// Sends a change until it is known to have worked, or to be refused.
-pub(crate) async fn change(
+pub(crate) async fn send_drain_request(
     machine: &DeviceHandle<'_>,
     key: &str,
     change: DrainRequest,
 ) -> Result<RequestResult, JobError> {
     let first = async {
-        slurm_state(machine, SHARED_S).await.map_err(|failure| JobError::Failed(failure.why))
+        slurm_state(machine, CACHE_AGE_S).await.map_err(|failure| JobError::Failed(failure.why))
     };
     let SlurmNode { member, node, .. } = machine.memoize("seat", first).await?;
     let step = DeviceRequest::Slurm {
         change,
         node,
-        reason: format!("{DRAIN_MARK}{}", machine.job()?.record.job),
+        reason: format!("{DRAIN_REASON_PREFIX}{}", machine.current_job()?.record.job),
     };
-    let terms = if change == DrainRequest::Undrain { RESTORING } else { ASIDE };
+    let policy = if change == DrainRequest::Undrain { RESTORE_POLICY } else { EXTERNAL_POLICY };
     let world = machine.run.world();
-    let mut nth = 1;
+    let mut attempt = 1;
     loop {
         let actor = async {
             Ok(if world.cluster().node_state(member) == NodeState::Online {
@@ -113,52 +117,54 @@ pub(crate) async fn change(
                 world.cluster().master().0
             })
         };
-        let answer = machine.send(&format!("{key}-{nth}"), (step.clone(), terms), actor).await?;
-        if answer.sent == Delivery::All || nth == TRIES {
+        let answer =
+            machine.send(&format!("{key}-{attempt}"), (step.clone(), policy), actor).await?;
+        if answer.sent == Delivery::Complete || attempt == ATTEMPTS_MAX {
             return Ok(answer);
         }
-        nth += 1;
+        attempt += 1;
     }
 }
 
 /// With `drain`: lets no new job begin on the machine, and waits for the others.
-pub(crate) async fn drain(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    if !machine.run.flag("drain", false) {
+pub(crate) async fn drain_if_requested(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    if !machine.run.bool_param("drain", false) {
         return Ok(());
     }
     let begin = async {
         // Nobody should wait days for a refusal that is certain now.
-        machine.wait_briefly_until(|| members::check_majority(machine, &[]).is_ok()).await;
-        members::check_majority(machine, &[])?;
+        machine.wait_briefly_until(|| quorum_guard::check_majority(machine, &[]).is_ok()).await;
+        quorum_guard::check_majority(machine, &[])?;
         Ok(machine.now_s())
     };
     let began_s = machine.memoize("draining", begin).await?;
-    match change(machine, "drain", DrainRequest::Drain).await? {
-        RequestResult { sent: Delivery::All, .. } => {
+    match send_drain_request(machine, "drain", DrainRequest::Drain).await? {
+        RequestResult { sent: Delivery::Complete, .. } => {
             machine
                 .memoize(
                     "drained",
-                    wait(machine, began_s, &|| preconditions::check_permit(machine)),
+                    wait_until_drained(machine, began_s, &|| preconditions::check_permit(machine)),
                 )
                 .await
         }
-        RequestResult { said, .. } => {
+        RequestResult { message: said, .. } => {
             Err(JobError::Failed(format!("it cannot be drained: {said}")))
         }
     }
 }
 
 /// Waits for the jobs on a drained machine, for as long as `go_on` allows.
-pub(crate) async fn wait(
+pub(crate) async fn wait_until_drained(
     machine: &DeviceHandle<'_>,
     began_s: u64,
-    go_on: &(dyn Fn() -> Result<(), JobError> + Sync),
+    check: &(dyn Fn() -> Result<(), JobError> + Sync),
 ) -> Result<(), JobError> {
-    let most_s = machine.run.int("drain_s").map_or(LONGEST_S, i64::unsigned_abs);
+    let timeout_s = machine.run.int_param("drain_s").map_or(DURATION_MAX_S, i64::unsigned_abs);
     // A shared answer may be from before the drain.
     let mut max_age_s = 0;
     loop {
-        let state = match slurm_state(machine, std::mem::replace(&mut max_age_s, SHARED_S)).await {
+        let state = match slurm_state(machine, std::mem::replace(&mut max_age_s, CACHE_AGE_S)).await
+        {
             Ok(slurm_node) if !slurm_node.has_reason => {
                 return Err(JobError::Declined("somebody has taken its drain back".to_owned()));
             }
@@ -169,21 +175,21 @@ pub(crate) async fn wait(
             Ok(_) => return machine.ensure_not_stopped(),
             Err(failure) => failure.why,
         };
-        go_on()?;
-        if machine.now_s() >= began_s + most_s {
+        check()?;
+        if machine.now_s() >= began_s + timeout_s {
             return Err(JobError::Timeout(format!("drain_s is over: {state}")));
         }
         machine.run.world().progress(0, &format!("{} drains: {state}", machine.name()));
-        machine.pause(began_s).await?;
+        machine.backoff(began_s).await?;
     }
 }
 
 /// Takes the job's own drain back if the job ends with this error before its first request.
-pub(crate) async fn take_back(
+pub(crate) async fn revert_drain(
     machine: &DeviceHandle<'_>,
     error: &JobError,
 ) -> Result<(), JobError> {
-    let job = machine.job()?;
+    let job = machine.current_job()?;
     if job.has_acted()
         || job.command("drain-1").is_none()
         || error.outcome() == Outcome::Indeterminate
@@ -191,17 +197,17 @@ pub(crate) async fn take_back(
         return Ok(());
     }
     // No later run may act on a machine that takes jobs again.
-    machine.memoize(GAVE_UP, async { Ok((error.outcome(), error.to_string())) }).await?;
-    let answer = change(machine, "undrain", DrainRequest::Undrain).await?;
-    if answer.sent != Delivery::All {
-        machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.said));
+    machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
+    let answer = send_drain_request(machine, "undrain", DrainRequest::Undrain).await?;
+    if answer.sent != Delivery::Complete {
+        machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.message));
     }
     Ok(())
 }
 
 /// With `resume`: gives a machine that is up again back to the scheduler.
-pub(crate) async fn resume(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    if machine.run.flag("resume", false) {
+pub(crate) async fn resume_if_requested(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    if machine.run.bool_param("resume", false) {
         undrain(machine).await?;
     }
     Ok(())
@@ -209,13 +215,14 @@ pub(crate) async fn resume(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
 
 /// Lifts our drain. False, with a warning, if somebody else's reason keeps the machine drained.
 pub(crate) async fn undrain(machine: &DeviceHandle<'_>) -> Result<bool, JobError> {
-    let RequestResult { sent, said, .. } = change(machine, "resume", DrainRequest::Resume).await?;
-    if sent != Delivery::All {
+    let RequestResult { sent, message: said, .. } =
+        send_drain_request(machine, "resume", DrainRequest::Resume).await?;
+    if sent != Delivery::Complete {
         return Err(JobError::Failed(format!("it is up, but not resumed: {said}")));
     }
-    let is_kept = said.starts_with(tiebeam_devices::act::REASON_KEPT);
-    if is_kept {
+    let still_drained = said.starts_with(tiebeam_devices::act::REASON_KEPT);
+    if still_drained {
         machine.run.warn(format!("{} is not resumed. {said}", machine.name()));
     }
-    Ok(!is_kept)
+    Ok(!still_drained)
 }

@@ -1,28 +1,28 @@
 //! Runs an action on many devices: one child job each, in a sliding window, with cluster members
 //! last.
 
-use super::params::{ActParams, LONGEST_S};
-use crate::batch::Batches;
+use super::params::{ActParams, DURATION_MAX_S};
+use crate::batch::BatchPolicy;
 use crate::world::{ChildJob, ChildOptions};
 use crate::{JobError, Run};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::member::NodeState;
-use tiebeam_devices::cell;
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::check_result;
+use tiebeam_devices::device_config::Device;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError, natural};
 
 /// Parts at once unless `batch` says otherwise.
-const AT_ONCE: usize = 50;
+const DEFAULT_CONCURRENCY: usize = 50;
 /// Parts at once at most: the scheduler looks only at the first thousand jobs that wait.
-pub(crate) const AT_ONCE_MAX: usize = 200;
+pub(crate) const CONCURRENCY_MAX: usize = 200;
 /// A restart of more devices than the first number stops after as many failures as the second: a
 /// kernel that does not boot must not take the whole cluster.
-const CAUTION: (usize, usize) = (10, 5);
+const LARGE_RESTART_LIMIT: (usize, usize) = (10, 5);
 /// Failures that the job's message names, and warnings that the job passes on.
-const NAMED_MAX: usize = 5;
+const REPORTED_MAX: usize = 5;
 
 /// A child job's result. It is recorded, because the history may have dropped the child's record
 /// before a new master reads it.
@@ -34,7 +34,7 @@ struct ChildResult {
 }
 
 impl ChildResult {
-    fn of(name: &str, record: &JobRecord) -> ChildResult {
+    fn from_record(name: &str, record: &JobRecord) -> ChildResult {
         let outcome = record.outcome.unwrap_or(Outcome::Indeterminate);
         let mut output = json!({"result": outcome.name(), "job": record.job});
         let own = record.result.result_output.as_ref().map_or(&Value::Null, |all| &all[name]);
@@ -42,8 +42,9 @@ impl ChildResult {
             output[key] = own[key].clone();
         }
         if let Some(why) = &record.result.result_desc {
-            output["error"] =
-                json!(cell::line(why.strip_prefix(&format!("{name}: ")).unwrap_or(why)));
+            output["error"] = json!(check_result::sanitize_line(
+                why.strip_prefix(&format!("{name}: ")).unwrap_or(why)
+            ));
         }
         ChildResult { outcome, output, warnings: record.result.result_warnings.clone() }
     }
@@ -51,7 +52,7 @@ impl ChildResult {
 
 /// The devices that go side by side, and the members. Of those, voters that answer go late, and the
 /// master last: it hands its place over once.
-pub(crate) fn in_order(
+pub(crate) fn order_devices(
     run: &Run,
     call: &ActParams,
     mut devices: Vec<Device>,
@@ -59,7 +60,7 @@ pub(crate) fn in_order(
     let world = run.world();
     let state = run.state();
     let rank = |device: &Device| {
-        let node = device.entry.node.filter(|_| call.disturbs())?;
+        let node = device.entry.node.filter(|_| call.is_disruptive())?;
         let votes = state.members.get(&node)?.voter;
         Some((
             node == world.cluster().master().0,
@@ -71,99 +72,112 @@ pub(crate) fn in_order(
     devices.into_iter().partition(|device| rank(device).is_none())
 }
 
-struct Fleet<'a> {
+struct FleetRun<'a> {
     run: &'a Run,
     call: &'a ActParams,
     count: usize,
     failures_max: usize,
     /// In the order in which the child jobs ended.
-    ends: Vec<(&'a str, ChildResult)>,
+    results: Vec<(&'a str, ChildResult)>,
 }
 
 /// Runs the child jobs. `chosen` is asked once for all runs: groups and permits change.
-pub(crate) async fn run(
+pub(crate) async fn run_fleet(
     run: &Run,
     call: &ActParams,
-    chosen: impl FnOnce() -> Result<Vec<Device>, RpcError>,
+    select_devices: impl FnOnce() -> Result<Vec<Device>, RpcError>,
 ) -> Result<Value, JobError> {
     let reason = run.world().own_job().and_then(|job| job.record.reason.clone());
     call.check_reason(reason.as_deref())?;
     let names =
         |devices: Vec<Device>| Vec::from_iter(devices.into_iter().map(|one| one.target.name));
-    let order = async { Ok(<[_; 2]>::from(in_order(run, call, chosen()?)).map(names)) };
+    let order =
+        async { Ok(<[_; 2]>::from(order_devices(run, call, select_devices()?)).map(names)) };
     let [others, members] = run.memoize("order", order).await?;
     let count = others.len() + members.len();
-    let Batches { size, mut failures_max } = Batches::of(run, count);
-    if run.param("stop_after_failures").is_none() && call.restarts() && count > CAUTION.0 {
-        failures_max = CAUTION.1;
+    let BatchPolicy { size, mut failures_max } = BatchPolicy::from_params(run, count);
+    if run.param("stop_after_failures").is_none()
+        && call.is_restart()
+        && count > LARGE_RESTART_LIMIT.0
+    {
+        failures_max = LARGE_RESTART_LIMIT.1;
     }
-    let mut fleet = Fleet { run, call, count, failures_max, ends: Vec::new() };
-    fleet.work(&others, run.param("batch").map_or(AT_ONCE, |_| size.min(AT_ONCE_MAX))).await?;
-    fleet.work(&members, 1).await?;
-    fleet.conclude(others.iter().chain(&members))
+    let mut fleet = FleetRun { run, call, count, failures_max, results: Vec::new() };
+    fleet
+        .run_window(
+            &others,
+            run.param("batch").map_or(DEFAULT_CONCURRENCY, |_| size.min(CONCURRENCY_MAX)),
+        )
+        .await?;
+    fleet.run_window(&members, 1).await?;
+    fleet.merge_results(others.iter().chain(&members))
 }
 
-impl<'a> Fleet<'a> {
-    async fn work(&mut self, names: &'a [String], at_once: usize) -> Result<(), JobError> {
+impl<'a> FleetRun<'a> {
+    async fn run_window(
+        &mut self,
+        names: &'a [String],
+        concurrency: usize,
+    ) -> Result<(), JobError> {
         // Children that an earlier master started come first, so that their failures count at once.
-        let (begun, new): (Vec<_>, Vec<_>) = names.iter().partition(|name| self.was_begun(name));
+        let (begun, new): (Vec<_>, Vec<_>) = names.iter().partition(|name| self.was_started(name));
         let mut live = FuturesUnordered::new();
         let mut new = new.into_iter();
         for name in begun {
             let ended = self.run.world().recorded(&end_key(name)).is_some();
-            let part = part(self.run, self.call, name);
-            if ended { self.ends.push(part.await?) } else { live.push(part) }
+            let child = run_child_job(self.run, self.call, name);
+            if ended { self.results.push(child.await?) } else { live.push(child) }
         }
         loop {
-            while live.len() < at_once
-                && self.failures() < self.failures_max
+            while live.len() < concurrency
+                && self.failure_count() < self.failures_max
                 && self.run.stop_reason().is_none()
                 && let Some(name) = new.next()
             {
-                live.push(part(self.run, self.call, name));
+                live.push(run_child_job(self.run, self.call, name));
             }
             let count = self.count;
-            let done = self.ends.len();
-            let failed = self.failures();
+            let done = self.results.len();
+            let failed = self.failure_count();
             let text = format!("{} of {count} at work; {done} done, {failed} failed", live.len());
             self.run.progress(done, count, &text);
             let Some(end) = live.next().await else { return Ok(()) };
-            self.ends.push(end?);
+            self.results.push(end?);
         }
     }
 
-    fn was_begun(&self, name: &str) -> bool {
+    fn was_started(&self, name: &str) -> bool {
         self.run.world().recorded(&begun_key(name)).is_some()
     }
 
-    fn failures(&self) -> usize {
+    fn failure_count(&self) -> usize {
         let has_failed =
             |end: &ChildResult| matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate);
-        self.ends.iter().filter(|(_, end)| has_failed(end)).count()
+        self.results.iter().filter(|(_, end)| has_failed(end)).count()
     }
 
-    fn conclude(&self, names: impl Iterator<Item = &'a String>) -> Result<Value, JobError> {
+    fn merge_results(&self, names: impl Iterator<Item = &'a String>) -> Result<Value, JobError> {
         let mut output = Value::from_iter(names.map(|name| (name, json!({"result": "not_run"}))));
-        self.ends.iter().for_each(|(name, end)| output[name] = end.output.clone());
-        let mut warnings = self.ends.iter().flat_map(|(_, end)| &end.warnings);
-        warnings.by_ref().take(NAMED_MAX).for_each(|warning| self.run.warn(warning));
+        self.results.iter().for_each(|(name, end)| output[name] = end.output.clone());
+        let mut warnings = self.results.iter().flat_map(|(_, end)| &end.warnings);
+        warnings.by_ref().take(REPORTED_MAX).for_each(|warning| self.run.warn(warning));
         if let more @ 1.. = warnings.count() {
             self.run.warn(format!("the parts have {more} more warnings"));
         }
-        let bad = Vec::from_iter(self.ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
-        let with = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
-        let not_run = self.count - self.ends.len();
+        let bad = Vec::from_iter(self.results.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
+        let count_of = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
+        let not_run = self.count - self.results.len();
         let outcome = match self.run.stop_reason() {
             _ if bad.is_empty() && not_run == 0 => return Ok(output),
-            _ if with(Outcome::Indeterminate) > 0 => Outcome::Indeterminate,
+            _ if count_of(Outcome::Indeterminate) > 0 => Outcome::Indeterminate,
             Some(stop) => stop.outcome(),
-            None if with(Outcome::Declined) == self.count => Outcome::Declined,
+            None if count_of(Outcome::Declined) == self.count => Outcome::Declined,
             None => Outcome::Failed,
         };
         let line = |(name, end): &&(&str, ChildResult)| {
             format!("{name}: {}", end.output["error"].as_str().unwrap_or_default())
         };
-        let mut lines = Vec::from_iter(bad.iter().take(NAMED_MAX).map(line));
+        let mut lines = Vec::from_iter(bad.iter().take(REPORTED_MAX).map(line));
         lines.extend((not_run > 0).then(|| format!("{not_run} were not begun")));
         let text = format!(
             "{} of {} devices did not succeed: {}",
@@ -184,7 +198,7 @@ fn end_key(name: &str) -> String {
 }
 
 /// The child job that runs this call for one device.
-async fn part<'a>(
+async fn run_child_job<'a>(
     run: &Run,
     call: &ActParams,
     name: &'a str,
@@ -192,19 +206,19 @@ async fn part<'a>(
     let mut params = run.params().clone();
     params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
     params.insert("devices".to_owned(), json!([name]));
-    let part = ChildJob {
+    let child = ChildJob {
         job: call.job,
         params,
         key: name.to_owned(),
-        deadline_s: LONGEST_S,
+        deadline_s: DURATION_MAX_S,
         child_options: ChildOptions::default(),
     };
     let term = run.term();
     let world = run.world();
     let end = async {
         world.record(&begun_key(name), Value::Null).await?;
-        match world.run_child(part).await {
-            Ok(record) => Ok(ChildResult::of(name, &record)),
+        match world.run_child(child).await {
+            Ok(record) => Ok(ChildResult::from_record(name, &record)),
             // The part may run all the same, and the next master finds it.
             Err(error) if run.term() != term => Err(error),
             Err(error) => {

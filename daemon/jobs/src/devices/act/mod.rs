@@ -1,7 +1,7 @@
 //! The steps that `device_power`, `device_reboot` and `device_run` share.
 //!
 //! `params` validates the call. `fleet` starts a child job for each device, and `preview` is the
-//! dry run. For one device, `device_handle` polls and sends requests, `preconditions` and `members`
+//! dry run. For one device, `device_handle` polls and sends requests, `preconditions` and `quorum_guard`
 //! check the rules, and `drain` takes it out of Slurm. The action itself is `power`, `restart` or
 //! `program`.
 //!
@@ -11,50 +11,55 @@
 pub(crate) mod device_handle;
 pub(crate) mod drain;
 pub(crate) mod fleet;
-pub(crate) mod members;
 pub(crate) mod params;
 mod power;
 pub(crate) mod preconditions;
 mod preview;
 mod program;
+pub(crate) mod quorum_guard;
 mod restart;
 
-pub(crate) use preconditions::too_often;
+pub(crate) use preconditions::restart_limit_reason;
 
 use super::{params as device_params, rights};
 use crate::{JobError, Run};
 use device_handle::DeviceHandle;
-use params::{ActParams, Verb};
+use params::{ActParams, ActionKind};
 use serde_json::{Value, json};
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
 /// The function of all three jobs.
-pub(crate) async fn run(run: Run) -> Result<Value, JobError> {
+pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let call = ActParams::read(run.params())?;
-    let chosen = || device_params::devices(&rights::visible(&state, run.principal()), run.params());
+    let call = ActParams::parse(run.params())?;
+    let chosen = || {
+        device_params::selected_devices(
+            &rights::visible_registry(&state, run.principal()),
+            run.params(),
+        )
+    };
     if run.is_preview() {
-        return preview::of(&run, &call, chosen()?).await;
+        return preview::preview_action(&run, &call, chosen()?).await;
     }
-    if !params::is_one(run.params()) {
-        return fleet::run(&run, &call, chosen).await;
+    if !params::is_single_device(run.params()) {
+        return fleet::run_fleet(&run, &call, chosen).await;
     }
-    let registry = Registry::of(&state.config);
-    let device = device_params::devices(&registry, run.params())?.pop();
+    let registry = DeviceRegistry::from_config(&state.config);
+    let device = device_params::selected_devices(&registry, run.params())?.pop();
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
-    let registry = registry.around(&device);
+    let registry = registry.retain_pdu_neighbors(&device);
     let machine = DeviceHandle::new(&run, &registry, &call, &device);
     let mut job_output = json!({});
-    let ended = carry_out(&machine, &mut job_output).await;
+    let ended = act_on_device(&machine, &mut job_output).await;
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
         // Callers take "declined" to mean that nothing was done.
-        Err(Outcome::Declined) if machine.job()?.has_acted() => Outcome::Failed,
+        Err(Outcome::Declined) if machine.current_job()?.has_acted() => Outcome::Failed,
         other => other.err().unwrap_or(Outcome::Ok),
     };
     if job_output["result"].is_null() {
-        let word = ended.as_ref().err().and_then(JobError::output).and_then(Value::as_str);
-        job_output["result"] = json!(word.unwrap_or(outcome.name()));
+        let fault = ended.as_ref().err().and_then(JobError::output).and_then(Value::as_str);
+        job_output["result"] = json!(fault.unwrap_or(outcome.name()));
     }
     let name = machine.name();
     let output = json!({machine.name(): job_output});
@@ -64,19 +69,19 @@ pub(crate) async fn run(run: Run) -> Result<Value, JobError> {
 
 /// Runs the action on one device, from its preconditions to its return into service. `job_output`
 /// collects the result.
-async fn carry_out(machine: &DeviceHandle<'_>, job_output: &mut Value) -> Result<(), JobError> {
-    preconditions::admit(machine).await?;
+async fn act_on_device(machine: &DeviceHandle<'_>, job_output: &mut Value) -> Result<(), JobError> {
+    preconditions::admit_action(machine).await?;
     let acted = async {
-        drain::drain(machine).await?;
+        drain::drain_if_requested(machine).await?;
         match &machine.call.verb {
-            Verb::Switch(to) => power::to(machine, *to, job_output).await,
-            Verb::Restart(_) => restart::climb(machine, job_output).await,
-            Verb::Run(name) => program::run(machine, name, job_output).await,
+            ActionKind::SetPower(to) => power::set_power(machine, *to, job_output).await,
+            ActionKind::Restart(_) => restart::restart_device(machine, job_output).await,
+            ActionKind::Run(name) => program::run_program(machine, name, job_output).await,
         }
     };
     if let Err(error) = Box::pin(acted).await {
-        return drain::take_back(machine, &error).await.and(Err(error));
+        return drain::revert_drain(machine, &error).await.and(Err(error));
     }
-    members::await_member_state(machine).await?;
-    drain::resume(machine).await
+    quorum_guard::await_member_state(machine).await?;
+    drain::resume_if_requested(machine).await
 }

@@ -1,24 +1,24 @@
 //! The parameters of an action on devices, its locks, and the permits that cover it.
 
 use crate::JobError;
-use crate::batch::{self, Batches};
+use crate::batch::{self, BatchPolicy};
 use crate::devices::params;
-use crate::devices::rights::{self, Rights};
-use crate::error::within;
+use crate::devices::rights::{self, DeviceRights};
+use crate::error::check_range;
 use tiebeam_core::act::{self, ActTarget, DeviceScope};
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params, Principal};
 use tiebeam_core::lock::Lock;
 use tiebeam_core::{State, level};
-use tiebeam_devices::act::Power;
+use tiebeam_devices::act::PowerRequest;
 use tiebeam_devices::address::is_word;
-use tiebeam_devices::entry::Device;
-use tiebeam_devices::registry::Registry;
-use tiebeam_devices::rung::Rung;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::escalation_step::LadderStep;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::select;
 use tiebeam_proto::RpcError;
 
 /// Seconds that an act may take: a drain waits for jobs that run for days.
-pub(crate) const LONGEST_S: u64 = 14 * 86_400;
+pub(crate) const DURATION_MAX_S: u64 = 14 * 86_400;
 
 /// The size of the sliding window of child jobs.
 pub(crate) const BATCH: Param =
@@ -41,20 +41,20 @@ pub(crate) const FORCE: Param = Param::optional(
 /// The base of the declarations of actions.
 pub(crate) const DECLARATION: Declaration = Declaration {
     locks,
-    precheck: |params| ActParams::read(params).map(drop),
+    precheck: |params| ActParams::parse(params).map(drop),
     state_check,
-    previews: true,
-    deadline_s: Some(LONGEST_S),
+    supports_dry_run: true,
+    deadline_s: Some(DURATION_MAX_S),
     since_level: level::ACTS,
     ..Declaration::ACT
 };
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Verb {
+pub(crate) enum ActionKind {
     /// Bring the power into a state.
-    Switch(Power),
+    SetPower(PowerRequest),
     /// Climb these rungs, or else those of the device.
-    Restart(Option<Vec<Rung>>),
+    Restart(Option<Vec<LadderStep>>),
     /// Run the program of this name.
     Run(String),
 }
@@ -65,38 +65,38 @@ pub(crate) struct ActParams {
     /// The job's name.
     pub job: &'static str,
     /// The verb as permits and lists have it.
-    pub word: String,
+    pub verb_name: String,
     /// The same for the job function.
-    pub verb: Verb,
+    pub verb: ActionKind,
     /// Whether `force` is given.
     pub is_forced: bool,
 }
 
-impl Verb {
+impl ActionKind {
     /// The verb of a value of `to`.
-    pub fn of_power(word: &str) -> Option<Verb> {
+    pub fn from_power_name(word: &str) -> Option<ActionKind> {
         match word {
-            "soft_off" => Some(Verb::Switch(Power::SoftOff)),
-            "reset" => Some(Verb::Restart(Some(vec![Rung::Reset]))),
-            "cycle" => Some(Verb::Restart(Some(vec![Rung::Cycle]))),
-            word => Power::named(word).map(Verb::Switch),
+            "soft_off" => Some(ActionKind::SetPower(PowerRequest::SoftOff)),
+            "reset" => Some(ActionKind::Restart(Some(vec![LadderStep::Reset]))),
+            "cycle" => Some(ActionKind::Restart(Some(vec![LadderStep::Cycle]))),
+            word => PowerRequest::from_name(word).map(ActionKind::SetPower),
         }
     }
 }
 
 impl ActParams {
     /// Reads admitted parameters; the mandatory ones tell the job.
-    pub fn read(params: &Params) -> Result<ActParams, RpcError> {
+    pub fn parse(params: &Params) -> Result<ActParams, RpcError> {
         if params.contains_key("batch")
-            && Batches::size_of(params::text(params, "batch"), 1).is_none()
+            && BatchPolicy::parse_size(params::text(params, "batch"), 1).is_none()
         {
             return Err(RpcError::invalid(
                 "batch",
                 "give a number of devices or a share: 3, \"5%\"",
             ));
         }
-        within(params, "stop_after_failures", 1..=i64::MAX)?;
-        within(params, "drain_s", 1..=LONGEST_S.cast_signed())?;
+        check_range(params, "stop_after_failures", 1..=i64::MAX)?;
+        check_range(params, "drain_s", 1..=DURATION_MAX_S.cast_signed())?;
         if params.contains_key("drain_s") && !params::flag(params, "drain") {
             return Err(RpcError::invalid("drain_s", "give `drain: true`, too"));
         }
@@ -104,21 +104,27 @@ impl ActParams {
         let program = params::text(params, "program");
         let (job, word, verb) = if params.contains_key("to") {
             let wrong = || RpcError::invalid("to", "give on, off, soft_off, reset or cycle");
-            ("device_power", to, Verb::of_power(to).ok_or_else(wrong)?)
+            ("device_power", to, ActionKind::from_power_name(to).ok_or_else(wrong)?)
         } else if params.contains_key("program") {
-            ("device_run", program, Verb::Run(program.to_owned()))
+            ("device_run", program, ActionKind::Run(program.to_owned()))
         } else {
-            let names = params::texts(params, "ladder");
-            let rungs = select::items(&names).map(|name| Rung::try_from(name.to_owned()));
+            let names = params::strings(params, "ladder");
+            let rungs =
+                select::split_selectors(&names).map(|name| LadderStep::try_from(name.to_owned()));
             let rungs =
                 rungs.collect::<Result<_, _>>().map_err(|why| RpcError::invalid("ladder", why))?;
             (
                 "device_reboot",
                 "reboot",
-                Verb::Restart(params.contains_key("ladder").then_some(rungs)),
+                ActionKind::Restart(params.contains_key("ladder").then_some(rungs)),
             )
         };
-        Ok(ActParams { job, word: word.to_owned(), verb, is_forced: params::flag(params, "force") })
+        Ok(ActParams {
+            job,
+            verb_name: word.to_owned(),
+            verb,
+            is_forced: params::flag(params, "force"),
+        })
     }
 
     /// Declines `force` without a reason.
@@ -130,25 +136,29 @@ impl ActParams {
     }
 
     /// Whether the act counts for `per_day`.
-    pub fn restarts(&self) -> bool {
-        matches!(self.verb, Verb::Restart(_))
+    pub fn is_restart(&self) -> bool {
+        matches!(self.verb, ActionKind::Restart(_))
     }
 
     /// Whether the act may take a machine down.
-    pub fn disturbs(&self) -> bool {
-        self.verb != Verb::Switch(Power::On)
+    pub fn is_disruptive(&self) -> bool {
+        self.verb != ActionKind::SetPower(PowerRequest::On)
     }
 
     /// The rungs for a device.
-    pub fn rungs(&self, device: &Device) -> Vec<Rung> {
+    pub fn rungs(&self, device: &Device) -> Vec<LadderStep> {
         match &self.verb {
-            Verb::Restart(Some(rungs)) => rungs.clone(),
+            ActionKind::Restart(Some(rungs)) => rungs.clone(),
             _ => device.entry.rungs(),
         }
     }
 
     /// The permits that cover this call on these devices.
-    pub(crate) fn permits(&self, rights: &Rights<'_>, devices: &[Device]) -> Vec<u64> {
+    pub(crate) fn covering_permits(
+        &self,
+        rights: &DeviceRights<'_>,
+        devices: &[Device],
+    ) -> Vec<u64> {
         // A ladder of one's own could name any program.
         let is_own =
             |one: &Device| self.rungs(one).iter().all(|rung| one.entry.rungs().contains(rung));
@@ -156,21 +166,22 @@ impl ActParams {
             return Vec::new();
         }
         let names = Vec::from_iter(devices.iter().map(|device| &device.target.name));
-        rights.covering((self.job, &self.word), &names)
+        rights.covering_permits((self.job, &self.verb_name), &names)
     }
 }
 
 /// Whether the job acts itself. The text alone decides, so admission and the job always agree.
-pub(super) fn is_one(params: &Params) -> bool {
+pub(super) fn is_single_device(params: &Params) -> bool {
     let selectors = params::selectors(params);
-    let items = Vec::from_iter(select::items(&selectors));
+    let items = Vec::from_iter(select::split_selectors(&selectors));
     matches!(items[..], [name] if name != "all" && is_word(name, 63))
 }
 
 fn locks(state: &State, params: &Params) -> Vec<Lock> {
-    let one = is_one(params).then(|| {
-        let registry = Registry::for_one(&state.config, &params::selectors(params).concat());
-        params::devices(&registry, params)
+    let one = is_single_device(params).then(|| {
+        let registry =
+            DeviceRegistry::for_device(&state.config, &params::selectors(params).concat());
+        params::selected_devices(&registry, params)
     });
     let Some(Device { target, .. }) = one.and_then(|found| found.ok()?.pop()) else {
         return Vec::new();
@@ -180,7 +191,7 @@ fn locks(state: &State, params: &Params) -> Vec<Lock> {
 }
 
 /// The scope of a call of `job`. An unknown device is refused like a device of others.
-pub(crate) fn scope(
+pub(crate) fn action_scope(
     job: &str,
     state: &State,
     caller: Principal<'_>,
@@ -188,46 +199,49 @@ pub(crate) fn scope(
 ) -> DeviceScope {
     let has_permit = state.permits_of(caller.user, caller.now).next().is_some();
     // A child job inherits its permits, and is always about one device.
-    if !has_permit && !state.is_issuer(caller.user) && !is_one(params) {
+    if !has_permit && !state.is_issuer(caller.user) && !is_single_device(params) {
         return DeviceScope::default();
     }
-    let registry = Registry::of(&state.config);
-    let rights = Rights::of(state, caller, &registry);
-    let call = ActParams::read(params).ok().filter(|call| call.job == job);
-    let Some((call, devices)) = call.zip(params::devices(&rights.narrow(registry), params).ok())
+    let registry = DeviceRegistry::from_config(&state.config);
+    let rights = DeviceRights::for_caller(state, caller, &registry);
+    let call = ActParams::parse(params).ok().filter(|call| call.job == job);
+    let Some((call, devices)) =
+        call.zip(params::selected_devices(&rights.filter_visible(registry), params).ok())
     else {
         return DeviceScope::default();
     };
     let aim =
-        devices.first().filter(|_| is_one(params)).map(|Device { entry, target }| ActTarget {
-            device: target.name.clone(),
-            verb: call.word.clone(),
-            restarts: call.restarts(),
-            member: entry.node.filter(|_| call.disturbs()),
+        devices.first().filter(|_| is_single_device(params)).map(|Device { entry, target }| {
+            ActTarget {
+                device: target.name.clone(),
+                verb: call.verb_name.clone(),
+                restarts: call.is_restart(),
+                member: entry.node.filter(|_| call.is_disruptive()),
+            }
         });
-    DeviceScope { permits: call.permits(&rights, &devices), aim, paid: None }
+    DeviceScope { permits: call.covering_permits(&rights, &devices), aim, paid: None }
 }
 
 fn state_check(state: &State, caller: Principal<'_>, params: &Params) -> Result<(), RpcError> {
-    let registry = rights::visible(state, caller);
-    let call = ActParams::read(params)?;
-    let devices = params::devices(&registry, params)?;
+    let registry = rights::visible_registry(state, caller);
+    let call = ActParams::parse(params)?;
+    let devices = params::selected_devices(&registry, params)?;
     if devices.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
     let asks_slurm = params::flag(params, "drain") || params::flag(params, "resume");
     for Device { entry, target } in &devices {
-        let lacked = match () {
+        let missing = match () {
             () if call.job == "device_power" && target.bmc.is_none() => "bmc",
             () if asks_slurm && entry.scheduler.is_none() => "scheduler",
             () => continue,
         };
-        let error = RpcError::invalid("devices", format!("{} has no `{lacked}`", target.name));
+        let error = RpcError::invalid("devices", format!("{} has no `{missing}`", target.name));
         return Err(error.hint(format!("set it by device_set, or add `!{}`", target.name)));
     }
     match &call.verb {
-        Verb::Restart(Some(rungs)) => registry.check_ladder(rungs),
-        Verb::Run(program) => registry.task("program", program).map(drop),
-        Verb::Restart(None) | Verb::Switch(_) => Ok(()),
+        ActionKind::Restart(Some(rungs)) => registry.check_ladder(rungs),
+        ActionKind::Run(program) => registry.action_program("program", program).map(drop),
+        ActionKind::Restart(None) | ActionKind::SetPower(_) => Ok(()),
     }
 }

@@ -1,6 +1,6 @@
 //! Running a site's program for a device, and pinning the host key that a new installation brings.
 
-use super::device_handle::{Delivery, DeviceHandle, REQUEST};
+use super::device_handle::{DEVICE_POLICY, Delivery, DeviceHandle};
 use super::preconditions;
 use crate::JobError;
 use serde_json::{Value, json};
@@ -14,12 +14,12 @@ use tiebeam_devices::probe_protocol::SurveyKind;
 const OUTPUT_BYTES: usize = 2000;
 
 /// The act of `device_run`.
-pub(super) async fn run(
+pub(super) async fn run_program(
     machine: &DeviceHandle<'_>,
     name: &str,
     job_output: &mut Value,
 ) -> Result<(), JobError> {
-    let program = machine.registry.task("program", name)?;
+    let program = machine.registry.action_program("program", name)?;
     let rekeys = program.rekeys && machine.device.target.ssh.is_some();
     let mut boot = None;
     if rekeys {
@@ -28,22 +28,22 @@ pub(super) async fn run(
     // A program's effects are unknown, so its end is never assumed.
     let request = (
         DeviceRequest::Program { program, words: BTreeMap::new() },
-        RequestPolicy { expires: false, ..REQUEST },
+        RequestPolicy { expires: false, ..DEVICE_POLICY },
     );
-    let answer = machine.send("run", request, preconditions::gate(machine)).await?;
+    let answer = machine.send("run", request, preconditions::check_before_send(machine)).await?;
     let start = answer.output.floor_char_boundary(answer.output.len().saturating_sub(OUTPUT_BYTES));
     *job_output = json!({"by": name, "output": answer.output[start..]});
     match answer.sent {
-        Delivery::All if rekeys => repin(machine, boot).await,
-        Delivery::All => Ok(()),
-        Delivery::InDoubt => Err(JobError::Indeterminate(answer.said)),
-        Delivery::Nothing | Delivery::Some => Err(JobError::Failed(answer.said)),
+        Delivery::Complete if rekeys => repin_host_key(machine, boot).await,
+        Delivery::Complete => Ok(()),
+        Delivery::InDoubt => Err(JobError::Indeterminate(answer.message)),
+        Delivery::NotSent | Delivery::Partial => Err(JobError::Failed(answer.message)),
     }
 }
 
-async fn repin(machine: &DeviceHandle<'_>, boot: Option<String>) -> Result<(), JobError> {
-    let began_s = machine.mark("rekeying").await?;
-    let key = machine.memoize("host-key", new_key(machine, boot, began_s)).await?;
+async fn repin_host_key(machine: &DeviceHandle<'_>, boot: Option<String>) -> Result<(), JobError> {
+    let began_s = machine.memoize_time("rekeying").await?;
+    let key = machine.memoize("host-key", wait_for_new_key(machine, boot, began_s)).await?;
     let is_registered =
         machine.run.world().latest_state().config.at(&["devices", machine.name()]).is_some();
     match key.filter(|_| is_registered) {
@@ -56,15 +56,15 @@ async fn repin(machine: &DeviceHandle<'_>, boot: Option<String>) -> Result<(), J
 }
 
 /// The first host key other than the pinned one; `None` if the machine restarts with its old key.
-async fn new_key(
+async fn wait_for_new_key(
     machine: &DeviceHandle<'_>,
     boot: Option<String>,
     began_s: u64,
 ) -> Result<Option<String>, JobError> {
-    let mut stranger = machine.device.clone();
-    stranger.target.bmc = None;
-    let old = stranger.target.pins.ssh.take();
-    let unpinned = DeviceHandle::new(machine.run, machine.registry, machine.call, &stranger);
+    let mut unpinned_device = machine.device.clone();
+    unpinned_device.target.bmc = None;
+    let old = unpinned_device.target.pins.ssh.take();
+    let unpinned = DeviceHandle::new(machine.run, machine.registry, machine.call, &unpinned_device);
     loop {
         let key = unpinned.poll(SurveyKind::Trust, &[]).await?.pins.ssh;
         if key.is_some() && key != old {
@@ -75,6 +75,6 @@ async fn new_key(
         {
             return Ok(None);
         }
-        machine.pause(began_s).await?;
+        machine.backoff(began_s).await?;
     }
 }

@@ -2,31 +2,38 @@
 
 use super::super::inventory::FirmwareStatus;
 use super::super::maintenance;
-use super::super::wait::PollTimer;
-use super::operation::Operation;
+use super::super::poll_timer::PollTimer;
+use super::operation::FlashOperation;
 use super::restart;
 use crate::JobError;
-use crate::devices::act::members;
-use tiebeam_devices::act::{DeviceRequest, Power};
-use tiebeam_devices::firmware::update_task::Phase;
-use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, LAG_POLLS, RunningVersion};
+use crate::devices::act::quorum_guard;
+use tiebeam_devices::act::{DeviceRequest, PowerRequest};
+use tiebeam_devices::firmware::update_task::TaskPhase;
+use tiebeam_devices::firmware::write_outcome::{
+    AGREEING_POLLS, RunningVersion, STALE_VERSION_POLLS,
+};
 
 /// The version and the BMC's last message; `None` if the machine stays without power.
-type Read = Option<(RunningVersion, Option<String>)>;
+type VersionReading = Option<(RunningVersion, Option<String>)>;
 
 /// The image's version as the machine says it.
-pub async fn confirm(operation: &Operation<'_>) -> Result<String, JobError> {
-    let mut found = operation.machine.memoize("runs", read(operation, true)).await?;
+pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, JobError> {
+    let mut found = operation.machine.memoize("runs", poll_stable_version(operation, true)).await?;
     if found.is_none() {
-        restart::request(operation, "revive", DeviceRequest::Power(Power::On)).await?;
-        found = operation.machine.memoize("runs-revived", read(operation, false)).await?;
+        restart::send_with_retry(operation, "revive", DeviceRequest::Power(PowerRequest::On))
+            .await?;
+        found = operation
+            .machine
+            .memoize("runs-revived", poll_stable_version(operation, false))
+            .await?;
     }
     match found {
         Some((RunningVersion::New(version), _)) => Ok(version),
-        Some((RunningVersion::Old, said)) => {
-            let said = said.map(|said| format!("; the BMC says: {said}")).unwrap_or_default();
+        Some((RunningVersion::Old, message)) => {
+            let detail =
+                message.map(|detail| format!("; the BMC says: {detail}")).unwrap_or_default();
             Err(JobError::Failed(format!(
-                "the version is still {}{said}",
+                "the version is still {}{detail}",
                 operation.before.item.version
             )))
         }
@@ -37,15 +44,15 @@ pub async fn confirm(operation: &Operation<'_>) -> Result<String, JobError> {
 
 /// Waits until a restarted host of a vCenter is connected again, for `up_s` at most. Such a host
 /// has no login that could tell, and a machine that still boots misses the next shutdown.
-pub async fn wait_for_vcenter(operation: &Operation<'_>) -> Result<(), JobError> {
+pub async fn wait_for_vcenter(operation: &FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     if machine.device.entry.host.is_none() || !operation.was_down {
         return Ok(());
     }
-    let wait = operation.wait();
+    let wait = operation.start_timer();
     let connected = async {
         while !wait.has_lasted_s(machine.device.entry.up_s())
-            && !matches!(maintenance::host(machine).await?, Some(Ok(host)) if host.is_connected)
+            && !matches!(maintenance::poll_vcenter_host(machine).await?, Some(Ok(host)) if host.is_connected)
         {
             wait.pause(95, &format!("{}: vCenter does not reach it yet", machine.name())).await?;
         }
@@ -54,72 +61,82 @@ pub async fn wait_for_vcenter(operation: &Operation<'_>) -> Result<(), JobError>
     machine.memoize("connected", connected).await
 }
 
-fn should_be_on(operation: &Operation<'_>) -> bool {
+fn should_be_on(operation: &FlashOperation<'_>) -> bool {
     operation.was_down || operation.before.seen.has_power("on")
 }
 
 /// The reason why a poll does not confirm the update yet. With ssh, only a new boot id proves a
 /// restart.
-async fn doubt(
-    operation: &Operation<'_>,
-    seen: &FirmwareStatus,
+async fn unconfirmed_reason(
+    operation: &FlashOperation<'_>,
+    polled: &FirmwareStatus,
 ) -> Result<Option<String>, JobError> {
-    if should_be_on(operation) && !seen.has_power("on") {
+    if should_be_on(operation) && !polled.has_power("on") {
         return Ok(Some("its power is not on".to_owned()));
     }
     if operation.before.sight.is_up() {
-        let sight = operation.machine.status().await?;
-        if !sight.is_up() {
+        let status = operation.machine.status().await?;
+        if !status.is_up() {
             return Ok(Some("it is not up".to_owned()));
         }
-        if operation.old_boot.is_some() && sight.boot == operation.old_boot {
+        if operation.old_boot.is_some() && status.boot == operation.old_boot {
             return Ok(Some("its boot id is the one from before the restart".to_owned()));
         }
     }
     // Some BMCs stay at one step of the self-test for good.
-    let is_as_before = seen.system.starting == operation.before.seen.system.starting;
-    Ok(if is_as_before { seen.firmware.busy_reason() } else { seen.busy_reason() })
+    let is_as_before = polled.system.starting == operation.before.seen.system.starting;
+    Ok(if is_as_before { polled.firmware.busy_reason() } else { polled.busy_reason() })
 }
 
 /// A member's restart holds the lock `nodes`, which `node_remove` needs if the machine is dead.
-fn check_member(operation: &Operation<'_>, away: PollTimer<'_>, why: &str) -> Result<(), JobError> {
+fn check_node_downtime(
+    operation: &FlashOperation<'_>,
+    downtime: PollTimer<'_>,
+    why: &str,
+) -> Result<(), JobError> {
     let machine = operation.machine;
-    let is_late = away.has_lasted_s(machine.device.entry.up_s());
-    match is_late && operation.was_down && members::at_stake(machine).is_some() {
+    let is_late = downtime.has_lasted_s(machine.device.entry.up_s());
+    match is_late && operation.was_down && quorum_guard::affected_node(machine).is_some() {
         true => Err(JobError::Indeterminate(format!("it is a member, and up_s is over: {why}"))),
         false => Ok(()),
     }
 }
 
-async fn read(operation: &Operation<'_>, may_revive: bool) -> Result<Read, JobError> {
-    let wait = operation.wait();
-    let mut powered = operation.wait();
-    let mut away = operation.wait();
+async fn poll_stable_version(
+    operation: &FlashOperation<'_>,
+    may_power_on: bool,
+) -> Result<VersionReading, JobError> {
+    let wait = operation.start_timer();
+    let mut powered = operation.start_timer();
+    let mut downtime = operation.start_timer();
     let mut last = None;
     let mut agreeing = 0;
-    let mut steady = operation.wait();
+    let mut steady = operation.start_timer();
     // The BMC may forget the task before the version is certain.
-    let mut own = None;
+    let mut own_task = None;
     loop {
-        let seen = operation.poll().await?;
-        let tasks = &seen.firmware.tasks;
-        own =
-            tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref()).cloned().or(own);
-        let is_writing = tasks.iter().any(|task| task.phase == Phase::Running);
+        let polled = operation.poll().await?;
+        let tasks = &polled.firmware.tasks;
+        own_task = tasks
+            .iter()
+            .find(|task| Some(&task.path) == operation.task.as_ref())
+            .cloned()
+            .or(own_task);
+        let is_writing = tasks.iter().any(|task| task.phase == TaskPhase::Running);
         // Some BMCs keep the machine off while they write.
-        if !seen.has_power("off") || is_writing {
-            powered = operation.wait();
-        } else if may_revive && should_be_on(operation) && powered.polls_elapsed(AGREEING_POLLS) {
+        if !polled.has_power("off") || is_writing {
+            powered = operation.start_timer();
+        } else if may_power_on && should_be_on(operation) && powered.polls_elapsed(AGREEING_POLLS) {
             return Ok(None);
         }
-        let doubt = doubt(operation, &seen).await?;
+        let doubt = unconfirmed_reason(operation, &polled).await?;
         match &doubt {
-            Some(why) if !is_writing => check_member(operation, away, why)?,
-            _ => away = operation.wait(),
+            Some(why) if !is_writing => check_node_downtime(operation, downtime, why)?,
+            _ => downtime = operation.start_timer(),
         }
-        let runs = operation.runs(&seen).filter(|_| doubt.is_none());
+        let runs = operation.running_version(&polled).filter(|_| doubt.is_none());
         if runs != last {
-            (last, agreeing, steady) = (runs.clone(), 0, operation.wait());
+            (last, agreeing, steady) = (runs.clone(), 0, operation.start_timer());
         }
         let Some(runs) = runs else {
             operation
@@ -128,11 +145,12 @@ async fn read(operation: &Operation<'_>, may_revive: bool) -> Result<Read, JobEr
             continue;
         };
         agreeing += 1;
-        let is_sure = matches!(runs, RunningVersion::New(_)) || steady.polls_elapsed(LAG_POLLS);
+        let is_sure =
+            matches!(runs, RunningVersion::New(_)) || steady.polls_elapsed(STALE_VERSION_POLLS);
         if is_sure && agreeing >= AGREEING_POLLS && steady.has_lasted_s(operation.image.settle_s) {
-            return Ok(Some((runs, own.map(|task| task.said))));
+            return Ok(Some((runs, own_task.map(|task| task.said))));
         }
-        let apart = operation.wait();
+        let apart = operation.start_timer();
         while !apart.polls_elapsed(1) {
             operation.pause(apart, 90, "its version is being confirmed").await?;
         }

@@ -9,41 +9,41 @@ mod preflight;
 mod restart;
 mod write;
 
-pub use operation::receipt;
+pub use operation::parse_response;
 pub use preflight::first_poll;
 
-use super::options::{self, CALL};
+use super::options::{self, ACT_PARAMS};
 use super::references;
-use crate::devices::act::device_handle::{Delivery, DeviceHandle, GAVE_UP, RESTORING};
+use crate::devices::act::device_handle::{Delivery, DeviceHandle, GAVE_UP_KEY, RESTORE_POLICY};
 use crate::firmware::row_result::RowResult;
 use crate::{JobError, Run};
-use operation::Operation;
+use operation::FlashOperation;
 use serde_json::{Value, json};
-use tiebeam_devices::act::{DeviceRequest, Update};
+use tiebeam_devices::act::{DeviceRequest, UpdateRequest};
 use tiebeam_devices::firmware::image::Restart;
-use tiebeam_devices::registry::Registry;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
 /// The function of `firmware_flash`.
 pub async fn run(run: Run) -> Result<Value, JobError> {
-    let (mut registry, device) = options::device(&run.state(), run.params())?;
-    let image = references::image(&run.state(), run.params())?;
+    let (mut registry, device) = options::resolve_device(&run.state(), run.params())?;
+    let image = references::find_image(&run.state(), run.params())?;
     if image.restart() == Restart::Outlet {
-        registry = Registry::of(&run.state().config).around(&device);
+        registry = DeviceRegistry::from_config(&run.state().config).retain_pdu_neighbors(&device);
     }
-    let machine = DeviceHandle::new(&run, &registry, &CALL, &device);
+    let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
     let mut output = json!({"to": image.version});
     let ended = async {
-        let ends_s = machine.mark("began").await? + options::limit_s(run.params());
+        let ends_s = machine.memoize_time("began").await? + options::limit_s(run.params());
         let before = machine.memoize("before", preflight::preflight(&machine, &image)).await?;
         output["from"] = json!(before.item.version);
-        if image.is_run_by(&before.item.version) && !run.flag("same", false) {
+        if image.matches_version(&before.item.version) && !run.bool_param("same", false) {
             return Ok(RowResult::Already);
         }
-        let mut operation = Operation::new(&machine, &image, before, ends_s);
-        let ended = match Box::pin(steps(&mut operation)).await {
+        let mut operation = FlashOperation::new(&machine, &image, before, ends_s);
+        let ended = match Box::pin(run_steps(&mut operation)).await {
             Ok(version) => Ok(version),
-            Err(error) => Err(settle(&operation, error).await?),
+            Err(error) => Err(abort_flash(&operation, error).await?),
         };
         (output["task"], output["attempts"]) = (json!(operation.task), json!(operation.attempts));
         output["to"] = json!(ended?);
@@ -56,7 +56,7 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
         }
         Err(error) => error,
     };
-    let (outcome, result) = match (error.outcome(), machine.job()?.has_acted()) {
+    let (outcome, result) = match (error.outcome(), machine.current_job()?.has_acted()) {
         (Outcome::Indeterminate, true) => (Outcome::Indeterminate, RowResult::Unknown),
         (_, true) => (Outcome::Failed, RowResult::Failed),
         (stop @ (Outcome::Cancelled | Outcome::Timeout), _) => (stop, RowResult::NotRun),
@@ -67,23 +67,26 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
     Err(JobError::Partly { outcome, text: error.to_string(), output })
 }
 
-async fn steps(operation: &mut Operation<'_>) -> Result<String, JobError> {
-    Box::pin(write::write(operation)).await?;
+async fn run_steps(operation: &mut FlashOperation<'_>) -> Result<String, JobError> {
+    Box::pin(write::write_image(operation)).await?;
     Box::pin(restart::restart(operation)).await?;
-    let version = match Box::pin(confirm::confirm(operation)).await {
+    let version = match Box::pin(confirm::confirm_version(operation)).await {
         Err(error) if error.outcome() != Outcome::Failed => return Err(error),
         definite => definite,
     };
     operation.may_write = false;
     Box::pin(confirm::wait_for_vcenter(operation)).await?;
-    if let Err(error) = Box::pin(restart::leave_as_found(operation)).await {
+    if let Err(error) = Box::pin(restart::restore_power_state(operation)).await {
         operation.machine.run.warn(error.to_string());
     }
     version
 }
 
 /// The end of a job that cannot go on, by what the BMC may still do with the image.
-async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, JobError> {
+async fn abort_flash(
+    operation: &FlashOperation<'_>,
+    error: JobError,
+) -> Result<JobError, JobError> {
     let machine = operation.machine;
     let is_definite = matches!(error.outcome(), Outcome::Failed | Outcome::Declined);
     if !operation.may_write || is_definite && !operation.is_staged {
@@ -92,16 +95,17 @@ async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, 
     let is_stopped = machine.run.stop_reason().is_some();
     // No later run may restart a machine for an image that was withdrawn.
     let (_, why): (Outcome, String) =
-        machine.memoize(GAVE_UP, async { Ok((error.outcome(), error.to_string())) }).await?;
+        machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
     let why = if operation.may_be_off { format!("{why}; it may be left off") } else { why };
-    let mut said = "it named no task".to_owned();
+    let mut message = "it named no task".to_owned();
     let mut is_staged = operation.is_staged;
     if let Some(task) =
         operation.task.clone().filter(|_| operation.is_staged || is_stopped && !operation.was_down)
     {
-        let step = DeviceRequest::Update(Update::Withdraw { task });
-        let answer = machine.send("withdraw", (step, RESTORING), machine.sending_member()).await?;
-        if answer.sent == Delivery::All {
+        let step = DeviceRequest::Update(UpdateRequest::Withdraw { task });
+        let answer =
+            machine.send("withdraw", (step, RESTORE_POLICY), machine.sending_member()).await?;
+        if answer.sent == Delivery::Complete {
             let text = format!("{why}; the task that waited in the BMC is deleted");
             return Ok(if (operation.may_be_off || operation.may_go_down) && !is_definite {
                 JobError::Indeterminate(text)
@@ -110,12 +114,14 @@ async fn settle(operation: &Operation<'_>, error: JobError) -> Result<JobError, 
             });
         }
         // The deletion is only sent for a task that waits.
-        let receipt = operation::receipt(&answer);
-        (said, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
+        let receipt = operation::parse_response(&answer);
+        (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }
     Ok(JobError::Indeterminate(match is_staged {
         true => {
-            format!("{why}; the next restart will write the image, since the BMC keeps it ({said})")
+            format!(
+                "{why}; the next restart will write the image, since the BMC keeps it ({message})"
+            )
         }
         false if is_stopped => {
             format!("{why}; the BMC goes on, and device_return tells what came of it")

@@ -2,20 +2,22 @@
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::options::limit_s;
-use super::super::wait::PollTimer;
+use super::super::poll_timer::PollTimer;
 use super::preflight::Preflight;
 use crate::JobError;
 use crate::devices::act::device_handle::{DeviceHandle, RequestResult};
-use crate::devices::act::{members, preconditions};
+use crate::devices::act::{preconditions, quorum_guard};
 use crate::world::{ChildJob, ChildOptions};
 use serde_json::json;
 use tiebeam_devices::act::UpdateResponse;
-use tiebeam_devices::cell::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::check::Check;
-use tiebeam_devices::entry::Device;
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
+use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::{Component, Image};
-use tiebeam_devices::firmware::inventory::Depth;
-use tiebeam_devices::firmware::write_outcome::{DARK_POLLS, LAG_POLLS, RunningVersion};
+use tiebeam_devices::firmware::inventory::PollDepth;
+use tiebeam_devices::firmware::write_outcome::{
+    RunningVersion, STALE_VERSION_POLLS, UNRESPONSIVE_POLLS,
+};
 use tiebeam_devices::probe_protocol::SurveyKind;
 
 /// The key of the BMC's new pin.
@@ -24,7 +26,7 @@ const REPIN_KEY: &str = "repin";
 const DENIAL_PAUSE_POLLS: u64 = 2;
 
 /// The state of one update. Every run of the job rebuilds the same fields from recorded values.
-pub struct Operation<'a> {
+pub struct FlashOperation<'a> {
     /// The device.
     pub machine: &'a DeviceHandle<'a>,
     pub image: &'a Image,
@@ -46,29 +48,29 @@ pub struct Operation<'a> {
     pub may_go_down: bool,
     /// The boot id that has to go.
     pub old_boot: Option<String>,
-    ends_s: u64,
+    deadline_s: u64,
 }
 
 /// Parses the BMC's response to an update request.
-pub fn receipt(answer: &RequestResult) -> UpdateResponse {
+pub fn parse_response(answer: &RequestResult) -> UpdateResponse {
     serde_json::from_str(&answer.output).unwrap_or_else(|_| UpdateResponse {
-        said: answer.said.clone(),
+        said: answer.message.clone(),
         ..UpdateResponse::default()
     })
 }
 
-impl<'a> Operation<'a> {
+impl<'a> FlashOperation<'a> {
     /// An update that must be over at this second of cluster time.
     pub fn new(
         machine: &'a DeviceHandle<'a>,
         image: &'a Image,
         before: Preflight,
-        ends_s: u64,
+        deadline_s: u64,
     ) -> Self {
         let may_write = false;
         let is_staged = false;
         let was_down = false;
-        Operation {
+        FlashOperation {
             machine,
             image,
             before,
@@ -80,12 +82,12 @@ impl<'a> Operation<'a> {
             may_be_off: false,
             may_go_down: false,
             old_boot: None,
-            ends_s,
+            deadline_s,
         }
     }
 
     /// A wait that begins now.
-    pub fn wait(&self) -> PollTimer<'a> {
+    pub fn start_timer(&self) -> PollTimer<'a> {
         PollTimer::new(self.machine)
     }
 
@@ -96,14 +98,14 @@ impl<'a> Operation<'a> {
         percent: u8,
         state: &str,
     ) -> Result<(), JobError> {
-        if self.machine.now_s() >= self.ends_s {
+        if self.machine.now_s() >= self.deadline_s {
             return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
         }
         // A master that dies takes the cluster time since its last entry along.
         let run = self.machine.run;
         let now_s = self.machine.now_s();
         if now_s > run.world().latest_state().clock_us / 1_000_000 + limit_s(run.params()) / 16 {
-            self.machine.mark(&format!("alive-{now_s}")).await?;
+            self.machine.memoize_time(&format!("alive-{now_s}")).await?;
         }
         wait.pause(
             percent,
@@ -113,25 +115,25 @@ impl<'a> Operation<'a> {
     }
 
     /// The target's version in this poll.
-    pub fn runs(&self, seen: &FirmwareStatus) -> Option<RunningVersion> {
-        RunningVersion::of(
+    pub fn running_version(&self, polled: &FirmwareStatus) -> Option<RunningVersion> {
+        RunningVersion::from_polls(
             self.image,
             &self.before.item.target,
             &self.before.seen.firmware,
-            &seen.firmware,
+            &polled.firmware,
         )
     }
 
     /// The member that is to send a request, once the rules allow that.
-    pub async fn actor(&self, takes_down: bool) -> Result<u32, JobError> {
-        members::step_down(self.machine).await?;
+    pub async fn choose_sender(&self, takes_down: bool) -> Result<u32, JobError> {
+        quorum_guard::step_down_if_affected(self.machine).await?;
         if takes_down {
-            members::take_turn(self.machine).await?;
+            quorum_guard::prepare_node_outage(self.machine).await?;
         }
-        let actor = self.machine.sending_member().await?;
+        let sender = self.machine.sending_member().await?;
         self.machine.ensure_not_stopped()?;
         preconditions::check_hold(self.machine)?;
-        Ok(actor)
+        Ok(sender)
     }
 
     /// The BMC's new pin, if the job has taken one.
@@ -144,11 +146,11 @@ impl<'a> Operation<'a> {
     }
 
     /// Whether the image is to be applied at once.
-    pub fn is_at_once(&self) -> bool {
-        self.machine.run.text("when") == Some("now")
+    pub fn is_immediate(&self) -> bool {
+        self.machine.run.str_param("when") == Some("now")
     }
 
-    fn with_pin(&self, pin: Option<String>) -> Device {
+    fn device_with_pin(&self, pin: Option<String>) -> Device {
         let mut device = self.machine.device.clone();
         device.target.pins.bmc = pin;
         if let Some(bmc) = device.target.bmc.as_mut().filter(|_| self.bmc_may_restart()) {
@@ -160,16 +162,17 @@ impl<'a> Operation<'a> {
     /// The next poll that the BMC answers.
     pub async fn poll(&self) -> Result<FirmwareStatus, JobError> {
         let DeviceHandle { run, registry, call, device, .. } = self.machine;
-        let wait = self.wait();
+        let wait = self.start_timer();
         let mut denied = None;
         loop {
-            let pinned = self.with_pin(self.new_pin().or(device.target.pins.bmc.clone()));
+            let pinned = self.device_with_pin(self.new_pin().or(device.target.pins.bmc.clone()));
             let machine = DeviceHandle::new(run, registry, call, &pinned);
             let mut failure =
-                match inventory::one(&machine, Depth::Watch(self.task.clone())).await? {
-                    Ok(seen) => {
-                        self.keep_pin().await?;
-                        return Ok(seen);
+                match inventory::poll_machine(&machine, PollDepth::Watch(self.task.clone())).await?
+                {
+                    Ok(polled) => {
+                        self.store_pin().await?;
+                        return Ok(polled);
                     }
                     Err(failure) => failure,
                 };
@@ -180,8 +183,10 @@ impl<'a> Operation<'a> {
             // A BMC that starts denies right passwords for some minutes.
             let is_starting = failure.is_denial()
                 && self.bmc_may_restart()
-                && !denied.get_or_insert(self.wait()).polls_elapsed(LAG_POLLS);
-            if inventory::is_lasting(&failure) && !is_starting || wait.polls_elapsed(DARK_POLLS) {
+                && !denied.get_or_insert(self.start_timer()).polls_elapsed(STALE_VERSION_POLLS);
+            if inventory::is_permanent(&failure) && !is_starting
+                || wait.polls_elapsed(UNRESPONSIVE_POLLS)
+            {
                 return Err(JobError::Indeterminate(format!("nothing can be read: {failure}")));
             }
             self.pause(wait, 70, &format!("its BMC is away ({failure})")).await?;
@@ -199,20 +204,20 @@ impl<'a> Operation<'a> {
     /// Takes the BMC's new key if the same machine answers, or says why not.
     async fn repin(&self) -> Result<Option<CheckFailure>, JobError> {
         let DeviceHandle { run, registry, call, device, .. } = self.machine;
-        let mut unpinned = self.with_pin(None);
+        let mut unpinned = self.device_with_pin(None);
         unpinned.target.ssh = None;
         let found = DeviceHandle::new(run, registry, call, &unpinned)
             .poll(SurveyKind::Trust, &[Check::Bmc])
             .await?;
-        let noted = &device.entry.is;
+        let identity = &device.entry.is;
         let is_same = found
             .systems
             .iter()
-            .any(|one| (&one.is.uuid, &one.is.serial) == (&noted.uuid, &noted.serial));
-        let stranger = (!is_same).then(|| {
-            CheckFailureKind::Changed.because("another machine answers; see device_trust")
+            .any(|one| (&one.is.uuid, &one.is.serial) == (&identity.uuid, &identity.serial));
+        let mismatch = (!is_same).then(|| {
+            CheckFailureKind::Changed.with_reason("another machine answers; see device_trust")
         });
-        match found.misses().next().cloned().or(stranger) {
+        match found.failures().next().cloned().or(mismatch) {
             None => {
                 self.machine.memoize(REPIN_KEY, async { Ok(found.pins.bmc.clone()) }).await?;
                 Ok(None)
@@ -222,17 +227,18 @@ impl<'a> Operation<'a> {
     }
 
     /// A job that fails writes nothing, so a child job puts the new pin into the registry.
-    async fn keep_pin(&self) -> Result<(), JobError> {
+    async fn store_pin(&self) -> Result<(), JobError> {
         let Some(pin) = self.new_pin() else { return Ok(()) };
-        let paid = self.machine.job()?.record.permit();
+        let paid = self.machine.current_job()?.record.permit();
         let params = json!({"device": self.machine.name(), "pin": pin});
-        let part = ChildJob::short(
+        let child = ChildJob::config_write(
             "device_repin",
             params,
-            &ChildOptions { paid, ..ChildOptions::default() },
+            &ChildOptions { charged_permit: paid, ..ChildOptions::default() },
         );
-        let kept =
-            self.machine.memoize("repinned", self.machine.run.run_required_child(part)).await;
-        kept.map_err(|error| JobError::Indeterminate(format!("the new key is not pinned: {error}")))
+        let stored =
+            self.machine.memoize("repinned", self.machine.run.run_required_child(child)).await;
+        stored
+            .map_err(|error| JobError::Indeterminate(format!("the new key is not pinned: {error}")))
     }
 }

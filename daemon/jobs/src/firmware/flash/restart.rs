@@ -3,28 +3,28 @@
 
 use super::super::inventory::{self, FirmwareStatus};
 use super::super::preconditions;
-use super::operation::{Operation, receipt};
+use super::operation::{FlashOperation, parse_response};
 use super::write;
 use crate::JobError;
-use crate::devices::act::device_handle::{Delivery, DeviceHandle, REQUEST, RequestResult};
-use crate::devices::act::{members, preconditions as acts};
-use tiebeam_devices::act::{DeviceRequest, Power, Update};
+use crate::devices::act::device_handle::{DEVICE_POLICY, Delivery, DeviceHandle, RequestResult};
+use crate::devices::act::{preconditions as acts, quorum_guard};
+use tiebeam_devices::act::{DeviceRequest, PowerRequest, UpdateRequest};
+use tiebeam_devices::escalation_step::LadderStep;
 use tiebeam_devices::firmware::image::Restart;
-use tiebeam_devices::firmware::inventory::Depth;
-use tiebeam_devices::firmware::update_task::{Phase, Task};
+use tiebeam_devices::firmware::inventory::PollDepth;
+use tiebeam_devices::firmware::update_task::{BmcTask, TaskPhase};
 use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, RunningVersion};
 use tiebeam_devices::machine_status::MachineStatus;
-use tiebeam_devices::rung::Rung;
 use tiebeam_proto::Outcome;
 
 /// Begins the error for a task that has failed after its write seemed to be over.
-const GIVEN_UP: &str = "the BMC has given the image up";
+const TASK_FAILED: &str = "the BMC has given the image up";
 /// Times that a request is tried which certainly did not leave its member.
 const TRIES: u32 = 3;
 
 /// Sends the restart, if one is needed, and waits until the machine was down.
-pub async fn restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
-    match Box::pin(bring_down(operation)).await {
+pub async fn restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
+    match Box::pin(perform_restart(operation)).await {
         // A staged image is withdrawn. Any other image stays on the BMC, and the error says so.
         Err(error) if error.outcome() == Outcome::Declined && !operation.was_down => {
             let then = if operation.is_staged { "" } else { "; the next restart runs it" };
@@ -36,7 +36,7 @@ pub async fn restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
     }
 }
 
-async fn bring_down(operation: &mut Operation<'_>) -> Result<(), JobError> {
+async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     let kind = operation.image.restart();
     if kind == Restart::None && operation.is_staged {
@@ -48,46 +48,57 @@ async fn bring_down(operation: &mut Operation<'_>) -> Result<(), JobError> {
         return Ok(());
     }
     if kind == Restart::Host
-        && operation.is_at_once()
+        && operation.is_immediate()
         && operation.before.seen.firmware.restarts_host_itself
     {
-        return watch_own_restart(operation).await;
+        return await_auto_restart(operation).await;
     }
-    let needed = machine.memoize("restart", is_needed(operation)).await;
-    if matches!(&needed, Err(JobError::Failed(why)) if why.starts_with(GIVEN_UP)) {
+    let needed = machine.memoize("restart", prepare_restart(operation)).await;
+    if matches!(&needed, Err(JobError::Failed(why)) if why.starts_with(TASK_FAILED)) {
         operation.is_staged = false;
     }
-    let Some(sight) = needed? else {
+    let Some(status) = needed? else {
         operation.is_staged = false;
         return Ok(());
     };
     if kind == Restart::Bmc {
         let answer =
-            request(operation, "restart", DeviceRequest::Update(Update::RestartBmc)).await?;
-        if answer.sent == Delivery::Nothing || receipt(&answer).is_yes() == Some(false) {
-            return Err(refused("the BMC's restart is refused", &receipt(&answer).said));
+            send_with_retry(operation, "restart", DeviceRequest::Update(UpdateRequest::RestartBmc))
+                .await?;
+        if answer.sent == Delivery::NotSent || parse_response(&answer).is_accepted() == Some(false)
+        {
+            return Err(restart_refused(
+                "the BMC's restart is refused",
+                &parse_response(&answer).said,
+            ));
         }
         operation.is_staged = false;
         return Ok(());
     }
     let is_off =
-        sight.has_power("off") && kind != Restart::Outlet || take_down(operation, &sight).await?;
-    (operation.was_down, operation.is_staged, operation.old_boot) = (true, false, sight.boot);
+        status.has_power("off") && kind != Restart::Outlet || shut_down(operation, &status).await?;
+    (operation.was_down, operation.is_staged, operation.old_boot) = (true, false, status.boot);
     operation.may_go_down = false;
     if is_off {
-        request(operation, "on", DeviceRequest::Power(Power::On)).await?;
+        send_with_retry(operation, "on", DeviceRequest::Power(PowerRequest::On)).await?;
         operation.may_be_off = false;
     }
     Ok(())
 }
 
 /// Waits until a BMC that restarts the machine by itself has taken up its task.
-async fn watch_own_restart(operation: &mut Operation<'_>) -> Result<(), JobError> {
+async fn await_auto_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     operation.may_go_down = true;
     let has_begun = async {
-        let wait = operation.wait();
-        while operation.poll().await?.firmware.tasks.iter().any(|task| task.phase == Phase::Staged)
+        let wait = operation.start_timer();
+        while operation
+            .poll()
+            .await?
+            .firmware
+            .tasks
+            .iter()
+            .any(|task| task.phase == TaskPhase::Staged)
         {
             if wait.has_lasted_s(machine.device.entry.up_s()) {
                 return Ok(false);
@@ -106,27 +117,29 @@ async fn watch_own_restart(operation: &mut Operation<'_>) -> Result<(), JobError
     Ok(())
 }
 
-fn refused(what: &str, said: &str) -> JobError {
-    JobError::Failed(format!("the image is in the BMC, but {what} ({said})"))
+fn restart_refused(what: &str, message: &str) -> JobError {
+    JobError::Failed(format!("the image is in the BMC, but {what} ({message})"))
 }
 
 /// The machine right before its restart; `None` if it needs none.
-async fn is_needed(operation: &Operation<'_>) -> Result<Option<MachineStatus>, JobError> {
+async fn prepare_restart(
+    operation: &FlashOperation<'_>,
+) -> Result<Option<MachineStatus>, JobError> {
     let image = operation.image;
     let before = &operation.before.sight;
-    let wait = operation.wait();
+    let wait = operation.start_timer();
     while !wait.has_lasted_s(image.wait_s) {
         operation.pause(wait, 60, "waits before the restart (wait_s)").await?;
     }
     while image.restart() != Restart::None {
-        let seen = operation.poll().await?;
-        check_not_given_up(operation, &seen)?;
-        let is_starting = seen.system.starting.is_some()
-            && seen.system.starting != operation.before.seen.system.starting
+        let polled = operation.poll().await?;
+        check_task_failure(operation, &polled)?;
+        let is_starting = polled.system.starting.is_some()
+            && polled.system.starting != operation.before.seen.system.starting
             && !wait.has_lasted_s(operation.machine.device.entry.up_s());
-        let is_new = matches!(operation.runs(&seen), Some(RunningVersion::New(_)))
-            && seen.firmware.busy_reason().is_none();
-        let state = if seen.firmware.tasks.iter().any(|task| task.phase == Phase::Running) {
+        let is_new = matches!(operation.running_version(&polled), Some(RunningVersion::New(_)))
+            && polled.firmware.busy_reason().is_none();
+        let state = if polled.firmware.tasks.iter().any(|task| task.phase == TaskPhase::Running) {
             "its BMC writes"
         } else if image.restart() == Restart::Bmc {
             match () {
@@ -135,19 +148,19 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<MachineStatus>, J
                 () => "its BMC may restart by itself",
             }
         } else {
-            let sight = operation.machine.status().await?;
+            let status = operation.machine.status().await?;
             let has_restarted =
-                before.boot.as_ref().zip(sight.boot.as_ref()).is_some_and(|(a, b)| a != b);
+                before.boot.as_ref().zip(status.boot.as_ref()).is_some_and(|(a, b)| a != b);
             let is_done = has_restarted && image.restart() == Restart::Host
                 || before.has_power("off") && image.restart() != Restart::Outlet;
             match () {
                 () if is_new && is_done => break,
-                () if sight.has_power("off") => return Ok(Some(sight)),
-                () if is_starting && !sight.is_up() => "it is in its self-test",
-                () if sight.has_power("on") && (sight.is_up() || !before.is_up()) => {
-                    let Some(why) = acts::in_use(operation.machine).await? else {
-                        check_well(operation.machine).await?;
-                        return Ok(Some(sight));
+                () if status.has_power("off") => return Ok(Some(status)),
+                () if is_starting && !status.is_up() => "it is in its self-test",
+                () if status.has_power("on") && (status.is_up() || !before.is_up()) => {
+                    let Some(why) = acts::in_use_reason(operation.machine).await? else {
+                        recheck_health(operation.machine).await?;
+                        return Ok(Some(status));
                     };
                     operation.pause(wait, 60, &why).await?;
                     continue;
@@ -161,45 +174,55 @@ async fn is_needed(operation: &Operation<'_>) -> Result<Option<MachineStatus>, J
 }
 
 /// A task may fail while the job waits for the restart.
-fn check_not_given_up(operation: &Operation<'_>, seen: &FirmwareStatus) -> Result<(), JobError> {
-    let is_own = |task: &&Task| match task.is_service_state {
+fn check_task_failure(
+    operation: &FlashOperation<'_>,
+    polled: &FirmwareStatus,
+) -> Result<(), JobError> {
+    let is_own = |task: &&BmcTask| match task.is_service_state {
         true => !operation.before.seen.firmware.tasks.contains(task),
         false => Some(&task.path) == operation.task.as_ref(),
     };
-    let mut own = seen.firmware.tasks.iter().filter(is_own);
-    match own.find(|task| task.phase == Phase::Failed) {
-        Some(_) if matches!(operation.runs(seen), Some(RunningVersion::New(_))) => Ok(()),
-        Some(task) if task.is_unclear => Err(write::unclear(task)),
-        Some(task) => Err(JobError::Failed(format!("{GIVEN_UP}: {}", task.said))),
+    let mut own = polled.firmware.tasks.iter().filter(is_own);
+    match own.find(|task| task.phase == TaskPhase::Failed) {
+        Some(_) if matches!(operation.running_version(polled), Some(RunningVersion::New(_))) => {
+            Ok(())
+        }
+        Some(task) if task.is_unclear => Err(write::unclear_task_error(task)),
+        Some(task) => Err(JobError::Failed(format!("{TASK_FAILED}: {}", task.said))),
         None => Ok(()),
     }
 }
 
 /// A machine may have fallen ill while its image was written.
-async fn check_well(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
-    let seen = inventory::one(machine, Depth::Full).await?.ok();
-    acts::decline_if(seen.and_then(|seen| preconditions::of_health(&seen, machine.run.params())))?;
+async fn recheck_health(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let seen = inventory::poll_machine(machine, PollDepth::Full).await?.ok();
+    acts::decline_if(
+        seen.and_then(|seen| preconditions::health_blocker(&seen, machine.run.params())),
+    )?;
     preconditions::check_required(machine).await
 }
 
 /// Sends a step when the BMC answers.
-pub async fn request(
-    operation: &Operation<'_>,
+pub async fn send_with_retry(
+    operation: &FlashOperation<'_>,
     key: &str,
     step: DeviceRequest,
 ) -> Result<RequestResult, JobError> {
-    let takes_down = !matches!(step, DeviceRequest::Update(_) | DeviceRequest::Power(Power::On));
+    let takes_down =
+        !matches!(step, DeviceRequest::Update(_) | DeviceRequest::Power(PowerRequest::On));
     let mut nth = 1;
     loop {
-        let actor = async {
+        let sender = async {
             if nth > 1 {
                 operation.poll().await?;
             }
-            operation.actor(takes_down).await
+            operation.choose_sender(takes_down).await
         };
-        let answer =
-            operation.machine.send(&format!("{key}-{nth}"), (step.clone(), REQUEST), actor).await?;
-        if answer.sent != Delivery::Nothing
+        let answer = operation
+            .machine
+            .send(&format!("{key}-{nth}"), (step.clone(), DEVICE_POLICY), sender)
+            .await?;
+        if answer.sent != Delivery::NotSent
             || answer.output.starts_with("refused: the BMC")
             || nth == TRIES
         {
@@ -210,51 +233,57 @@ pub async fn request(
 }
 
 /// True if the machine is off now, and false if it comes up by itself.
-async fn take_down(operation: &mut Operation<'_>, sight: &MachineStatus) -> Result<bool, JobError> {
+async fn shut_down(
+    operation: &mut FlashOperation<'_>,
+    status: &MachineStatus,
+) -> Result<bool, JobError> {
     let machine = operation.machine;
-    let of_rung =
-        |rung: Rung| rung.step(machine.registry, machine.device, sight).map_err(JobError::Failed);
-    let mut step = match operation.image.restart() {
-        Restart::Outlet => of_rung(Rung::Outlet)?,
-        Restart::Host if sight.boot.is_some() => DeviceRequest::Ssh,
-        _ => DeviceRequest::Power(Power::SoftOff),
+    let request_for = |rung: LadderStep| {
+        rung.to_request(machine.registry, machine.device, status).map_err(JobError::Failed)
     };
-    let mut answer = request(operation, "restart", step.clone()).await?;
-    if answer.sent == Delivery::Nothing && answer.said.contains("offers only") {
-        step = of_rung(Rung::Cycle)?;
-        answer = request(operation, "cycle", step.clone()).await?;
+    let mut step = match operation.image.restart() {
+        Restart::Outlet => request_for(LadderStep::Outlet)?,
+        Restart::Host if status.boot.is_some() => DeviceRequest::Ssh,
+        _ => DeviceRequest::Power(PowerRequest::SoftOff),
+    };
+    let mut answer = send_with_retry(operation, "restart", step.clone()).await?;
+    if answer.sent == Delivery::NotSent && answer.message.contains("offers only") {
+        step = request_for(LadderStep::Cycle)?;
+        answer = send_with_retry(operation, "cycle", step.clone()).await?;
     }
     match &step {
-        _ if answer.sent == Delivery::Nothing || answer.output.contains("never read off") => {
-            Err(refused("the restart is refused", &answer.said))
+        _ if answer.sent == Delivery::NotSent || answer.output.contains("never read off") => {
+            Err(restart_refused("the restart is refused", &answer.message))
         }
-        DeviceRequest::Cycle { feeds, .. } if answer.sent != Delivery::All && !feeds.is_empty() => {
-            request(operation, "feed", DeviceRequest::Feed(feeds.clone())).await?;
+        DeviceRequest::Cycle { feeds, .. }
+            if answer.sent != Delivery::Complete && !feeds.is_empty() =>
+        {
+            send_with_retry(operation, "feed", DeviceRequest::Feed(feeds.clone())).await?;
             Ok(false)
         }
         DeviceRequest::Cycle { .. } => Ok(false),
         _ => {
-            let boot = sight.boot.as_ref().filter(|_| step == DeviceRequest::Ssh);
+            let boot = status.boot.as_ref().filter(|_| step == DeviceRequest::Ssh);
             (operation.may_be_off, operation.may_go_down) = (boot.is_none(), true);
-            let mut is_down = machine.memoize("down", goes_down(operation, boot)).await?;
+            let mut is_down = machine.memoize("down", wait_until_down(operation, boot)).await?;
             // A system that still boots misses the request, and without a login nobody can tell.
             let may_be_missed = !is_down
-                && !sight.is_up()
-                && answer.sent == Delivery::All
+                && !status.is_up()
+                && answer.sent == Delivery::Complete
                 && !has_client_error(&answer);
-            if may_be_missed && machine.memoize("at-rest", is_at_rest(operation)).await? {
-                answer = request(operation, "restart-again", step.clone()).await?;
-                is_down = machine.memoize("down-again", goes_down(operation, boot)).await?;
+            if may_be_missed && machine.memoize("at-rest", is_bmc_idle(operation)).await? {
+                answer = send_with_retry(operation, "restart-again", step.clone()).await?;
+                is_down = machine.memoize("down-again", wait_until_down(operation, boot)).await?;
             }
             match is_down {
                 true => Ok(boot.is_none()),
                 false if boot.is_none() && has_client_error(&answer) => {
-                    Err(refused("the restart is refused", &answer.said))
+                    Err(restart_refused("the restart is refused", &answer.message))
                 }
                 // The request is out, so the machine may go down at any later time.
                 false => Err(JobError::Indeterminate(format!(
                     "the image is in the BMC, but the machine has not gone down yet ({})",
-                    answer.said
+                    answer.message
                 ))),
             }
         }
@@ -262,9 +291,9 @@ async fn take_down(operation: &mut Operation<'_>, sight: &MachineStatus) -> Resu
 }
 
 /// A machine that was off only between two polls may be writing its flash now.
-async fn is_at_rest(operation: &Operation<'_>) -> Result<bool, JobError> {
-    let seen = operation.poll().await?;
-    Ok(seen.firmware.tasks.iter().all(|task| task.phase != Phase::Running))
+async fn is_bmc_idle(operation: &FlashOperation<'_>) -> Result<bool, JobError> {
+    let polled = operation.poll().await?;
+    Ok(polled.firmware.tasks.iter().all(|task| task.phase != TaskPhase::Running))
 }
 
 /// Whether the BMC said no to a power request, whose output is `sent KIND: STATUS …`.
@@ -274,15 +303,18 @@ fn has_client_error(answer: &RequestResult) -> bool {
 }
 
 /// Whether this boot ends in time; without one, whether the power goes off.
-async fn goes_down(operation: &Operation<'_>, boot: Option<&String>) -> Result<bool, JobError> {
+async fn wait_until_down(
+    operation: &FlashOperation<'_>,
+    boot: Option<&String>,
+) -> Result<bool, JobError> {
     let entry = &operation.machine.device.entry;
-    let wait = operation.wait();
+    let wait = operation.start_timer();
     loop {
-        let (is_down, most_s) = match boot {
+        let (is_down, timeout_s) = match boot {
             Some(_) => (operation.machine.status().await?.boot.as_ref() != boot, entry.down_s()),
             None => (operation.poll().await?.has_power("off"), entry.up_s()),
         };
-        if is_down || wait.has_lasted_s(most_s) {
+        if is_down || wait.has_lasted_s(timeout_s) {
             return Ok(is_down);
         }
         operation.pause(wait, 65, "it shuts down").await?;
@@ -290,19 +322,21 @@ async fn goes_down(operation: &Operation<'_>, boot: Option<&String>) -> Result<b
 }
 
 /// Shuts a machine down that was off before, and waits for a member that was on.
-pub async fn leave_as_found(operation: &Operation<'_>) -> Result<(), JobError> {
+pub async fn restore_power_state(operation: &FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     match operation.before.seen.has_power("off") {
         true if operation.was_down => {
-            let answer = request(operation, "off", DeviceRequest::Power(Power::SoftOff)).await?;
-            let is_off = answer.sent != Delivery::Nothing
-                && machine.memoize("off", goes_down(operation, None)).await?;
+            let answer =
+                send_with_retry(operation, "off", DeviceRequest::Power(PowerRequest::SoftOff))
+                    .await?;
+            let is_off = answer.sent != Delivery::NotSent
+                && machine.memoize("off", wait_until_down(operation, None)).await?;
             if !is_off {
-                return Err(JobError::Failed(format!("it is left on ({})", answer.said)));
+                return Err(JobError::Failed(format!("it is left on ({})", answer.message)));
             }
             Ok(())
         }
-        false if operation.image.restarts_host() => members::await_member_state(machine).await,
+        false if operation.image.restarts_host() => quorum_guard::await_member_state(machine).await,
         _ => Ok(()),
     }
 }

@@ -3,19 +3,22 @@
 //! and is repeated only if it certainly was not accepted.
 
 use super::super::image_replicas;
-use super::super::wait::PollTimer;
-use super::operation::{Operation, receipt};
+use super::super::poll_timer::PollTimer;
+use super::operation::{FlashOperation, parse_response};
 use crate::JobError;
-use crate::devices::act::device_handle::{Delivery, REQUEST};
+use crate::devices::act::device_handle::{DEVICE_POLICY, Delivery};
 use crate::devices::survey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tiebeam_devices::act::{DeviceRequest, Update, UpdateResponse, Upload};
+use tiebeam_devices::act::{DeviceRequest, ImageUpload, UpdateRequest, UpdateResponse};
 use tiebeam_devices::firmware::image::Restart;
-use tiebeam_devices::firmware::image_requests::{Attempt, ImageOffer, ImageRequest, TransferState};
-use tiebeam_devices::firmware::update_task::{Phase, Task};
+use tiebeam_devices::firmware::image_requests::{
+    ImageOffer, ImageRequest, TransferAttempt, TransferState,
+};
+use tiebeam_devices::firmware::update_task::{BmcTask, TaskPhase};
 use tiebeam_devices::firmware::write_outcome::{
-    AGREEING_POLLS, AfterAttempt, DARK_POLLS, FETCH_POLLS, RunningVersion, WriteOutcome, uploaded,
+    AGREEING_POLLS, AfterAttempt, FETCH_POLLS, RunningVersion, UNRESPONSIVE_POLLS, WriteOutcome,
+    upload_transfer_state,
 };
 
 const ATTEMPTS_MAX: u32 = 3;
@@ -24,24 +27,24 @@ const UNAVAILABLE_MAX: u32 = 12;
 /// The longest `Retry-After` that is waited for.
 const RETRY_AFTER_MAX_S: u64 = 600;
 /// Statuses of a BMC that may take the same request later.
-const BUSY: [u16; 3] = [409, 429, 503];
+const BUSY_STATUSES: [u16; 3] = [409, 429, 503];
 
 /// The outcome of a watch, with the BMC's tasks at that time. It is recorded.
 #[derive(Serialize, Deserialize)]
-struct Watched(WriteOutcome, Vec<Task>);
+struct WatchedWrite(WriteOutcome, Vec<BmcTask>);
 
 /// One attempt whose request is out.
-struct Sending {
-    attempt: Attempt,
+struct SentAttempt {
+    attempt: TransferAttempt,
     /// `None` for an upload.
     offer: Option<ImageOffer>,
-    receipt: UpdateResponse,
+    response: UpdateResponse,
     /// The tasks from before the request.
-    known: Vec<Task>,
+    earlier_tasks: Vec<BmcTask>,
 }
 
 /// Returns once the BMC has done what it does before a restart.
-pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
+pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     let mut known = operation.before.seen.firmware.tasks.clone();
     let mut unavailable = 0;
@@ -50,28 +53,33 @@ pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
         if nth > ATTEMPTS_MAX + unavailable.min(UNAVAILABLE_MAX) {
             break;
         }
-        let attempt = Attempt { job: machine.job()?.sequence, nth };
-        let at_once = operation.is_at_once();
-        let (update, offer) = request(operation, attempt, retry_after_s).await?;
+        let attempt = TransferAttempt { job: machine.current_job()?.sequence, nth };
+        let at_once = operation.is_immediate();
+        let (update, offer) = build_request(operation, attempt, retry_after_s).await?;
         // A BMC that applies an image at once restarts the machine by itself.
-        let actor = operation.actor(at_once && operation.image.restarts_host());
+        let sender = operation.choose_sender(at_once && operation.image.restarts_host());
         let answer = machine
-            .send(&format!("send-{nth}"), (DeviceRequest::Update(update), REQUEST), actor)
+            .send(&format!("send-{nth}"), (DeviceRequest::Update(update), DEVICE_POLICY), sender)
             .await?;
-        if answer.sent == Delivery::Nothing {
-            operation.attempts.push(answer.said);
+        if answer.sent == Delivery::NotSent {
+            operation.attempts.push(answer.message);
             continue;
         }
-        let sending = Sending { attempt, offer, receipt: receipt(&answer), known: known.clone() };
-        (operation.task, operation.may_write) = (sending.receipt.task.clone(), true);
-        unavailable += u32::from(sending.receipt.status == Some(503));
-        retry_after_s = sending.receipt.retry_after_s.unwrap_or(0).min(RETRY_AFTER_MAX_S);
-        let (Watched(written, tasks), next) = sending.follow(operation).await?;
+        let sending = SentAttempt {
+            attempt,
+            offer,
+            response: parse_response(&answer),
+            earlier_tasks: known.clone(),
+        };
+        (operation.task, operation.may_write) = (sending.response.task.clone(), true);
+        unavailable += u32::from(sending.response.status == Some(503));
+        retry_after_s = sending.response.retry_after_s.unwrap_or(0).min(RETRY_AFTER_MAX_S);
+        let (WatchedWrite(written, tasks), next) = sending.await_outcome(operation).await?;
         let (WriteOutcome::Refused(why) | WriteOutcome::NotTaken(why) | WriteOutcome::Failed(why)) =
             written
         else {
             check_can_activate(operation, &tasks)?;
-            operation.is_staged = tasks.iter().any(|task| task.phase == Phase::Staged);
+            operation.is_staged = tasks.iter().any(|task| task.phase == TaskPhase::Staged);
             return Ok(());
         };
         operation.may_write = false;
@@ -85,7 +93,7 @@ pub async fn write(operation: &mut Operation<'_>) -> Result<(), JobError> {
 }
 
 /// No restart helps an image that needs the standby power cut.
-fn check_can_activate(operation: &Operation<'_>, tasks: &[Task]) -> Result<(), JobError> {
+fn check_can_activate(operation: &FlashOperation<'_>, tasks: &[BmcTask]) -> Result<(), JobError> {
     let own = tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref());
     match own.filter(|task| task.needs_ac_cycle && operation.image.restart() != Restart::Outlet) {
         Some(task) => Err(JobError::Indeterminate(format!(
@@ -98,19 +106,19 @@ fn check_can_activate(operation: &Operation<'_>, tasks: &[Task]) -> Result<(), J
 }
 
 /// The error for a task whose end Tiebeam cannot judge.
-pub fn unclear(task: &Task) -> JobError {
+pub fn unclear_task_error(task: &BmcTask) -> JobError {
     let text = "the BMC's words do not tell how the update ended, so nothing is restarted";
     JobError::Indeterminate(format!("{text}: {}", task.said))
 }
 
 /// The request of an attempt, and the offer that a fetch needs.
-async fn request(
-    operation: &Operation<'_>,
-    attempt: Attempt,
+async fn build_request(
+    operation: &FlashOperation<'_>,
+    attempt: TransferAttempt,
     retry_after_s: u64,
-) -> Result<(Update, Option<ImageOffer>), JobError> {
-    let at_once = operation.is_at_once();
-    let ready = get_ready(operation, attempt, retry_after_s);
+) -> Result<(UpdateRequest, Option<ImageOffer>), JobError> {
+    let at_once = operation.is_immediate();
+    let ready = prepare_attempt(operation, attempt, retry_after_s);
     let machine = operation.machine;
     let item = operation.before.item.path.clone();
     if operation.before.seen.firmware.needs_upload {
@@ -118,22 +126,22 @@ async fn request(
         let name = machine.name();
         let target = &operation.before.item.target;
         machine.run.world().progress(5, &format!("{name} {target}: a member uploads the image"));
-        let upload = Upload { file: operation.image.file.clone(), item, at_once, copy: None };
-        return Ok((Update::Upload(upload), None));
+        let upload = ImageUpload { file: operation.image.file.clone(), item, at_once, copy: None };
+        return Ok((UpdateRequest::Upload(upload), None));
     }
-    let offer = async { offer(operation, attempt, ready.await?).await };
+    let offer = async { create_offer(operation, attempt, ready.await?).await };
     let offer = machine.memoize(&attempt.offer_key(), offer).await?;
-    Ok((Update::Fetch { url: attempt.url(&offer), item, at_once }, Some(offer)))
+    Ok((UpdateRequest::Fetch { url: attempt.url(&offer), item, at_once }, Some(offer)))
 }
 
 /// Waits until the BMC is ready for a further attempt, and until the members have the file.
 /// Returns those that serve BMCs.
-async fn get_ready(
-    operation: &Operation<'_>,
-    attempt: Attempt,
+async fn prepare_attempt(
+    operation: &FlashOperation<'_>,
+    attempt: TransferAttempt,
     retry_after_s: u64,
 ) -> Result<Vec<u32>, JobError> {
-    let wait = operation.wait();
+    let wait = operation.start_timer();
     while attempt.nth > 1
         && (!wait.polls_elapsed(AGREEING_POLLS)
             || !wait.has_lasted_s(retry_after_s)
@@ -141,15 +149,15 @@ async fn get_ready(
     {
         operation.pause(wait, 5, "waits for another attempt").await?;
     }
-    image_replicas::servers(operation.machine.run, &operation.image.file)
+    image_replicas::ensure_replicated(operation.machine.run, &operation.image.file)
         .await?
         .map_err(JobError::Declined)
 }
 
 /// Chooses the member that serves an attempt. Members share the devices, and take turns for one.
-async fn offer(
-    operation: &Operation<'_>,
-    attempt: Attempt,
+async fn create_offer(
+    operation: &FlashOperation<'_>,
+    attempt: TransferAttempt,
     mut servers: Vec<u32>,
 ) -> Result<ImageOffer, JobError> {
     let run = operation.machine.run;
@@ -159,106 +167,125 @@ async fn offer(
     let turn = (attempt.job + u64::from(attempt.nth)) as usize % servers.len().max(1);
     servers.rotate_left(turn);
     if device.entry.via.is_some() {
-        let near = survey::members(run, &device.entry.members()).unwrap_or_default();
+        let near = survey::online_via_nodes(run, &device.entry.via_selectors()).unwrap_or_default();
         servers.sort_by_key(|node| !near.contains(node));
     }
     let bmc = device.target.bmc.clone().unwrap_or_default();
     let mut why = image_replicas::NO_LISTENER.to_owned();
     for node in servers {
-        match image_replicas::request(run, node, ImageRequest::Locate(bmc.address.clone())).await {
+        match image_replicas::send_request(run, node, ImageRequest::Locate(bmc.address.clone()))
+            .await
+        {
             Ok(address) => {
                 let code =
                     format!("{:.24}", run.secrets().derive("image", &attempt.offer_key()).hash);
                 return Ok(ImageOffer { node, address, code, file: file.clone() });
             }
-            Err(said) => why = format!("node {node} cannot serve it: {said}"),
+            Err(error) => why = format!("node {node} cannot serve it: {error}"),
         }
     }
     operation.machine.ensure_not_stopped().and(Err(JobError::Declined(why)))
 }
 
-impl Sending {
+impl SentAttempt {
     /// Watches the BMC. An attempt that seems to have written nothing is closed.
-    async fn follow(&self, operation: &Operation<'_>) -> Result<(Watched, AfterAttempt), JobError> {
+    async fn await_outcome(
+        &self,
+        operation: &FlashOperation<'_>,
+    ) -> Result<(WatchedWrite, AfterAttempt), JobError> {
         let machine = operation.machine;
         let nth = self.attempt.nth;
-        let said = format!("the BMC answers {}", self.receipt.said);
-        let mut watched = match self.receipt.status.filter(|_| self.receipt.is_yes() == Some(false))
-        {
-            Some(status) if BUSY.contains(&status) => {
-                Watched(WriteOutcome::NotTaken(said), Vec::new())
-            }
-            Some(_) => Watched(WriteOutcome::Refused(said), Vec::new()),
-            None => machine.memoize(&format!("written-{nth}"), self.watch(operation, true)).await?,
-        };
+        let message = format!("the BMC answers {}", self.response.said);
+        let mut watched =
+            match self.response.status.filter(|_| self.response.is_accepted() == Some(false)) {
+                Some(status) if BUSY_STATUSES.contains(&status) => {
+                    WatchedWrite(WriteOutcome::NotTaken(message), Vec::new())
+                }
+                Some(_) => WatchedWrite(WriteOutcome::Refused(message), Vec::new()),
+                None => {
+                    machine.memoize(&format!("written-{nth}"), self.watch(operation, true)).await?
+                }
+            };
         if watched.0 == WriteOutcome::Yes {
             return Ok((watched, AfterAttempt::Watch));
         }
-        let given = machine.memoize(&format!("given-{nth}"), self.close(operation)).await?;
+        let served = machine.memoize(&format!("given-{nth}"), self.close(operation)).await?;
         // Some BMCs fetch and check the file within the request. Only a 5xx leaves a doubt then.
-        if matches!((&watched.0, self.receipt.status), (WriteOutcome::Refused(_), Some(400..500))) {
+        if matches!((&watched.0, self.response.status), (WriteOutcome::Refused(_), Some(400..500)))
+        {
             return Ok((watched, AfterAttempt::GiveUp));
         }
-        if watched.0.next(given) == AfterAttempt::Watch {
-            if self.receipt.is_yes() == Some(false) {
-                let said = &self.receipt.said;
-                machine.run.warn(format!("the BMC answers {said}, and may have the image anyway"));
+        if watched.0.next_step(served) == AfterAttempt::Watch {
+            if self.response.is_accepted() == Some(false) {
+                let message = &self.response.said;
+                machine
+                    .run
+                    .warn(format!("the BMC answers {message}, and may have the image anyway"));
             }
             watched =
                 machine.memoize(&format!("watched-{nth}"), self.watch(operation, false)).await?;
         }
-        let next = watched.0.next(given);
+        let next = watched.0.next_step(served);
         Ok((watched, next))
     }
 
     /// Closes the attempt, and returns how much of the file was served. `None` if the serving node
     /// does not respond.
-    async fn close(&self, operation: &Operation<'_>) -> Result<Option<TransferState>, JobError> {
+    async fn close(
+        &self,
+        operation: &FlashOperation<'_>,
+    ) -> Result<Option<TransferState>, JobError> {
         let Some(ImageOffer { node, .. }) = self.offer else {
-            return Ok(Some(uploaded(self.receipt.status)));
+            return Ok(Some(upload_transfer_state(self.response.status)));
         };
         let run = operation.machine.run;
-        let wait = operation.wait();
+        let wait = operation.start_timer();
         run.world().record(&self.attempt.closed_key(), Value::Null).await?;
         loop {
-            match image_replicas::request(run, node, ImageRequest::Close(self.attempt)).await {
+            match image_replicas::send_request(run, node, ImageRequest::Close(self.attempt)).await {
                 Err(why) if !wait.polls_elapsed(FETCH_POLLS) => {
                     operation.pause(wait, 10, &format!("node {node}: {why}")).await?
                 }
-                given => {
+                served => {
                     operation.machine.ensure_not_stopped()?;
-                    return Ok(given.ok());
+                    return Ok(served.ok());
                 }
             }
         }
     }
 
     /// The task of this attempt: the named one, or else the best of those that are not `known`.
-    fn own<'a>(&self, tasks: &'a [Task], known: &[Task]) -> Option<&'a Task> {
-        let named = tasks.iter().find(|task| Some(&task.path) == self.receipt.task.as_ref());
+    fn find_task<'a>(&self, tasks: &'a [BmcTask], known: &[BmcTask]) -> Option<&'a BmcTask> {
+        let named = tasks.iter().find(|task| Some(&task.path) == self.response.task.as_ref());
         let new = tasks.iter().filter(|task| !known.contains(task));
-        named.or(new.min_by_key(|task| task.phase == Phase::Failed))
+        named.or(new.min_by_key(|task| task.phase == TaskPhase::Failed))
     }
 
-    async fn watch(&self, operation: &Operation<'_>, is_open: bool) -> Result<Watched, JobError> {
-        let wait = operation.wait();
-        let mut quiet = operation.wait();
-        let mut known = self.known.clone();
+    async fn watch(
+        &self,
+        operation: &FlashOperation<'_>,
+        is_open: bool,
+    ) -> Result<WatchedWrite, JobError> {
+        let wait = operation.start_timer();
+        let mut quiet = operation.start_timer();
+        let mut known = self.earlier_tasks.clone();
         loop {
-            let seen = operation.poll().await?;
-            let tasks = &seen.firmware.tasks;
-            if let Some(task) = tasks.iter().find(|t| t.phase == Phase::Running && !t.is_unclear) {
+            let polled = operation.poll().await?;
+            let tasks = &polled.firmware.tasks;
+            if let Some(task) =
+                tasks.iter().find(|t| t.phase == TaskPhase::Running && !t.is_unclear)
+            {
                 // Whatever this task shows next is news, even if it showed the same before.
                 known.retain(|old| old.path != task.path);
                 let percent = task.percent.unwrap_or(0).min(100);
                 let state = format!("its BMC writes, {percent} % ({:.120})", task.said);
                 operation.pause(wait, 10 + percent / 2, &state).await?;
-                quiet = operation.wait();
+                quiet = operation.start_timer();
                 continue;
             }
-            let own = self.own(tasks, &known);
-            let runs = operation.runs(&seen);
-            if let Some(task) = own.filter(|task| task.phase == Phase::Failed)
+            let own_task = self.find_task(tasks, &known);
+            let runs = operation.running_version(&polled);
+            if let Some(task) = own_task.filter(|task| task.phase == TaskPhase::Failed)
                 && let Some(RunningVersion::Other(what)) = runs
             {
                 // The flash may be half written, and the machine might not survive a restart.
@@ -271,18 +298,19 @@ impl Sending {
                 [RunningVersion::Old, RunningVersion::New(operation.before.item.version.clone())];
             let written = if runs.is_some_and(|runs| !unchanged.contains(&runs)) {
                 Some(WriteOutcome::Yes)
-            } else if let Some(task) = own.filter(|task| task.is_unclear) {
-                return Err(unclear(task));
+            } else if let Some(task) = own_task.filter(|task| task.is_unclear) {
+                return Err(unclear_task_error(task));
             } else {
-                let given = if is_open { self.given(operation).await } else { None };
-                let written = self.verdict(own, given, quiet);
+                let served = if is_open { self.transfer_state(operation).await } else { None };
+                let written = self.decide_outcome(own_task, served, quiet);
                 // The service shows a new failure in the same words as an old one.
-                let failure = tasks.iter().find(|t| t.is_service_state && t.phase == Phase::Failed);
-                if own.is_none()
+                let failure =
+                    tasks.iter().find(|t| t.is_service_state && t.phase == TaskPhase::Failed);
+                if own_task.is_none()
                     && matches!(written, Some(WriteOutcome::Yes))
                     && let Some(failure) = failure
                 {
-                    return Err(unclear(failure));
+                    return Err(unclear_task_error(failure));
                 }
                 written
             };
@@ -291,7 +319,7 @@ impl Sending {
                     return operation
                         .machine
                         .ensure_not_stopped()
-                        .map(|()| Watched(written, tasks.clone()));
+                        .map(|()| WatchedWrite(written, tasks.clone()));
                 }
                 None => operation.pause(wait, 10, "its BMC shows no task at work").await?,
             }
@@ -299,40 +327,47 @@ impl Sending {
     }
 
     /// The share of the file that the serving member has given out so far.
-    async fn given(&self, operation: &Operation<'_>) -> Option<TransferState> {
+    async fn transfer_state(&self, operation: &FlashOperation<'_>) -> Option<TransferState> {
         let node = self.offer.as_ref()?.node;
-        image_replicas::request(operation.machine.run, node, ImageRequest::Count(self.attempt))
+        image_replicas::send_request(operation.machine.run, node, ImageRequest::Count(self.attempt))
             .await
             .ok()
     }
 
     /// The end of the attempt, while no task runs and the version is the old one.
-    fn verdict(
+    fn decide_outcome(
         &self,
-        own: Option<&Task>,
-        given: Option<TransferState>,
+        own_task: Option<&BmcTask>,
+        served: Option<TransferState>,
         quiet: PollTimer<'_>,
     ) -> Option<WriteOutcome> {
-        let patience = if given == Some(TransferState::Nothing) { FETCH_POLLS } else { DARK_POLLS };
-        Some(match (own, given) {
-            (Some(task), _) if task.phase == Phase::Failed => {
-                WriteOutcome::Failed(format!("the BMC says: {}{}", task.said, self.evidence(given)))
-            }
+        let patience =
+            if served == Some(TransferState::Nothing) { FETCH_POLLS } else { UNRESPONSIVE_POLLS };
+        Some(match (own_task, served) {
+            (Some(task), _) if task.phase == TaskPhase::Failed => WriteOutcome::Failed(format!(
+                "the BMC says: {}{}",
+                task.said,
+                self.transfer_detail(served)
+            )),
             (Some(_), Some(TransferState::Whole) | None) => WriteOutcome::Yes,
             // A BMC may fetch by ranges, and need only a part of a file for several models.
-            (Some(task), Some(TransferState::Part)) if task.phase == Phase::Done => {
+            (Some(task), Some(TransferState::Part)) if task.phase == TaskPhase::Done => {
                 WriteOutcome::Yes
             }
             _ if !quiet.polls_elapsed(patience) => return None,
             (None, Some(TransferState::Whole) | None) => WriteOutcome::Yes,
             // Some BMCs fetch only at the restart.
             (Some(task), _) if task.is_open() => WriteOutcome::Yes,
-            _ => WriteOutcome::NotTaken(format!("{}{}", self.receipt.said, self.evidence(given))),
+            _ => WriteOutcome::NotTaken(format!(
+                "{}{}",
+                self.response.said,
+                self.transfer_detail(served)
+            )),
         })
     }
 
-    fn evidence(&self, given: Option<TransferState>) -> String {
-        match (given, &self.offer) {
+    fn transfer_detail(&self, served: Option<TransferState>) -> String {
+        match (served, &self.offer) {
             (Some(TransferState::Nothing), Some(ImageOffer { address, .. })) => {
                 format!("; nothing was ever asked for at {address}")
             }

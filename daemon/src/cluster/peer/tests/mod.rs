@@ -1,6 +1,6 @@
 //! Peers over real sockets and real TLS, with certificates of the cluster's own CA.
 //!
-//! [`Site`] is the CA and the members' keys, [`Node`] a running end with a listener of its own and
+//! [`PeerTestCa`] is the CA and the members' keys, [`RunningPeer`] a running end with a listener of its own and
 //! a double of the daemon behind it. The tests are by subject: `frames`, `requests`, `entry`.
 
 mod entry;
@@ -23,9 +23,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 
 /// How long anything may take before a test gives up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Members that were made so far, for their addresses.
-static SEEDS: AtomicU64 = AtomicU64::new(1);
+static NEXT_ADDRESS: AtomicU64 = AtomicU64::new(1);
 const YEAR_MICROS: i64 = 365 * 86_400 * 1_000_000;
 
 pub fn now() -> Time {
@@ -34,15 +34,15 @@ pub fn now() -> Time {
 }
 
 /// What one member needs to run, and what the others know of it.
-pub struct Seed {
+pub struct TestPeerConfig {
     pub identity: Identity,
     pub key: Secret<String>,
     pub certificate: String,
     pub address: SocketAddr,
 }
 
-impl Seed {
-    pub fn known(&self) -> PeerAddress {
+impl TestPeerConfig {
+    pub fn peer_address(&self) -> PeerAddress {
         PeerAddress {
             raft_id: self.identity.raft_id(),
             key_hash: key_hash(&self.key).expect("a hash"),
@@ -52,11 +52,11 @@ impl Seed {
 }
 
 /// A cluster's CA.
-pub struct Site(pub Pki);
+pub struct PeerTestCa(pub Pki);
 
-impl Site {
-    pub fn new() -> Site {
-        Site(Pki::new())
+impl PeerTestCa {
+    pub fn new() -> PeerTestCa {
+        PeerTestCa(Pki::new())
     }
 
     /// A node's certificate, issued at `at`.
@@ -67,36 +67,36 @@ impl Site {
     }
 
     /// A member with a key, a certificate and a port of its own.
-    pub fn seed(&self, node_id: u32, incarnation: u32) -> Seed {
+    pub fn new_member(&self, node_id: u32, incarnation: u32) -> TestPeerConfig {
         let key = Pki::new().node_key;
         let name = format!("n{node_id}");
         let cluster_id = CLUSTER.to_owned();
         let identity = Identity { format: 1, cluster_id, node_id, incarnation, name };
         let certificate = self.issue(&identity, &key, now());
         // An address of its own: no other socket takes the port while the member is away.
-        let [.., high, low] = SEEDS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+        let [.., high, low] = NEXT_ADDRESS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
         let own = SocketAddr::from(([127, 77, high, low], 0));
         let listener = std::net::TcpListener::bind(own).expect("a port");
         let address = listener.local_addr().expect("an address");
-        Seed { identity, key, certificate, address }
+        TestPeerConfig { identity, key, certificate, address }
     }
 
-    pub fn tls(&self, seed: &Seed) -> Arc<PeerTls> {
+    pub fn tls(&self, seed: &TestPeerConfig) -> Arc<PeerTls> {
         let tls = PeerTls::new(&seed.certificate, &seed.key, &self.0.ca);
         Arc::new(tls.unwrap_or_else(|error| panic!("{}", report::chain(&error))))
     }
 
     /// Members 1 to `count`, running and knowing each other.
-    pub async fn cluster(&self, count: u32) -> Vec<Node> {
-        let seeds: Vec<Seed> = (1..=count).map(|node| self.seed(node, 1)).collect();
-        let known: Vec<PeerAddress> = seeds.iter().map(Seed::known).collect();
+    pub async fn start_cluster(&self, count: u32) -> Vec<RunningPeer> {
+        let seeds: Vec<TestPeerConfig> = (1..=count).map(|node| self.new_member(node, 1)).collect();
+        let known: Vec<PeerAddress> = seeds.iter().map(TestPeerConfig::peer_address).collect();
         let mut nodes = Vec::new();
         for seed in seeds {
-            nodes.push(Node::start(self, seed, &known).await);
+            nodes.push(RunningPeer::start(self, seed, &known).await);
         }
         for node in &nodes {
             eventually_async("all streams", async || {
-                node.others().iter().all(|id| node.peers.is_connected(*id))
+                node.peer_ids().iter().all(|id| node.peers.is_connected(*id))
             })
             .await;
             // The first of them dialled before the last one listened.
@@ -107,11 +107,11 @@ impl Site {
 }
 
 /// The members, as a test wants them.
-pub struct Book {
+pub struct FakePeerDirectory {
     pub members: Mutex<Vec<PeerAddress>>,
 }
 
-impl Directory for Book {
+impl PeerDirectory for FakePeerDirectory {
     fn cluster_id(&self) -> String {
         CLUSTER.to_owned()
     }
@@ -123,13 +123,13 @@ impl Directory for Book {
 
 /// The daemon's double: keeps frames, answers a request with its own body and who asked.
 #[derive(Default)]
-pub struct Inbox {
+pub struct RecordingPeerService {
     pub frames: Mutex<Vec<(u64, u8, Bytes)>>,
     pub unreachable: Mutex<Vec<u64>>,
 }
 
-impl Inbox {
-    pub fn count(&self) -> usize {
+impl RecordingPeerService {
+    pub fn frame_count(&self) -> usize {
         self.frames.lock().expect("a lock").len()
     }
 
@@ -138,16 +138,16 @@ impl Inbox {
     }
 }
 
-impl PeerService for Inbox {
-    fn frame(&self, from: u64, kind: u8, frame: Bytes) {
+impl PeerService for RecordingPeerService {
+    fn on_frame(&self, from: u64, kind: u8, frame: Bytes) {
         self.frames.lock().expect("a lock").push((from, kind, frame));
     }
 
-    fn unreachable(&self, peer: u64) {
+    fn on_unreachable(&self, peer: u64) {
         self.unreachable.lock().expect("a lock").push(peer);
     }
 
-    fn request(
+    fn on_request(
         &self,
         from: PeerId,
         request: http::Request<Incoming>,
@@ -168,57 +168,66 @@ impl PeerService for Inbox {
 }
 
 /// A running end.
-pub struct Node {
+pub struct RunningPeer {
     pub id: u64,
-    pub seed: Seed,
+    pub seed: TestPeerConfig,
     pub tls: Arc<PeerTls>,
     pub peers: Arc<Peers>,
-    pub inbox: Arc<Inbox>,
-    pub book: Arc<Book>,
+    pub inbox: Arc<RecordingPeerService>,
+    pub member_directory: Arc<FakePeerDirectory>,
     stop: CancellationToken,
     accepting: tokio::task::JoinHandle<()>,
 }
 
-impl Node {
+impl RunningPeer {
     /// Starts a node that knows `known`, among which it may be itself.
-    pub async fn start(site: &Site, seed: Seed, known: &[PeerAddress]) -> Node {
+    pub async fn start(
+        site: &PeerTestCa,
+        seed: TestPeerConfig,
+        known: &[PeerAddress],
+    ) -> RunningPeer {
         let listener = TcpListener::bind(seed.address).await.expect("the port");
-        let mut node = Node::closed(site, seed, known);
+        let mut node = RunningPeer::without_listener(site, seed, known);
         node.accepting = tokio::spawn(accept(listener, node.peers.acceptor()));
         node
     }
 
-    /// As [`Node::start`], without a listener of its own.
-    pub fn closed(site: &Site, seed: Seed, known: &[PeerAddress]) -> Node {
+    /// As [`RunningPeer::start`], without a listener of its own.
+    pub fn without_listener(
+        site: &PeerTestCa,
+        seed: TestPeerConfig,
+        known: &[PeerAddress],
+    ) -> RunningPeer {
         let id = seed.identity.raft_id();
         let others = known.iter().filter(|one| one.raft_id != id).cloned().collect();
-        let book = Arc::new(Book { members: Mutex::new(others) });
-        let (tls, inbox, stop) = (site.tls(&seed), Arc::<Inbox>::default(), Default::default());
+        let book = Arc::new(FakePeerDirectory { members: Mutex::new(others) });
+        let (tls, inbox, stop) =
+            (site.tls(&seed), Arc::<RecordingPeerService>::default(), Default::default());
         let (directory, service) = (Arc::clone(&book) as _, Arc::clone(&inbox) as _);
         let peers =
             Peers::start(Arc::clone(&tls), directory, service, CancellationToken::clone(&stop));
         let accepting = tokio::spawn(std::future::ready(()));
-        Node { id, seed, tls, peers, inbox, book, stop, accepting }
+        RunningPeer { id, seed, tls, peers, inbox, member_directory: book, stop, accepting }
     }
 
     /// Ends everything of this node, as if its process had ended.
-    pub async fn end(self) -> Seed {
+    pub async fn shut_down(self) -> TestPeerConfig {
         self.accepting.abort();
         let _aborted = self.accepting.await;
         self.stop.cancel();
         self.seed
     }
 
-    pub fn others(&self) -> Vec<u64> {
-        self.book.members().iter().map(|member| member.raft_id).collect()
+    pub fn peer_ids(&self) -> Vec<u64> {
+        self.member_directory.members().iter().map(|member| member.raft_id).collect()
     }
 
-    pub fn know(&self, members: Vec<PeerAddress>) {
-        *self.book.members.lock().expect("a lock") = members;
+    pub fn set_members(&self, members: Vec<PeerAddress>) {
+        *self.member_directory.members.lock().expect("a lock") = members;
         self.peers.refresh();
     }
 
-    pub fn refused(&self) -> u64 {
+    pub fn refused_count(&self) -> u64 {
         self.peers.counters().refused.load(Ordering::Relaxed)
     }
 }
@@ -228,28 +237,28 @@ async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>) {
     while let Ok((stream, address)) = listener.accept().await {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await;
         if let Ok(hello) = hello {
-            acceptor.enter(hello, address);
+            acceptor.accept(hello, address);
         }
     }
 }
 
 /// A connection to a node as anybody can make one, with any certificate or none.
-pub async fn knock(
-    site: &Site,
+pub async fn connect_raw(
+    site: &PeerTestCa,
     address: SocketAddr,
-    with: Option<(&str, &Secret<String>)>,
+    client_cert: Option<(&str, &Secret<String>)>,
 ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     for authority in crate::local::certificate::chain_from_pem(&site.0.ca, "ca").expect("a CA") {
         roots.add(authority).expect("an authority");
     }
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(
-        crate::local::certificate::provider(),
+        crate::local::certificate::crypto_provider(),
     ))
     .with_protocol_versions(&[&rustls::version::TLS13])
     .expect("TLS 1.3")
     .with_root_certificates(roots);
-    let mut config = match with {
+    let mut config = match client_cert {
         None => config.with_no_client_auth(),
         Some((certificate, key)) => {
             let chain =

@@ -13,7 +13,7 @@ async fn body(response: http::Response<Incoming>) -> Bytes {
 
 #[tokio::test]
 async fn a_request_and_its_response_carry_five_mebibytes() {
-    let nodes = Site::new().cluster(2).await;
+    let nodes = PeerTestCa::new().start_cluster(2).await;
     let [one, two] = nodes.as_slice() else { panic!("two") };
     let large: Vec<u8> = (0..5_u32 << 20).map(|n| n.to_le_bytes()[1]).collect();
     let request = post("/forward?x=1", large.clone());
@@ -25,7 +25,7 @@ async fn a_request_and_its_response_carry_five_mebibytes() {
 
 #[tokio::test]
 async fn many_requests_at_once_share_one_connection() {
-    let nodes = Site::new().cluster(2).await;
+    let nodes = PeerTestCa::new().start_cluster(2).await;
     let [one, two] = nodes.as_slice() else { panic!("two") };
     let asked = (0..200).map(|n: u32| async move {
         let request = post("/", n.to_be_bytes().to_vec());
@@ -38,36 +38,36 @@ async fn many_requests_at_once_share_one_connection() {
 }
 
 #[tokio::test]
-async fn calls_that_wait_leave_room_for_others() {
-    let nodes = Site::new().cluster(2).await;
+async fn waiting_requests_do_not_block_other_requests() {
+    let nodes = PeerTestCa::new().start_cluster(2).await;
     let [one, two] = nodes.as_slice() else { panic!("two") };
     for _ in 0..tiebeam_proto::limits::WAITING_PER_NODE_MAX {
         let (peers, id) = (Arc::clone(&one.peers), two.id);
         tokio::spawn(async move { peers.request(id, post("/never", "")).await });
     }
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let asked = tokio::time::timeout(PATIENCE, one.peers.request(two.id, post("/", "a"))).await;
+    let asked = tokio::time::timeout(TEST_TIMEOUT, one.peers.request(two.id, post("/", "a"))).await;
     assert_eq!(body(asked.expect("in time").expect("a response")).await, "a");
 }
 
 #[tokio::test]
-async fn a_member_that_restarts_is_asked_on_a_new_connection() {
-    let site = Site::new();
-    let mut nodes = site.cluster(2).await;
-    let known: Vec<PeerAddress> = nodes.iter().map(|node| node.seed.known()).collect();
+async fn requests_to_a_restarted_member_use_a_new_connection() {
+    let site = PeerTestCa::new();
+    let mut nodes = site.start_cluster(2).await;
+    let known: Vec<PeerAddress> = nodes.iter().map(|node| node.seed.peer_address()).collect();
     let (two, one) = (nodes.pop().expect("two"), nodes.pop().expect("one"));
     let id = two.id;
     one.peers.request(id, post("/", "a")).await.expect("a response");
     let peers = Arc::clone(&one.peers);
     let open = tokio::spawn(async move { peers.request(id, post("/never", "")).await });
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let seed = two.end().await;
+    let seed = two.shut_down().await;
     let lost = open.await.expect("no panic").expect_err("lost");
     assert!(matches!(lost, PeerError::Lost { node: 2, .. }) && !lost.is_unsent(), "{lost}");
     eventually_async("the outage", async || !one.peers.is_connected(id)).await;
     let away = one.peers.request(id, post("/", "b")).await.expect_err("nobody there");
     assert!(matches!(away, PeerError::Dial { .. }) && away.is_unsent(), "{away}");
-    let _two = Node::start(&site, seed, &known).await;
+    let _two = RunningPeer::start(&site, seed, &known).await;
     let response = one.peers.request(id, post("/", "c")).await.expect("a response");
     assert_eq!(body(response).await, "c");
     let nobody = one.peers.request(3 << 16, post("/", "")).await.expect_err("no member");

@@ -3,7 +3,7 @@
 use super::*;
 use tiebeam_proto::chain;
 
-fn head(records: &[Archived], index: usize) -> Head {
+fn head_at(records: &[Archived], index: usize) -> Head {
     match index.checked_sub(1) {
         None => Head::EMPTY,
         Some(at) => {
@@ -14,33 +14,36 @@ fn head(records: &[Archived], index: usize) -> Head {
 }
 
 /// A node that recovers from a snapshot after this record.
-fn behind(folder: &Folder, head: Head) -> HistoryThread {
-    let start =
-        HistoryOptions { segment_bytes: 60_000, ..HistoryOptions::behind(folder.path(), head) };
+fn spawn_from_snapshot(folder: &ScratchFolder, head: Head) -> HistoryThread {
+    let start = HistoryOptions {
+        segment_bytes: 60_000,
+        ..HistoryOptions::for_recovery(folder.path(), head)
+    };
     HistoryThread::spawn(&start).unwrap()
 }
 
-fn batch(source: &History, (from, to): (u64, u64)) -> RecordBatch {
+fn read_batch(source: &History, (from, to): (u64, u64)) -> RecordBatch {
     RecordBatch::decode(&source.batch(from, to).unwrap()).unwrap()
 }
 
 /// Fills everything that is missing, in steps of this many records.
 fn fill_all(thread: &HistoryThread, source: &History, step: u64) {
-    while let Some((from, to)) = thread.handle.wanted().unwrap() {
+    while let Some((from, to)) = thread.handle.next_missing_range().unwrap() {
         let from = from.max((to + 1).saturating_sub(step));
-        let filled = thread.handle.fill(&batch(source, (from, to))).unwrap();
-        assert_eq!(filled, BackfillOutcome::Taken { records: to + 1 - from });
+        let filled = thread.handle.backfill(&read_batch(source, (from, to))).unwrap();
+        assert_eq!(filled, BackfillOutcome::Stored { records: to + 1 - from });
     }
 }
 
-fn is_whole(thread: &HistoryThread, records: &[Archived]) {
+fn assert_complete(thread: &HistoryThread, records: &[Archived]) {
     let history = &thread.history;
     assert!(history.gaps(1).is_empty(), "{:?}", history.gaps(1));
-    assert_eq!((history.contiguous_from(), history.gap_records()), (1, 0));
-    all_here(history, records);
+    assert_eq!((history.contiguous_from(), history.missing_record_count()), (1, 0));
+    assert_all_found(history, records);
     let (mut found, mut cursor) = (Vec::new(), None);
     while found.len() < records.len() {
-        let page = history.search(&Filter::default(), None, cursor.as_deref(), 1000).unwrap();
+        let page =
+            history.search(&HistoryFilter::default(), None, cursor.as_deref(), 1000).unwrap();
         found.extend(indices(&page));
         cursor = page.cursor;
     }
@@ -51,7 +54,12 @@ fn is_whole(thread: &HistoryThread, records: &[Archived]) {
 }
 
 /// What a crash may leave beside a segment that was just made of parts.
-fn crash(folder: &Folder, round: u64, parts: &[(PathBuf, Vec<u8>)], made: &[PathBuf]) {
+fn simulate_crash(
+    folder: &ScratchFolder,
+    round: u64,
+    parts: &[(PathBuf, Vec<u8>)],
+    made: &[PathBuf],
+) {
     match round % 5 {
         // The part is not what was written: it was never synced.
         0 => {
@@ -62,7 +70,7 @@ fn crash(folder: &Folder, round: u64, parts: &[(PathBuf, Vec<u8>)], made: &[Path
         }
         1 => {
             if let Some(part) = segment_files(folder, "part").pop() {
-                flip(&part, 100);
+                flip_bit(&part, 100);
             }
         }
         // Between the rename and the index file; the parts are still there.
@@ -81,39 +89,39 @@ fn crash(folder: &Folder, round: u64, parts: &[(PathBuf, Vec<u8>)], made: &[Path
 
 #[test]
 fn a_history_is_copied_through_any_number_of_crashes() {
-    let (source_folder, records) = written(5_000);
+    let (source_folder, records) = sealed_history(5_000);
     let source = spawn(&source_folder);
-    let (folder, mut random, mut round) = (Folder::new(), 7_u64, 0);
+    let (folder, mut random, mut round) = (ScratchFolder::new(), 7_u64, 0);
     let mut next = |most: u64| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (random >> 33) % most
     };
     loop {
-        let thread = behind(&folder, head(&records, 5_000));
+        let thread = spawn_from_snapshot(&folder, head_at(&records, 5_000));
         assert_eq!(thread.history.newest(), 5_000);
         let (mut parts, mut made) = (Vec::new(), Vec::new());
         for _ in 0..1 + next(25) {
-            let Some((from, to)) = thread.handle.wanted().unwrap() else { break };
+            let Some((from, to)) = thread.handle.next_missing_range().unwrap() else { break };
             let read = |path| (std::fs::read(&path).unwrap(), path);
             parts = segment_files(&folder, "part").into_iter().map(read).collect();
             let before = segment_files(&folder, "seg");
             let from = from.max((to + 1).saturating_sub(1 + next(60)));
-            thread.handle.fill(&batch(&source.history, (from, to))).unwrap();
+            thread.handle.backfill(&read_batch(&source.history, (from, to))).unwrap();
             made = segment_files(&folder, "seg");
             made.retain(|path| !before.contains(path));
         }
-        let whole = thread.handle.wanted().unwrap().is_none();
+        let is_complete = thread.handle.next_missing_range().unwrap().is_none();
         thread.stop().unwrap();
-        if whole {
+        if is_complete {
             break;
         }
         let parts: Vec<_> = parts.into_iter().map(|(bytes, path)| (path, bytes)).collect();
-        crash(&folder, round, &parts, &made);
+        simulate_crash(&folder, round, &parts, &made);
         round += 1;
     }
     assert!(round > 10, "{round}");
-    let thread = behind(&folder, head(&records, 5_000));
-    is_whole(&thread, &records);
+    let thread = spawn_from_snapshot(&folder, head_at(&records, 5_000));
+    assert_complete(&thread, &records);
     assert!(segment_files(&folder, "part").is_empty() && segment_files(&folder, "tmp").is_empty());
     // About 1.5 MB of blocks in segments of 60 KB: as few as that, not one per step.
     let bytes = thread.history.bytes() / 60_000;
@@ -123,26 +131,26 @@ fn a_history_is_copied_through_any_number_of_crashes() {
 }
 
 #[test]
-fn a_gap_in_the_middle_is_filled_while_the_history_goes_on() {
-    let (source_folder, records) = written(700);
+fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
+    let (source_folder, records) = sealed_history(700);
     let source = spawn(&source_folder);
-    let folder = Folder::new();
-    let thread = behind(&folder, Head::EMPTY);
+    let folder = ScratchFolder::new();
+    let thread = spawn_from_snapshot(&folder, Head::EMPTY);
     archive(&thread, &records[..120]);
     // A snapshot arrives, and the node ends before the first record behind it.
-    thread.handle.skip_to(head(&records, 400)).unwrap();
+    thread.handle.skip_to(head_at(&records, 400)).unwrap();
     assert_eq!((thread.history.newest(), thread.history.gaps(1)), (400, vec![(121, 400)]));
     assert_eq!((thread.handle.sync_to(400).unwrap(), thread.history.contiguous_from()), (400, 401));
     thread.stop().unwrap();
-    let thread = behind(&folder, head(&records, 400));
+    let thread = spawn_from_snapshot(&folder, head_at(&records, 400));
     assert_eq!(thread.opened.missing, Some((121, 400)));
     archive(&thread, &records[400..420]);
     // Another one, with a gap below it that is still open, and partly collected.
-    thread.handle.fill(&batch(&source.history, (390, 400))).unwrap();
-    assert_eq!(thread.history.gap_records(), 269);
-    thread.handle.skip_to(head(&records, 600)).unwrap();
+    thread.handle.backfill(&read_batch(&source.history, (390, 400))).unwrap();
+    assert_eq!(thread.history.missing_record_count(), 269);
+    thread.handle.skip_to(head_at(&records, 600)).unwrap();
     archive(&thread, &records[600..650]);
-    assert_eq!(thread.handle.wanted().unwrap(), Some((421, 600)), "the newest first");
+    assert_eq!(thread.handle.next_missing_range().unwrap(), Some((421, 600)), "the newest first");
     assert_eq!(thread.history.gaps(1), [(121, 389), (421, 600)], "what was collected is kept");
     assert_eq!((thread.history.contiguous_from(), thread.history.oldest()), (601, Some(1)));
     assert!(thread.history.job("11.500").unwrap().is_none());
@@ -150,24 +158,24 @@ fn a_gap_in_the_middle_is_filled_while_the_history_goes_on() {
         scope.spawn(|| archive(&thread, &records[650..]));
         fill_all(&thread, &source.history, 37);
     });
-    is_whole(&thread, &records);
+    assert_complete(&thread, &records);
     assert_eq!(
-        thread.handle.fill(&batch(&source.history, (1, 9))).unwrap(),
+        thread.handle.backfill(&read_batch(&source.history, (1, 9))).unwrap(),
         BackfillOutcome::NotWanted
     );
     // What was filled in is served like all else, and a head that is here changes nothing.
-    assert_eq!(batch(&thread.history, (380, 405)).first(), 380);
-    thread.handle.skip_to(head(&records, 500)).unwrap();
+    assert_eq!(read_batch(&thread.history, (380, 405)).first(), 380);
+    thread.handle.skip_to(head_at(&records, 500)).unwrap();
     assert!(thread.handle.skip_to(Head { index: 500, hash: [7; 32] }).is_err());
     thread.stop().unwrap();
 
     // The replay, from the snapshot on, and from before it: same hash, not written again.
-    let thread = behind(&folder, head(&records, 600));
+    let thread = spawn_from_snapshot(&folder, head_at(&records, 600));
     assert_eq!((thread.opened.missing, thread.opened.cut_records), (None, 0));
     archive(&thread, &records[100..]);
     assert_eq!(thread.handle.metrics().repeated.load(Relaxed), 600);
-    is_whole(&thread, &records);
-    let mut other = Maker::new();
+    assert_complete(&thread, &records);
+    let mut other = RecordGenerator::new();
     other.audit();
     thread.handle.archive(other.jobs(300).pop().unwrap()).unwrap();
     let error = thread.handle.sync_to(701).unwrap_err();
@@ -177,19 +185,19 @@ fn a_gap_in_the_middle_is_filled_while_the_history_goes_on() {
 
 #[test]
 fn a_segment_that_cannot_be_indexed_leaves_nothing_behind() {
-    let (source_folder, records) = written(800);
-    let (source, folder) = (spawn(&source_folder), Folder::new());
-    let thread = behind(&folder, head(&records, 800));
+    let (source_folder, records) = sealed_history(800);
+    let (source, folder) = (spawn(&source_folder), ScratchFolder::new());
+    let thread = spawn_from_snapshot(&folder, head_at(&records, 800));
     // Its index file has no place, as on a disk that is full by then.
-    let place = folder.path().join("history/00000000000000000401.idx");
-    std::fs::create_dir(&place).unwrap();
-    assert!(thread.handle.fill(&batch(&source.history, (401, 800))).is_err());
-    std::fs::remove_dir(&place).unwrap();
+    let index_path = folder.path().join("history/00000000000000000401.idx");
+    std::fs::create_dir(&index_path).unwrap();
+    assert!(thread.handle.backfill(&read_batch(&source.history, (401, 800))).is_err());
+    std::fs::remove_dir(&index_path).unwrap();
     // The next attempt begins with an older record.
     fill_all(&thread, &source.history, 300);
     thread.stop().unwrap();
-    let thread = behind(&folder, head(&records, 800));
-    is_whole(&thread, &records);
+    let thread = spawn_from_snapshot(&folder, head_at(&records, 800));
+    assert_complete(&thread, &records);
     thread.stop().unwrap();
     source.stop().unwrap();
 }
@@ -197,11 +205,11 @@ fn a_segment_that_cannot_be_indexed_leaves_nothing_behind() {
 /// Nobody would find its records before it is sealed, and what names them would be given up.
 #[test]
 fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
-    let (source_folder, records) = written(420);
-    let (source, folder) = (spawn(&source_folder), Folder::new());
-    let thread = behind(&folder, Head::EMPTY);
+    let (source_folder, records) = sealed_history(420);
+    let (source, folder) = (spawn(&source_folder), ScratchFolder::new());
+    let thread = spawn_from_snapshot(&folder, Head::EMPTY);
     archive(&thread, &records[..120]);
-    thread.handle.skip_to(head(&records, 400)).unwrap();
+    thread.handle.skip_to(head_at(&records, 400)).unwrap();
     // All that is here is sealed, and the hot index goes on behind it.
     eventually("the hot index moves on", || {
         thread.history.shared.hot.read().unwrap().as_ref().unwrap().from >= 121
@@ -213,66 +221,67 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     // A crash between the segment's name and its index file.
     let files = folder.path().join("history");
     std::fs::remove_file(files.join("00000000000000000121.idx")).unwrap();
-    let (segments, _) = append::Segments::open(&files, (None, false), 60_000).unwrap();
+    let (segments, _) = append::SegmentWriter::open(&files, (None, false), 60_000).unwrap();
     let index = indexer::open(&folder.path().join("index"), &segments).unwrap();
-    assert_eq!(index.rebuilt, None);
+    assert_eq!(index.rebuild_reason, None);
     assert!(segments.unsealed().is_empty());
 }
 
 #[test]
-fn what_does_not_follow_is_refused() {
-    let (source_folder, records) = written(300);
+fn backfill_rejects_records_that_do_not_match_the_chain() {
+    let (source_folder, records) = sealed_history(300);
     let source = spawn(&source_folder);
-    let folder = Folder::new();
-    let thread = behind(&folder, head(&records, 300));
-    let refused = |batch: &RecordBatch| match thread.handle.fill(batch) {
+    let folder = ScratchFolder::new();
+    let thread = spawn_from_snapshot(&folder, head_at(&records, 300));
+    let refused = |batch: &RecordBatch| match thread.handle.backfill(batch) {
         Err(HistoryError::Mismatch(mismatch)) => mismatch,
         other => panic!("{other:?}"),
     };
-    let entries: Vec<_> = records.iter().map(|r| append::Entry::of(r).unwrap()).collect();
-    let made = |change: &dyn Fn(u64) -> Option<&'static [u8]>, pruned: u64| {
+    let entries: Vec<_> =
+        records.iter().map(|r| append::RecordToAppend::from_archived(r).unwrap()).collect();
+    let build_batch = |change: &dyn Fn(u64) -> Option<&'static [u8]>, pruned: u64| {
         let range = &entries[250..];
-        let of = |entry: &append::Entry| {
+        let to_stored = |entry: &append::RecordToAppend| {
             let bytes = change(entry.index).map_or_else(|| entry.canonical.to_vec(), Vec::from);
             (entry.this, (entry.index != pruned).then_some(bytes))
         };
-        let kept: Vec<_> = range.iter().map(of).collect();
-        let kept = kept.iter().map(|(this, bytes)| (*this, bytes.as_deref()));
-        RecordBatch(block::Block::of(251, range[0].previous, kept))
+        let stored: Vec<_> = range.iter().map(to_stored).collect();
+        let stored = stored.iter().map(|(this, bytes)| (*this, bytes.as_deref()));
+        RecordBatch(block::RecordBlock::from_records(251, range[0].previous, stored))
     };
     let edited: &[u8] = b"{}";
     assert_eq!(
-        refused(&made(&|index| (index == 260).then_some(edited), 0)),
-        BackfillError::Hash(260)
+        refused(&build_batch(&|index| (index == 260).then_some(edited), 0)),
+        BackfillError::HashMismatch(260)
     );
-    assert_eq!(refused(&made(&|_| None, 270)), BackfillError::Pruned(270));
+    assert_eq!(refused(&build_batch(&|_| None, 270)), BackfillError::Pruned(270));
     // Another chain that has the same length.
-    let mut other = Maker::new();
+    let mut other = RecordGenerator::new();
     other.audit();
-    let (other_folder, mut forged) = (Folder::new(), vec![Maker::new().audit()]);
+    let (other_folder, mut forged) = (ScratchFolder::new(), vec![RecordGenerator::new().audit()]);
     forged.extend(other.jobs(299));
     let liar = spawn(&other_folder);
     archive(&liar, &forged);
-    assert_eq!(refused(&batch(&liar.history, (280, 300))), BackfillError::End(300));
+    assert_eq!(refused(&read_batch(&liar.history, (280, 300))), BackfillError::EndMismatch(300));
     // What is not wanted, and what nobody has.
-    let early = batch(&source.history, (200, 299));
-    assert_eq!(thread.handle.fill(&early).unwrap(), BackfillOutcome::NotWanted);
+    let early = read_batch(&source.history, (200, 299));
+    assert_eq!(thread.handle.backfill(&early).unwrap(), BackfillOutcome::NotWanted);
     assert!(thread.history.batch(1, 300).unwrap().is_empty());
     assert!(source.history.batch(1, 301).unwrap().is_empty());
-    assert_eq!(thread.history.gap_records(), 300);
+    assert_eq!(thread.history.missing_record_count(), 300);
 
     // A pruned one, once State says so, is a hash and a gap no more.
     thread.handle.set_reads_below(271);
-    thread.handle.fill(&made(&|_| None, 270)).unwrap();
+    thread.handle.backfill(&build_batch(&|_| None, 270)).unwrap();
     // The floor rises into the gap: what was collected above it is all there is to have.
     thread.handle.set_floor(255);
-    assert_eq!(thread.handle.wanted().unwrap(), None);
-    assert_eq!((thread.history.contiguous_from(), thread.history.gap_records()), (255, 0));
+    assert_eq!(thread.handle.next_missing_range().unwrap(), None);
+    assert_eq!((thread.history.contiguous_from(), thread.history.missing_record_count()), (255, 0));
     assert!(thread.history.record(270).unwrap().is_none());
-    all_here(&thread.history, &records[270..]);
+    assert_all_found(&thread.history, &records[270..]);
     let report = thread.history.verify(Default::default()).unwrap();
     assert_eq!((report.problem_count, report.pruned), (0, 1), "{report:?}");
-    let again = batch(&thread.history, (255, 300));
+    let again = read_batch(&thread.history, (255, 300));
     assert!(again.0.stored_record(270).unwrap().canonical.is_none());
     thread.stop().unwrap();
     liar.stop().unwrap();

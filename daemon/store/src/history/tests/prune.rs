@@ -10,19 +10,19 @@ fn is_read(index: u64) -> bool {
 }
 
 /// All but reads below `below` are there, and nothing else is.
-fn reads_are_hidden(history: &History, records: &[Archived], below: u64) {
-    let (gone, kept): (Vec<_>, Vec<_>) =
+fn assert_reads_hidden(history: &History, records: &[Archived], below: u64) {
+    let (gone, visible): (Vec<_>, Vec<_>) =
         records.iter().cloned().partition(|r| r.link.index < below && is_read(r.link.index));
-    all_here(history, &kept);
+    assert_all_found(history, &visible);
     for record in &gone {
         let index = record.link.index;
         assert_eq!(history.record(index).unwrap(), None, "{index}");
         assert_eq!(history.job(&format!("11.{index}")).unwrap(), None, "{index}");
     }
-    assert_eq!(found(history, &Filter::default()), newest_first(&kept));
-    let alice = Filter { user: Some("alice".into()), ..Filter::default() };
-    let odd: Vec<_> = kept.iter().filter(|r| r.link.index % 2 == 1).cloned().collect();
-    assert_eq!(found(history, &alice), newest_first(&odd));
+    assert_eq!(search_all(history, &HistoryFilter::default()), newest_first(&visible));
+    let alice = HistoryFilter { user: Some("alice".into()), ..HistoryFilter::default() };
+    let odd: Vec<_> = visible.iter().filter(|r| r.link.index % 2 == 1).cloned().collect();
+    assert_eq!(search_all(history, &alice), newest_first(&odd));
     let (mut links, mut from) = (Vec::new(), 1);
     while from <= records.len() as u64 {
         links.extend(history.links(from, u64::MAX).unwrap().into_iter().map(|linked| linked.link));
@@ -35,7 +35,7 @@ fn newest_first(records: &[Archived]) -> Vec<u64> {
     records.iter().rev().map(|record| record.link.index).collect()
 }
 
-fn found(history: &History, filter: &Filter) -> Vec<u64> {
+fn search_all(history: &History, filter: &HistoryFilter) -> Vec<u64> {
     let (mut found, mut cursor) = (Vec::new(), None);
     loop {
         let page = history.search(filter, None, cursor.as_deref(), 100).unwrap();
@@ -48,55 +48,55 @@ fn found(history: &History, filter: &Filter) -> Vec<u64> {
 }
 
 /// The sealed segments that lie below a record as a whole.
-fn below(thread: &HistoryThread, index: u64) -> u64 {
-    let segments = thread.history.shared.library.segments();
+fn count_segments_below(thread: &HistoryThread, index: u64) -> u64 {
+    let segments = thread.history.shared.segment_set.segments();
     segments.iter().filter(|s| s.sealed().is_some() && s.last() < index).count() as u64
 }
 
 fn prune(thread: &HistoryThread, index: u64) {
     thread.handle.prune_below(index);
-    thread.handle.release_to(800);
-    let segments = || thread.history.shared.library.segments();
+    thread.handle.allow_pruning_to(800);
+    let segments = || thread.history.shared.segment_set.segments();
     eventually("all due segments are pruned", || {
-        !segments().iter().any(|segment| super::super::prune::is_due(segment, index))
+        !segments().iter().any(|segment| super::super::prune::needs_pruning(segment, index))
     });
 }
 
-fn sound(history: &History, reads_below: u64) -> Report {
+fn assert_verifies(history: &History, reads_below: u64) -> HistoryVerifyReport {
     let mut report = history.verify(Default::default()).unwrap();
-    report.require(1, 800);
-    report.require_reads(Path::new("history"), reads_below);
+    report.require_range(1, 800);
+    report.check_pruning(Path::new("history"), reads_below);
     assert_eq!((report.problem_count, &report.gaps[..]), (0, &[][..]), "{report:?}");
     assert_eq!((report.records + report.pruned, report.to), (800, 800));
     report
 }
 
 #[test]
-fn reads_are_hidden_at_once_and_leave_the_disk_when_they_may() {
-    let (folder, records) = written(800);
+fn reads_are_hidden_at_once_and_deleted_after_release() {
+    let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
     thread.handle.set_reads_below(601);
-    reads_are_hidden(&thread.history, &records, 601);
+    assert_reads_hidden(&thread.history, &records, 601);
     thread.handle.prune_below(601);
     thread.handle.sync_to(800).unwrap();
-    assert_eq!(sound(&thread.history, 601).pruned, 0, "the lines are not released");
-    settle(&thread);
+    assert_eq!(assert_verifies(&thread.history, 601).pruned, 0, "the lines are not released");
+    wait_until_sealed(&thread);
     let before = thread.history.bytes();
     prune(&thread, 601);
-    assert!(below(&thread, 601) > 2);
-    reads_are_hidden(&thread.history, &records, 601);
-    let mut report = sound(&thread.history, 601);
+    assert!(count_segments_below(&thread, 601) > 2);
+    assert_reads_hidden(&thread.history, &records, 601);
+    let mut report = assert_verifies(&thread.history, 601);
     assert!(report.pruned > 200 && report.pruned_to < 601, "{report:?}");
     let after = thread.history.bytes();
     println!("{before} bytes, {after} without {} reads", report.pruned);
     assert!(after < before * 3 / 4, "{before} {after}");
     // What State does not let go may not be gone.
-    report.require_reads(folder.path(), report.pruned_to);
+    report.check_pruning(folder.path(), report.pruned_to);
     assert_eq!(report.problem_count, 1);
     thread.stop().unwrap();
 
     let thread = spawn(&folder);
-    assert_eq!(thread.opened, Opened { last: 800, ..Opened::default() });
+    assert_eq!(thread.opened, HistoryOpenReport { last: 800, ..HistoryOpenReport::default() });
     assert_eq!(thread.history.bytes(), after);
     // The replay brings them again: they are the same, and stay away.
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
@@ -104,53 +104,53 @@ fn reads_are_hidden_at_once_and_leave_the_disk_when_they_may() {
         thread.handle.metrics().repeated.load(Relaxed) >= 800
     });
     prune(&thread, 601);
-    reads_are_hidden(&thread.history, &records, 601);
+    assert_reads_hidden(&thread.history, &records, 601);
     assert_eq!(thread.handle.metrics().pruned.load(Relaxed), 0, "nothing is left to do");
     // Only segments that lie below as a whole go; the newest one never is.
     prune(&thread, 801);
-    reads_are_hidden(&thread.history, &records, 801);
-    sound(&thread.history, 801);
+    assert_reads_hidden(&thread.history, &records, 801);
+    assert_verifies(&thread.history, 801);
     thread.stop().unwrap();
 }
 
 #[test]
-fn a_segment_that_kept_its_reads_is_tried_again_when_more_may_go() {
-    let (folder, records) = written(800);
+fn a_failed_segment_prune_is_retried_when_the_threshold_rises() {
+    let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
     // What is to take its place cannot be written.
     let draft = segment_files(&folder, "seg")[0].with_extension("seg.tmp");
     std::fs::create_dir(&draft).unwrap();
     thread.handle.prune_below(601);
-    thread.handle.release_to(800);
-    let segments = || thread.history.shared.library.segments();
+    thread.handle.allow_pruning_to(800);
+    let segments = || thread.history.shared.segment_set.segments();
     eventually("the other segments are pruned", || {
-        segments().iter().filter(|own| super::super::prune::is_due(own, 601)).count() <= 1
+        segments().iter().filter(|own| super::super::prune::needs_pruning(own, 601)).count() <= 1
     });
     std::fs::remove_dir(&draft).unwrap();
     prune(&thread, 701);
-    reads_are_hidden(&thread.history, &records, 701);
+    assert_reads_hidden(&thread.history, &records, 701);
     thread.stop().unwrap();
 }
 
 #[test]
-fn nothing_goes_whose_line_is_not_kept() {
-    let (folder, _) = written(800);
+fn unreleased_records_are_not_pruned() {
+    let (folder, _) = sealed_history(800);
     let thread = spawn(&folder);
     thread.handle.prune_below(801);
-    thread.handle.release_to(300);
-    let done = below(&thread, 301);
+    thread.handle.allow_pruning_to(300);
+    let done = count_segments_below(&thread, 301);
     eventually("the released segments are pruned", || {
         thread.handle.metrics().pruned.load(Relaxed) >= done
     });
     thread.handle.sync_to(800).unwrap();
-    let report = sound(&thread.history, 801);
+    let report = assert_verifies(&thread.history, 801);
     assert!(report.pruned > 0 && report.pruned_to <= 300, "{report:?}");
     thread.stop().unwrap();
 }
 
 #[test]
 fn a_crash_at_any_step_leaves_the_old_segment_or_the_new_one() {
-    let (folder, records) = written(800);
+    let (folder, records) = sealed_history(800);
     let files = |kind: &str| segment_files(&folder, kind)[0].clone();
     let (segment, index) = (files("seg"), files("idx"));
     let old = [&segment, &index].map(|path| std::fs::read(path).unwrap());
@@ -176,19 +176,19 @@ fn a_crash_at_any_step_leaves_the_old_segment_or_the_new_one() {
         let thread = spawn(&folder);
         assert_eq!(thread.opened.last, 800, "{step}");
         assert!(drafts.iter().all(|path| !path.exists()), "{step}");
-        sound(&thread.history, 601);
+        assert_verifies(&thread.history, 601);
         thread.handle.set_reads_below(601);
-        reads_are_hidden(&thread.history, &records, 601);
+        assert_reads_hidden(&thread.history, &records, 601);
         prune(&thread, 601);
-        reads_are_hidden(&thread.history, &records, 601);
+        assert_reads_hidden(&thread.history, &records, 601);
         thread.stop().unwrap();
         assert_eq!(std::fs::read(&segment).unwrap(), new[0], "{step}");
     }
 }
 
 #[test]
-fn who_reads_meanwhile_sees_no_half_of_it() {
-    let (folder, records) = written(800);
+fn concurrent_readers_never_see_a_partial_prune() {
+    let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
     thread.handle.set_reads_below(700);
     let ended = std::sync::atomic::AtomicBool::new(false);
@@ -197,14 +197,14 @@ fn who_reads_meanwhile_sees_no_half_of_it() {
         for _ in 0..2 {
             scope.spawn(|| {
                 while !ended.load(Relaxed) {
-                    reads_are_hidden(&thread.history, &records, 700);
+                    assert_reads_hidden(&thread.history, &records, 700);
                     std::thread::sleep(Duration::from_millis(5));
                 }
             });
         }
         scope.spawn(|| {
             while !ended.load(Relaxed) {
-                sound(&thread.history, 700);
+                assert_verifies(&thread.history, 700);
                 std::thread::sleep(Duration::from_millis(5));
             }
         });
@@ -219,26 +219,26 @@ fn who_reads_meanwhile_sees_no_half_of_it() {
 
 #[test]
 fn pruned_reads_leave_their_digests_and_every_link_can_be_computed() {
-    let (folder, records) = written(800);
+    let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
     let begin = chain::from_text(&records[99].link.this).unwrap();
-    thread.handle.set_proof(101, begin);
+    thread.handle.set_second_chain(101, begin);
     let digests = records[100..].iter().map(|record| proof::digest(&record.canonical));
     let head = digests.fold(begin, |link, digest| proof::link(&link, &digest));
-    let proven = Proven { first: 101, begin, last: 800, head };
-    settle(&thread);
+    let proven = SecondChainBounds { first: 101, begin, last: 800, head };
+    wait_until_sealed(&thread);
     let before = thread.history.link_before(601).unwrap();
     prune(&thread, 601);
     let report = thread.history.verify(proven).unwrap();
     assert_eq!((report.problem_count, report.computed_from), (0, 101), "{report:?}");
     assert!(report.pruned > 200);
     assert!(before.is_some() && thread.history.link_before(601).unwrap() == before);
-    let other = thread.history.verify(Proven { head: [7; 32], ..proven }).unwrap();
+    let other = thread.history.verify(SecondChainBounds { head: [7; 32], ..proven }).unwrap();
     assert!(other.problems[0].what.contains("record 800 has another link"), "{other:?}");
     // What a peer is given has the digests, too.
     let batch = RecordBatch::decode(&thread.history.batch(150, 180).unwrap()).unwrap();
-    let lacks = |kept: super::super::block::StoredRecord<'_>| {
-        kept.canonical.is_none() && kept.digest.is_none()
+    let lacks = |stored: super::super::block::StoredRecord<'_>| {
+        stored.canonical.is_none() && stored.digest.is_none()
     };
     assert!(!batch.0.records().any(lacks));
     thread.stop().unwrap();

@@ -4,15 +4,15 @@ use super::*;
 use serde_json::json;
 
 /// A history with a floor for half of its bytes.
-fn with_floor() -> (Folder, Vec<Archived>, u64) {
-    let (folder, records) = written(800);
+fn history_with_floor() -> (ScratchFolder, Vec<Archived>, u64) {
+    let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
     let bytes = thread.history.bytes();
     let files = ["seg", "idx"].iter().flat_map(|kind| segment_files(&folder, kind));
     let on_disk: u64 = files.map(|path| std::fs::metadata(path).unwrap().len()).sum();
     assert_eq!(bytes, on_disk);
-    assert_eq!(thread.history.floor_for(bytes), None);
-    let (floor, previous) = thread.history.floor_for(bytes / 2).unwrap();
+    assert_eq!(thread.history.floor_for_size(bytes), None);
+    let (floor, previous) = thread.history.floor_for_size(bytes / 2).unwrap();
     assert!((200..700).contains(&floor), "{floor}");
     let link = &records[floor as usize - 1].link;
     assert_eq!(tiebeam_proto::chain::to_text(&previous), link.previous);
@@ -20,8 +20,8 @@ fn with_floor() -> (Folder, Vec<Archived>, u64) {
     (folder, records, floor)
 }
 
-fn nothing_below(history: &History, records: &[Archived], floor: u64) {
-    all_here(history, &records[floor as usize - 1..]);
+fn assert_hidden_below(history: &History, records: &[Archived], floor: u64) {
+    assert_all_found(history, &records[floor as usize - 1..]);
     for index in [1, 3, floor / 3 * 3 - 3, floor - 1] {
         assert!(history.record(index).unwrap().is_none(), "{index}");
         assert!(history.job(&format!("11.{index}")).unwrap().is_none(), "{index}");
@@ -32,7 +32,7 @@ fn nothing_below(history: &History, records: &[Archived], floor: u64) {
     assert_eq!(history.range(1, floor + 1).unwrap().first(), records.get(floor as usize - 1));
     let (mut found, mut cursor) = (Vec::new(), None);
     loop {
-        let page = history.search(&Filter::default(), None, cursor.as_deref(), 300).unwrap();
+        let page = history.search(&HistoryFilter::default(), None, cursor.as_deref(), 300).unwrap();
         found.extend(indices(&page));
         cursor = page.cursor;
         if cursor.is_none() {
@@ -47,20 +47,20 @@ fn wait_for_drop(thread: &HistoryThread) {
 }
 
 #[test]
-fn what_lies_below_the_floor_is_hidden_at_once_and_removed_later() {
-    let (folder, records, floor) = with_floor();
+fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
+    let (folder, records, floor) = history_with_floor();
     let before = segment_files(&folder, "seg").len();
     let thread = spawn(&folder);
     thread.handle.set_floor(floor);
-    nothing_below(&thread.history, &records, floor);
+    assert_hidden_below(&thread.history, &records, floor);
     assert_eq!(segment_files(&folder, "seg").len(), before, "the files are still needed");
     thread.handle.drop_below(floor);
     wait_for_drop(&thread);
-    nothing_below(&thread.history, &records, floor);
+    assert_hidden_below(&thread.history, &records, floor);
     let left = segment_files(&folder, "seg");
     assert!(left.len() < before && left.len() >= segment_files(&folder, "idx").len());
     let mut report = thread.history.verify(Default::default()).unwrap();
-    report.require(floor, 800);
+    report.require_range(floor, 800);
     assert_eq!((report.from, report.to, report.problem_count), (floor, 800, 0));
     assert!(report.gaps.is_empty());
 
@@ -68,12 +68,13 @@ fn what_lies_below_the_floor_is_hidden_at_once_and_removed_later() {
     let hash = tiebeam_proto::chain::from_text(&records[floor as usize - 1].link.previous);
     let cut = Head { index: floor - 1, hash: hash.unwrap() };
     let files = folder.path().join("history");
-    assert_eq!(verify_behind(&files, cut, Default::default()).unwrap().problem_count, 0);
-    let forged = verify_behind(&files, Head { hash: [7; 32], ..cut }, Default::default()).unwrap();
+    assert_eq!(verify_against_state(&files, cut, Default::default()).unwrap().problem_count, 0);
+    let forged =
+        verify_against_state(&files, Head { hash: [7; 32], ..cut }, Default::default()).unwrap();
     assert!(forged.problems[0].what.contains("does not follow what was cut"), "{forged:?}");
 
     // The chain goes on, and a floor beyond everything leaves the newest segment.
-    let mut maker = Maker(Head {
+    let mut maker = RecordGenerator(Head {
         index: 800,
         hash: tiebeam_proto::chain::from_text(&records[799].link.this).unwrap(),
     });
@@ -81,7 +82,7 @@ fn what_lies_below_the_floor_is_hidden_at_once_and_removed_later() {
     archive(&thread, &more);
     thread.handle.drop_below(850);
     thread.handle.sync_to(850).unwrap();
-    all_here(&thread.history, &more[49..]);
+    assert_all_found(&thread.history, &more[49..]);
     thread.stop().unwrap();
     let thread = spawn(&folder);
     assert_eq!((thread.opened.last, thread.opened.missing), (850, None));
@@ -89,8 +90,8 @@ fn what_lies_below_the_floor_is_hidden_at_once_and_removed_later() {
 }
 
 #[test]
-fn a_crash_between_cut_and_removal_loses_nothing_of_either() {
-    let (folder, records, floor) = with_floor();
+fn segment_removal_resumes_after_a_crash() {
+    let (folder, records, floor) = history_with_floor();
     // In the middle of the removal: an index file without its segment, and the reverse.
     let (segments, index_files) = (segment_files(&folder, "seg"), segment_files(&folder, "idx"));
     std::fs::remove_file(&segments[0]).unwrap();
@@ -106,19 +107,19 @@ fn a_crash_between_cut_and_removal_loses_nothing_of_either() {
     // Then the entry of the cut comes again, and the snapshot.
     thread.handle.drop_below(floor);
     wait_for_drop(&thread);
-    nothing_below(&thread.history, &records, floor);
+    assert_hidden_below(&thread.history, &records, floor);
     thread.stop().unwrap();
     let thread = spawn(&folder);
     assert!(thread.opened.index_rebuilt.is_none() && thread.opened.last == 800);
     thread.handle.drop_below(floor);
-    nothing_below(&thread.history, &records, floor);
+    assert_hidden_below(&thread.history, &records, floor);
     thread.stop().unwrap();
 }
 
 #[test]
-fn a_full_tree_is_found_behind_the_record_of_its_revision() {
-    let folder = Folder::new();
-    let mut maker = Maker::new();
+fn a_full_tree_is_found_after_the_record_of_its_revision() {
+    let folder = ScratchFolder::new();
+    let mut maker = RecordGenerator::new();
     let mut records = maker.jobs(300);
     let tree = |revision: u64| {
         let config = json!({"app": {"n": revision}});
@@ -142,14 +143,15 @@ fn a_full_tree_is_found_behind_the_record_of_its_revision() {
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     trees(&thread.history);
     thread.handle.sync_to(611).unwrap();
-    settle(&thread);
+    wait_until_sealed(&thread);
     trees(&thread.history);
-    let all = Filter { revision: Some(100), ..Filter::default() };
+    let all = HistoryFilter { revision: Some(100), ..HistoryFilter::default() };
     assert_eq!(indices(&thread.history.search(&all, None, None, 9).unwrap()), [300]);
-    let page = thread.history.search(&Filter::default(), None, Some("h301"), 1).unwrap();
+    let page = thread.history.search(&HistoryFilter::default(), None, Some("h301"), 1).unwrap();
     assert_eq!(page.records[0]["kind"], "tree");
     assert_eq!(page.records[0]["note"], "the configuration at revision 100");
-    let own = thread.history.search(&Filter::default(), Some("alice"), Some("h301"), 1).unwrap();
+    let own =
+        thread.history.search(&HistoryFilter::default(), Some("alice"), Some("h301"), 1).unwrap();
     assert_eq!(indices(&own), [299]);
     thread.stop().unwrap();
 }

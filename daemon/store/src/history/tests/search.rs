@@ -1,17 +1,17 @@
 //! Tests of searches: pages, filters, requests, revisions.
 
-use super::super::fixture::{Folder, MORNING_US, Maker};
+use super::super::fixture::{BASE_TIME_US, RecordGenerator, ScratchFolder};
 use super::super::*;
-use super::{archive, indices, settle, spawn};
+use super::{archive, indices, spawn, wait_until_sealed};
 use serde_json::Value;
 use tiebeam_proto::time::Time;
 
 #[test]
-fn pages_stay_where_they_are_while_records_arrive() {
-    let folder = Folder::new();
-    let (mut maker, thread) = (Maker::new(), spawn(&folder));
+fn pagination_is_stable_while_records_arrive() {
+    let folder = ScratchFolder::new();
+    let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
     archive(&thread, &maker.jobs(300));
-    let filter = Filter { user: Some("alice".into()), ..Filter::default() };
+    let filter = HistoryFilter { user: Some("alice".into()), ..HistoryFilter::default() };
     let (mut found, mut cursor) = (Vec::new(), None);
     loop {
         let page = thread.history.search(&filter, None, cursor.as_deref(), 17).unwrap();
@@ -56,19 +56,19 @@ const CASES: [Case; 13] = [
 ];
 
 #[test]
-fn filters_give_what_a_look_at_every_record_gives() {
-    let folder = Folder::new();
-    let (mut maker, thread) = (Maker::new(), spawn(&folder));
+fn filters_return_the_same_records_as_a_full_scan() {
+    let folder = ScratchFolder::new();
+    let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
     for _ in 0..40 {
         archive(&thread, &maker.jobs(8));
         archive(&thread, &[maker.audit(), maker.addendum("11.3")]);
     }
-    settle(&thread);
+    wait_until_sealed(&thread);
     let history = &thread.history;
-    let all = history.search(&Filter::default(), None, None, 1000).unwrap();
+    let all = history.search(&HistoryFilter::default(), None, None, 1000).unwrap();
     assert_eq!(indices(&all), (1..=400).rev().collect::<Vec<_>>());
     for (text, visible_to, keep) in CASES {
-        let filter = Request::read(&serde_json::from_str(text).unwrap()).unwrap().filter;
+        let filter = HistoryRequest::read(&serde_json::from_str(text).unwrap()).unwrap().filter;
         let (mut found, mut cursor) = (Vec::new(), None);
         loop {
             let page = history.search(&filter, visible_to, cursor.as_deref(), 23).unwrap();
@@ -82,7 +82,7 @@ fn filters_give_what_a_look_at_every_record_gives() {
         assert_eq!(found, expected, "{text} {visible_to:?}");
     }
     assert_eq!(history.addenda("11.3").unwrap().len(), 40);
-    let refused = Filter { text: Some("x".into()), ..Filter::default() };
+    let refused = HistoryFilter { text: Some("x".into()), ..HistoryFilter::default() };
     let page = history.search(&refused, None, None, 5);
     assert!(matches!(page, Err(HistoryError::NotInThisVersion("text"))));
     thread.stop().unwrap();
@@ -90,7 +90,7 @@ fn filters_give_what_a_look_at_every_record_gives() {
 
 #[test]
 fn a_request_names_the_key_that_is_wrong() {
-    let read = |text: &str| Request::read(&serde_json::from_str(text).unwrap());
+    let read = |text: &str| HistoryRequest::read(&serde_json::from_str(text).unwrap());
     let request = read(r#"{"node":"12","outcome":"ok","since":"2026-11-20T04:05:06Z","limit":5}"#);
     let request = request.unwrap();
     assert_eq!((request.filter.node, request.limit), (Some(12), 5));
@@ -110,17 +110,20 @@ fn a_request_names_the_key_that_is_wrong() {
 
 #[test]
 fn revisions_are_walked_by_path_and_time() {
-    let folder = Folder::new();
-    let (mut maker, thread) = (Maker::new(), spawn(&folder));
+    let folder = ScratchFolder::new();
+    let (mut maker, thread) = (RecordGenerator::new(), spawn(&folder));
     archive(&thread, &maker.jobs(300));
     let page = thread.history.revisions(u64::MAX, None, None, 30).unwrap();
     let made: Vec<u64> = page.records.iter().map(|(revision, _)| *revision).collect();
     assert_eq!((made, page.next), ((71..=100).rev().collect(), Some(70)));
-    let of = |path| thread.history.revisions(100, Some(path), None, 200).unwrap();
-    assert_eq!(of("app/p30").records.len(), 1);
-    assert_eq!(of("app/p30/below").records[0].0, 10);
-    assert_eq!((of("app").records.len(), of("app/p").records.len()), (100, 0));
-    let since = Some(Time(MORNING_US + 290 * 1_000_000));
+    let revisions_for = |path| thread.history.revisions(100, Some(path), None, 200).unwrap();
+    assert_eq!(revisions_for("app/p30").records.len(), 1);
+    assert_eq!(revisions_for("app/p30/below").records[0].0, 10);
+    assert_eq!(
+        (revisions_for("app").records.len(), revisions_for("app/p").records.len()),
+        (100, 0)
+    );
+    let since = Some(Time(BASE_TIME_US + 290 * 1_000_000));
     let late = thread.history.revisions(100, None, since, 200).unwrap();
     assert_eq!(late.records.iter().map(|(made, _)| *made).collect::<Vec<_>>(), [100, 99, 98, 97]);
     thread.stop().unwrap();

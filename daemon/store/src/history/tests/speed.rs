@@ -1,6 +1,6 @@
 //! Measurements, run by hand: `cargo test --release -- --ignored --nocapture history_speed`.
 
-use super::super::fixture::{Folder, Maker};
+use super::super::fixture::{RecordGenerator, ScratchFolder};
 use super::super::*;
 use std::time::Duration;
 use tiebeam_proto::Outcome;
@@ -9,9 +9,9 @@ use tiebeam_proto::Outcome;
 #[ignore = "a measurement"]
 fn history_speed() {
     let count: usize = std::env::var("COUNT").ok().and_then(|n| n.parse().ok()).unwrap_or(600_000);
-    let folder = Folder::new();
-    let mut maker = Maker::new();
-    let thread = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
+    let folder = ScratchFolder::new();
+    let mut maker = RecordGenerator::new();
+    let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     let memory = || {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default().to_owned()
@@ -41,18 +41,21 @@ fn history_speed() {
         assert!(thread.history.job(&id).unwrap().is_some());
     }
     println!("look-up of a job at random: {:?}", begun.elapsed() / 2000);
-    let rare = Filter { name: Some("none".into()), ..Filter::default() };
+    let rare = HistoryFilter { name: Some("none".into()), ..HistoryFilter::default() };
     let begun = std::time::Instant::now();
     let page = thread.history.search(&rare, None, None, 50).unwrap();
     println!("a search that finds nothing: {:?}, {:?}", begun.elapsed(), page.cursor);
-    let busy =
-        Filter { user: Some("alice".into()), outcome: Some(Outcome::Failed), ..Filter::default() };
+    let busy = HistoryFilter {
+        user: Some("alice".into()),
+        outcome: Some(Outcome::Failed),
+        ..HistoryFilter::default()
+    };
     let begun = std::time::Instant::now();
     let page = thread.history.search(&busy, None, None, 50).unwrap();
     println!("a page of {}: {:?}", page.records.len(), begun.elapsed());
     thread.stop().unwrap();
     let begun = std::time::Instant::now();
-    let thread = HistoryThread::spawn(&HistoryOptions::at(folder.path(), None)).unwrap();
+    let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
     println!("opened in {:?}, {}", begun.elapsed(), memory());
     thread.stop().unwrap();
     if std::env::var("KEEP").is_ok() {
@@ -65,11 +68,12 @@ fn history_speed() {
 #[test]
 #[ignore = "a measurement"]
 fn history_opened() {
-    let Ok(kept) = std::env::var("KEPT") else {
+    let Ok(history_dir) = std::env::var("KEPT") else {
         return;
     };
     let begun = std::time::Instant::now();
-    let thread = HistoryThread::spawn(&HistoryOptions::at(Path::new(&kept), None)).unwrap();
+    let thread =
+        HistoryThread::spawn(&HistoryOptions::in_data_dir(Path::new(&history_dir), None)).unwrap();
     println!("opened in {:?} {:?}", begun.elapsed(), thread.opened);
     for _ in 0..3 {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();

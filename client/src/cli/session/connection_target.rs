@@ -1,0 +1,466 @@
+//! Finds the cluster and the login: by flags, then `TIEBEAM_*`, then the client file, then the
+//! socket.
+//!
+//! Owns the order and the client file's form. Resolving is pure; what it looks at is handed in as
+//! [`Environment`]. The login that the file names is for the file's addresses and CA: it is not
+//! sent to another cluster.
+
+use crate::address::Address;
+use crate::cli::args::options::Options;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::progress;
+use crate::error::Error;
+use crate::{ClientBuilder, blocking};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+/// The node's socket, unless `TIEBEAM_SOCKET` names another.
+pub const DEFAULT_SOCKET: &str = "/var/lib/tiebeam/tiebeam.sock";
+
+/// `~/.config/tiebeam/client.yaml`, as `tiebeam login` writes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ClientFile {
+    /// Members' addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub url: Vec<String>,
+    /// The addresses that all members had at the login: it is good there, too. In a file without
+    /// them the login is for `url` only.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<String>,
+    /// The cluster's CA.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    /// The user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// A file with the password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password_file: Option<PathBuf>,
+    /// A file with a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
+    /// A client certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cert: Option<PathBuf>,
+    /// Its key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+}
+
+/// The inputs from which the target is resolved.
+#[derive(Clone, Debug, Default)]
+pub struct Environment {
+    /// The `TIEBEAM_*` variables by the part after the underscore, e.g. `URL`.
+    pub variables: BTreeMap<String, String>,
+    /// The client file.
+    pub file: ClientFile,
+    /// Whether flags or variables name another CA than the client file.
+    pub other_ca: bool,
+    /// The local node's socket, if there is one.
+    pub socket: Option<PathBuf>,
+}
+
+/// After this time the program prints what it waits for.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
+
+/// The resolved cluster and login.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Target {
+    /// Members' addresses; empty with a socket.
+    pub urls: Vec<String>,
+    /// A local node's socket.
+    pub socket: Option<PathBuf>,
+    /// The CA.
+    pub ca: Option<PathBuf>,
+    /// The user.
+    pub user: Option<String>,
+    /// A file with the password.
+    pub password_file: Option<PathBuf>,
+    /// A file with a token.
+    pub token_file: Option<PathBuf>,
+    /// Client certificate and key.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+    /// Whether the certificate is that of the client file's user, and another one asks without a
+    /// password: then it is not shown, for the call would be made as the former.
+    pub foreign_cert: bool,
+    /// The cluster of the client file's login, if that login was ignored because this is another
+    /// cluster.
+    pub login_cluster: Option<String>,
+}
+
+impl Environment {
+    /// The process's own.
+    ///
+    /// # Errors
+    /// The client file or a variable cannot be read.
+    pub fn from_process(options: &Options) -> Result<Environment, Failure> {
+        let mut variables = tiebeam_variables()?;
+        // A path that somebody named is meant, also while the node behind it still starts.
+        let named = variables.get("SOCKET").map(PathBuf::from);
+        let socket =
+            named.or_else(|| Some(PathBuf::from(DEFAULT_SOCKET)).filter(|path| path.exists()));
+        let mut file =
+            login_file(options)?.map_or(Ok(ClientFile::default()), |path| read_file(&path))?;
+        // A mistyped name must not fall back to the cluster of the variables or the local socket.
+        if let Some(name) = cluster_name(options)
+            && file.url.is_empty()
+            && options.url.is_empty()
+            && (options.cluster.is_some() || named_urls(options, &variables).is_empty())
+        {
+            let hint = format!("tiebeam login NAME --cluster {name} --url URL --ca FILE");
+            return Err(Failure::usage_hint(
+                format!("no login is kept for the cluster {name}"),
+                hint,
+            ));
+        }
+        // A flag outweighs variables, which may be those of another cluster.
+        if options.cluster.is_some() && !file.url.is_empty() {
+            variables.clear();
+        }
+        // `tiebeam logout` removes the token. A call without a login is told to log in.
+        file.token_file = file.token_file.filter(|path| path.exists());
+        let named = options.ca.clone().or_else(|| variables.get("CA").map(PathBuf::from));
+        let both = named.as_ref().zip(file.ca.as_ref());
+        let other_ca = both.is_some_and(|(named, stored)| !is_same_file(named, stored));
+        if options.socket.is_none() && !other_ca {
+            file.add_host_aliases(&named_urls(options, &variables));
+        }
+        Ok(Environment { variables, file, other_ca, socket })
+    }
+}
+
+/// The process's `TIEBEAM_*` variables that are not empty. What else is there may be no text.
+fn tiebeam_variables() -> Result<BTreeMap<String, String>, Failure> {
+    let mut variables = BTreeMap::new();
+    for (key, value) in std::env::vars_os() {
+        if let Some(name) = key.to_str().and_then(|key| key.strip_prefix("TIEBEAM_")) {
+            let value = value.into_string();
+            let value = value.map_err(|_| Failure::usage(format!("TIEBEAM_{name} is no UTF-8")))?;
+            variables.insert(name.to_owned(), value);
+        }
+    }
+    variables.retain(|_, value| !value.is_empty());
+    Ok(variables)
+}
+
+/// The addresses that flags name, or else the variables.
+fn named_urls(options: &Options, variables: &BTreeMap<String, String>) -> Vec<String> {
+    if !options.url.is_empty() {
+        return options.url.clone();
+    }
+    let text = variables.get("URL").map_or("", String::as_str);
+    split_urls(text)
+}
+
+/// The addresses in a variable.
+fn split_urls(text: &str) -> Vec<String> {
+    text.split([',', ' ']).filter(|url| !url.is_empty()).map(str::to_owned).collect()
+}
+
+/// Whether two names lead to the same content.
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let read = |path: &Path| std::fs::read(path).ok();
+    one == other || read(one).is_some_and(|content| read(other) == Some(content))
+}
+
+impl ClientFile {
+    /// Whether the file is about the cluster with these addresses. They are given as members of
+    /// one, so one of them that it knows tells. Without an address of its own it is about any.
+    fn matches_cluster(&self, urls: &[String]) -> bool {
+        let read = |url: &String| Address::parse(url).ok();
+        let known: Vec<Address> = self.url.iter().chain(&self.members).filter_map(read).collect();
+        let is_known = |url: &String| read(url).is_some_and(|address| known.contains(&address));
+        self.url.is_empty() || urls.iter().any(is_known)
+    }
+
+    /// The cluster's addresses: that of the login first, then the others as fallbacks.
+    fn urls(&self) -> Vec<String> {
+        let mut urls = self.url.clone();
+        for member in self.members.iter().filter(|_| !self.url.is_empty()) {
+            let address = Address::parse(member).ok();
+            if !urls.iter().any(|url| Address::parse(url).ok() == address) {
+                urls.push(member.clone());
+            }
+        }
+        urls
+    }
+
+    /// Takes those of these addresses for members' that lead to one: the cluster mostly tells
+    /// numbers, and people type names.
+    fn add_host_aliases(&mut self, urls: &[String]) {
+        if self.login_cluster().is_none() || self.matches_cluster(urls) {
+            return;
+        }
+        for url in urls {
+            let resolved = Address::parse(url).map(|address| address.resolve()).unwrap_or_default();
+            if self.matches_cluster(&resolved) {
+                self.members.push(url.clone());
+            }
+        }
+    }
+
+    /// The cluster of the file's login, if it has one.
+    fn login_cluster(&self) -> Option<String> {
+        let mut parts = self.url.clone();
+        parts.extend(self.ca.iter().map(|ca| format!("CA {}", ca.display())));
+        let names = [&self.token_file, &self.password_file, &self.cert];
+        names.iter().any(|name| name.is_some()).then(|| parts.join(", "))
+    }
+}
+
+/// Explains that the client file's login is for another cluster than this address.
+pub fn wrong_cluster_error(address: &str, login_cluster: &str) -> Failure {
+    let text = format!("nobody is logged in at {address}: the kept login is for {login_cluster}");
+    let hint = format!("`tiebeam login NAME --url {address} --ca FILE` logs in there");
+    Failure::Call(Error::Rpc(RpcError::new(ErrorCode::LoginRequired, text).hint(hint)))
+}
+
+/// The path `tiebeam/client.yaml` below `$XDG_CONFIG_HOME` or `~/.config`. Without a home directory
+/// there is none, because a file in the working directory cannot be trusted.
+pub fn default_client_file() -> Option<PathBuf> {
+    let folder = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
+    let folder = folder.filter(|path| path.is_absolute());
+    Some(folder.or_else(|| Some(home()?.join(".config")))?.join("tiebeam/client.yaml"))
+}
+
+/// The user's home folder: `$HOME`, or what the user database says.
+pub fn home() -> Option<PathBuf> {
+    std::env::home_dir().filter(|path| path.is_absolute())
+}
+
+fn read_file(path: &Path) -> Result<ClientFile, Failure> {
+    match std::fs::read_to_string(path) {
+        Ok(text) if text.trim().is_empty() => Ok(ClientFile::default()),
+        Ok(text) => tiebeam_proto::yaml::from_str(&text).map_err(|error| {
+            Failure::usage(format!("{} is not as it should be: {error}", path.display()))
+        }),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(ClientFile::default()),
+        Err(source) => Err(Failure::File { what: "read", path: path.into(), source }),
+    }
+}
+
+/// Finds the target. Each value is taken from the first place that has it; a password and a token
+/// stand for each other, so a password given by flag is not overruled by a token of the file. The
+/// file's login is ignored for another user, a client certificate, or another cluster.
+///
+/// # Errors
+/// No place names an address.
+pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Failure> {
+    let variable = |key: &str| env.variables.get(key).cloned();
+    let path = |key: &str| variable(key).map(PathBuf::from);
+    let file = &env.file;
+    let mut target = Target {
+        ca: options.ca.clone().or(path("CA")).or(file.ca.clone()),
+        user: options.user.clone().or(variable("USER")).or(file.user.clone()),
+        ..Target::default()
+    };
+    let named = named_urls(options, &env.variables);
+    if let Some(socket) = &options.socket {
+        target.socket = Some(socket.clone());
+    } else if let Some(urls) = [named, file.urls()].into_iter().find(|urls| !urls.is_empty()) {
+        target.urls = urls;
+        // The environment that gives the address may also list the other nodes.
+        if options.url.is_empty() {
+            let more = split_urls(&variable("MEMBERS").unwrap_or_default());
+            target.urls.extend(more.into_iter().filter(|_| variable("URL").is_some()));
+        }
+    } else if let Some(socket) = &env.socket {
+        target.socket = Some(socket.clone());
+    } else {
+        return Err(Failure::Call(Error::NoAddress));
+    }
+    let known = target.socket.is_none() && !env.other_ca && file.matches_cluster(&target.urls);
+    let other = file.user.is_some() && target.user != file.user;
+    let logins = [
+        (options.token_file.clone(), options.password_file.clone()),
+        (path("TOKEN_FILE"), path("PASSWORD_FILE")),
+        match known && !other && options.cert.is_none() {
+            true => (file.token_file.clone(), file.password_file.clone()),
+            false => (None, None),
+        },
+    ];
+    let given = options.cert.clone().zip(options.key.clone());
+    let stored = file.cert.clone().zip(file.key.clone()).filter(|_| known);
+    let login = logins.into_iter().find(|(token, password)| token.is_some() || password.is_some());
+    target.foreign_cert = other && given.is_none() && login.is_none();
+    if !known && given.is_none() && login.is_none() {
+        target.login_cluster = file.login_cluster();
+    }
+    target.certificate = given.or(stored);
+    (target.token_file, target.password_file) = login.unwrap_or_default();
+    Ok(target)
+}
+
+impl Target {
+    /// A builder for this target.
+    pub fn builder(self, options: &Options) -> ClientBuilder {
+        let mut builder = ClientBuilder::default().retry_for(options.retry_timeout());
+        if progress::is_interactive() {
+            builder = builder.when_waiting(WAIT_NOTICE_DELAY, |error| {
+                crate::cli::output::screen::print_stderr(&format!(
+                    "{error}; waiting for a member that answers …\n"
+                ));
+            });
+        }
+        // A program that ends with its call has no use for members that it learns after it.
+        builder = builder.learn_members(false);
+        for url in self.urls {
+            builder = builder.url(url);
+        }
+        if let Some(path) = self.socket {
+            return builder.unix_socket(path);
+        }
+        if let Some(path) = self.ca {
+            builder = builder.ca_file(path);
+        }
+        if let Some(user) = self.user {
+            builder = builder.user(user);
+        }
+        if let Some(path) = self.token_file {
+            builder = builder.token_file(path);
+        }
+        if let Some(path) = self.password_file {
+            builder = builder.password_file(path);
+        }
+        if let (Some((certificate, key)), false) = (self.certificate, self.foreign_cert) {
+            builder = builder.client_certificate(certificate, key);
+        }
+        builder
+    }
+
+    /// A client for this target.
+    ///
+    /// # Errors
+    /// The target cannot be used.
+    pub fn client(self, options: &Options) -> Result<blocking::Client, Failure> {
+        blocking::Client::new(self.builder(options).build()?)
+            .map_err(|source| Failure::Terminal { what: "start a runtime", source })
+    }
+}
+
+fn cluster_name(options: &Options) -> Option<String> {
+    options
+        .cluster
+        .clone()
+        .or(std::env::var("TIEBEAM_CLUSTER").ok().filter(|name| !name.is_empty()))
+}
+
+/// The client file of the cluster that is named, or else the usual one.
+pub fn login_file(options: &Options) -> Result<Option<PathBuf>, Failure> {
+    let Some(name) = cluster_name(options) else { return Ok(default_client_file()) };
+    if !name.starts_with(char::is_alphanumeric) || name.contains('/') {
+        return Err(Failure::usage("the name of a cluster begins with a letter, and has no `/`"));
+    }
+    Ok(default_client_file()
+        .map(|path| path.with_file_name("clusters").join(name).join("client.yaml")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn environment() -> Environment {
+        Environment {
+            variables: [("URL", "n1,n2"), ("CA", "/env/ca"), ("PASSWORD_FILE", "/env/pw")]
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+            file: ClientFile {
+                url: vec!["n3".into()],
+                user: Some("filed".into()),
+                token_file: Some("/file/token".into()),
+                ..ClientFile::default()
+            },
+            other_ca: false,
+            socket: Some(DEFAULT_SOCKET.into()),
+        }
+    }
+
+    #[test]
+    fn flags_beat_variables_beat_the_file_beats_the_socket() {
+        let options = Options { url: vec!["n0".into()], ..Options::default() };
+        assert_eq!(resolve_target(&options, &environment()).unwrap().urls, ["n0"]);
+        let found = resolve_target(&Options::default(), &environment()).unwrap();
+        assert_eq!(found.urls, ["n1", "n2"]);
+        assert_eq!(found.user.as_deref(), Some("filed"));
+        assert_eq!((found.password_file, found.token_file), (Some("/env/pw".into()), None));
+        let alice = Options { user: Some("alice".into()), ..Options::default() };
+        let by_certificate = Options { cert: Some("c".into()), ..Options::default() };
+        let filed =
+            Environment { variables: [("URL".into(), "n3".into())].into(), ..environment() };
+        assert!(resolve_target(&Options::default(), &filed).unwrap().token_file.is_some());
+        for other in [alice, by_certificate] {
+            assert_eq!(
+                resolve_target(&other, &filed).unwrap().token_file,
+                None,
+                "that is not theirs"
+            );
+        }
+        let mut bare =
+            Environment { socket: Some(DEFAULT_SOCKET.into()), ..Environment::default() };
+        assert_eq!(
+            resolve_target(&Options::default(), &bare).unwrap().socket,
+            Some(DEFAULT_SOCKET.into())
+        );
+        bare.socket = None;
+        assert!(matches!(
+            resolve_target(&Options::default(), &bare),
+            Err(Failure::Call(Error::NoAddress))
+        ));
+    }
+
+    /// What the file of a login, with a certificate, gives to who asks this address.
+    fn target_for(url: &str, user: Option<&str>, other_ca: bool) -> Target {
+        let (cert, key) = (Some("/file/cert".into()), Some("/file/key".into()));
+        let members = vec!["10.0.0.4:20003".into()];
+        let file = ClientFile { members, cert, key, ..environment().file };
+        let env = Environment { file, other_ca, ..Environment::default() };
+        let user = user.map(str::to_owned);
+        resolve_target(&Options { url: vec![url.into()], user, ..Options::default() }, &env)
+            .unwrap()
+    }
+
+    #[test]
+    fn login_is_bound_to_its_cluster() {
+        for url in ["n3", "https://n3:20003/", "10.0.0.4"] {
+            let own = target_for(url, None, false);
+            assert!(own.token_file.is_some() && own.certificate.is_some(), "{url}");
+            assert_eq!(own.login_cluster, None);
+        }
+        for (url, other_ca) in [("n9", false), ("n3:443", false), ("n3", true)] {
+            let foreign = target_for(url, None, other_ca);
+            assert_eq!((foreign.token_file, foreign.certificate), (None, None), "{url}");
+            assert_eq!(foreign.login_cluster.as_deref(), Some("n3"));
+        }
+    }
+
+    #[test]
+    fn login_falls_back_to_other_nodes() {
+        let members = ["10.0.0.3:20003", "https://n3:20003", "10.0.0.4:20003"].map(str::to_owned);
+        let file = ClientFile { members: members.into(), ..environment().file };
+        let env = Environment { file, ..Environment::default() };
+        let found = resolve_target(&Options::default(), &env).unwrap();
+        assert_eq!(found.urls, ["n3", "10.0.0.3:20003", "10.0.0.4:20003"]);
+        assert!(found.token_file.is_some());
+    }
+
+    #[test]
+    fn cluster_matches_by_any_node_or_host_name() {
+        let members = vec!["127.0.0.1:20003".into(), "[::1]:20003".into()];
+        let mut file = ClientFile { members, ..environment().file };
+        let [new, name] = ["10.0.0.9", "localhost"].map(str::to_owned);
+        assert!(!file.matches_cluster(std::slice::from_ref(&new)), "it was added after the login");
+        assert!(file.matches_cluster(&[new, "n3".to_owned()]));
+        file.add_host_aliases(&["localhost:7".to_owned(), name.clone()]);
+        assert_eq!(file.members[2..], [name]);
+    }
+
+    #[test]
+    fn stored_certificate_is_not_used_for_another_user() {
+        assert!(!target_for("n3", Some("filed"), false).foreign_cert);
+        assert!(target_for("n3", Some("alice"), false).foreign_cert);
+    }
+}

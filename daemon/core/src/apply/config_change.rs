@@ -1,0 +1,309 @@
+//! Applies a job's plan. Its reads are checked for staleness, and its writes become the next
+//! revision.
+
+use crate::account::AccountChanges;
+use crate::diff;
+use crate::level;
+use crate::member::JoinToken;
+use crate::node_notice::ClockOffsets;
+use crate::path::Path;
+use crate::permit::Permits;
+use crate::proposal::{PlanRead, Write};
+use crate::schema::{self, ConfigViolation};
+use crate::state::{Credential, State};
+use crate::tree::Tree;
+use imbl::OrdMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tiebeam_proto::record::{Change, ChangeOp};
+
+/// A plan's writes, tried out on State but not yet kept.
+pub(crate) struct PendingWrites {
+    pub config: Tree,
+    pub credentials: OrdMap<Arc<str>, Credential>,
+    pub changes: Vec<Change>,
+    pub released: Vec<u64>,
+    pub join_tokens: OrdMap<Arc<str>, JoinToken>,
+    pub clocks: OrdMap<u32, ClockOffsets>,
+    pub permits: Permits,
+    pub accounts: AccountChanges,
+}
+
+impl PendingWrites {
+    /// Whether there is a new revision in it.
+    pub(crate) fn makes_revision(&self) -> bool {
+        !self.changes.is_empty()
+    }
+}
+
+impl State {
+    /// Whether everything that the plan looked at is as it saw it.
+    pub fn reads_are_current(&self, reads: &[PlanRead]) -> bool {
+        reads.iter().all(|read| {
+            // A path that is none was never read: the plan is to be made again.
+            Path::parse(&read.path).is_ok_and(|path| self.config.revision_at(&path) == read.seen)
+        })
+    }
+
+    /// Tries a plan's writes on the newest configuration, under the next revision.
+    pub(crate) fn try_writes(&self, writes: &[Write]) -> Result<PendingWrites, ConfigViolation> {
+        let mut pending = self.empty_pending(self.config.clone());
+        let mut touched = BTreeSet::new();
+        for write in writes {
+            self.try_write(write, self.revision + 1, &mut pending, &mut touched)?;
+        }
+        self.diff_and_validate(&mut pending, touched)?;
+        Ok(pending)
+    }
+
+    /// Checks a configuration that differs from the newest one at these paths only.
+    pub(crate) fn check_changed(
+        &self,
+        config: &Tree,
+        paths: &[Path],
+    ) -> Result<(), ConfigViolation> {
+        let touched = paths.iter().map(|path| topmost_change(&self.config, path)).collect();
+        self.diff_and_validate(&mut self.empty_pending(config.clone()), touched)
+    }
+
+    fn empty_pending(&self, config: Tree) -> PendingWrites {
+        PendingWrites {
+            config,
+            credentials: self.credentials.clone(),
+            changes: Vec::new(),
+            released: Vec::new(),
+            join_tokens: self.join_tokens.clone(),
+            clocks: self.clocks.clone(),
+            permits: self.permits.clone(),
+            accounts: AccountChanges::default(),
+        }
+    }
+
+    /// Notes what changed at the paths that were written, and checks it.
+    fn diff_and_validate(
+        &self,
+        pending: &mut PendingWrites,
+        touched: BTreeSet<Path>,
+    ) -> Result<(), ConfigViolation> {
+        let mut covered: Option<Path> = None;
+        for path in touched {
+            if covered.as_ref().is_some_and(|above| above.covers(&path)) {
+                continue;
+            }
+            pending.changes.extend(diff::between(&self.config, &pending.config, &path));
+            covered = Some(path);
+        }
+        drop_orphan_credentials(pending);
+        if self.feature_level >= level::ACCOUNTS {
+            purge_ended_accounts(&self.config, pending);
+        }
+        schema::check(&pending.config, &pending.changes, &pending.credentials, self.feature_level)
+    }
+
+    fn try_write(
+        &self,
+        write: &Write,
+        revision: u64,
+        pending: &mut PendingWrites,
+        touched: &mut BTreeSet<Path>,
+    ) -> Result<(), ConfigViolation> {
+        let refused = |at: &str, why: String| ConfigViolation { at: at.to_owned(), why };
+        let parsed = |text: &str| Path::parse(text).map_err(|e| refused(text, e.to_string()));
+        match write {
+            Write::Set { path, value } => {
+                let at = parsed(path)?;
+                pending.config = self
+                    .set_within_limit(&pending.config, &at, value)
+                    .map_err(|error| refused(path, error.to_string()))?;
+                touched.insert(topmost_change(&self.config, &at));
+            }
+            Write::Remove { path } => {
+                let at = parsed(path)?;
+                pending.config = pending
+                    .config
+                    .remove(&at, revision)
+                    .map_err(|error| refused(path, error.to_string()))?;
+                touched.insert(at);
+            }
+            Write::Credential { user, hash, one_time } => {
+                let one_time_until =
+                    one_time.as_ref().and_then(|(_, lasts)| self.wall_expiry(*lasts));
+                let one_time = one_time
+                    .as_ref()
+                    .map(|(hash, lasts)| (hash.clone(), self.clock_us.saturating_add(*lasts)));
+                let credential = Credential { hash: hash.clone(), one_time, one_time_until };
+                pending.credentials.insert(Arc::from(user.as_str()), credential);
+            }
+            Write::CredentialRemove { user } => {
+                pending.credentials.remove(user.as_str());
+            }
+            Write::JoinToken { id, token } => {
+                let expires_us = self.clock_us.saturating_add(token.expires_us);
+                let token = JoinToken {
+                    expires_us,
+                    until: self.wall_expiry(token.expires_us),
+                    ..token.clone()
+                };
+                pending.join_tokens.insert(Arc::from(id.as_str()), token);
+            }
+            Write::JoinTokenUsed { id, key_hash } => {
+                self.use_join_token(pending, id, key_hash).map_err(|why| refused("", why))?;
+            }
+            Write::LockRelease { job } => {
+                let found = self.doubts.iter().find(|(_, doubt)| doubt.job == *job);
+                let Some((sequence, _)) = found else {
+                    return Err(refused("", format!("{job} holds no locks in doubt")));
+                };
+                pending.released.push(*sequence);
+            }
+            Write::ClockAccept { node, .. } if !self.members.contains_key(node) => {
+                return Err(refused("", format!("node {node} is no member of the cluster")));
+            }
+            Write::ClockAccept { node, off_us } => {
+                pending.clocks.entry(*node).or_default().accepted_us = Some(*off_us);
+            }
+            Write::Permit { id, permit } => {
+                pending
+                    .permits
+                    .issue(*id, permit, self.clock_us)
+                    .map_err(|why| refused("", why))?;
+            }
+            Write::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
+        }
+        Ok(())
+    }
+
+    fn use_join_token(
+        &self,
+        pending: &mut PendingWrites,
+        id: &str,
+        key_hash: &str,
+    ) -> Result<(), String> {
+        let fits = |token: &&mut JoinToken| {
+            token.used_by.as_ref().is_none_or(|user| user == key_hash) && token.is_valid(self.now())
+        };
+        let token = pending.join_tokens.get_mut(id).filter(fits);
+        token.ok_or("the join token was used or has expired")?.used_by = Some(key_hash.to_owned());
+        Ok(())
+    }
+
+    /// Keeps what was tried. Returns the revision, if there is a new one.
+    pub(crate) fn commit_writes(&mut self, pending: &PendingWrites) -> Option<u64> {
+        for sequence in &pending.released {
+            let doubt = self.doubts.remove(sequence).expect("it was there when it was tried");
+            self.locks_held.release(&doubt.locks);
+        }
+        self.credentials = pending.credentials.clone();
+        self.join_tokens = pending.join_tokens.clone();
+        self.clocks = pending.clocks.clone();
+        self.permits = pending.permits.clone();
+        if !pending.makes_revision() {
+            self.prune_permits();
+            return None;
+        }
+        self.revision += 1;
+        self.config = pending.config.clone();
+        self.apply_account_changes(&pending.accounts);
+        let touches =
+            |section| pending.changes.iter().any(|change| change.path.starts_with(section));
+        if touches("users") || touches("groups") {
+            self.prune_permits();
+        }
+        if touches("devices") {
+            self.prune_past_acts();
+        }
+        Some(self.revision)
+    }
+}
+
+/// The topmost path at which setting `at` shows: maps that are made on the way are a part of the
+/// change, or undoing it would leave them behind.
+fn topmost_change(config: &Tree, at: &Path) -> Path {
+    let (mut top, mut node) = (Path::root(), Some(config.root()));
+    for name in at.names() {
+        let Some(map) = node.and_then(|node| node.as_map()) else { break };
+        (top, node) = (top.child(&name), map.get(&name));
+    }
+    top
+}
+
+/// Drops what belongs to accounts that end, also where a rollback gives the name to another one.
+fn purge_ended_accounts(before: &Tree, pending: &mut PendingWrites) {
+    let touches_users =
+        |change: &Change| change.path.is_empty() || change.path.starts_with("users");
+    if !pending.changes.iter().any(touches_users) {
+        return;
+    }
+    pending.accounts = AccountChanges::between(before, &pending.config);
+    for user in &pending.accounts.ended {
+        pending.credentials.remove(user);
+        let tokens = pending.join_tokens.clone().into_iter();
+        pending.join_tokens = tokens.filter(|(_, token)| *token.issuer != **user).collect();
+        let permits = pending.permits.issued.clone().into_iter();
+        pending.permits.issued =
+            permits.filter(|(_, permit)| *permit.to != **user && *permit.by != **user).collect();
+    }
+}
+
+/// A user who goes takes the password along, whichever job it was: one who comes back by a rollback
+/// has none.
+fn drop_orphan_credentials(pending: &mut PendingWrites) {
+    let touches_users = |change: &Change| {
+        change.op != ChangeOp::Add && (change.path.is_empty() || change.path.starts_with("users"))
+    };
+    if !pending.changes.iter().any(touches_users) {
+        return;
+    }
+    let exists =
+        |user: &str| State::user_path(user).is_some_and(|path| pending.config.get(&path).is_some());
+    let gone: Vec<_> = pending.credentials.keys().filter(|user| !exists(user)).cloned().collect();
+    for user in gone {
+        pending.credentials.remove(&user);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture;
+    use serde_json::json;
+    use tiebeam_proto::time::Time;
+
+    #[test]
+    fn undoing_a_change_restores_the_tree() {
+        let state = fixture::state();
+        let set = |path: &str| Write::Set { path: path.to_owned(), value: json!(1) };
+        for paths in [&["app/a"][..], &["app/a/b/c"], &["app/a/b", "app/a/c/d"]] {
+            let writes: Vec<Write> = paths.iter().map(|path| set(path)).collect();
+            let tried = state.try_writes(&writes).unwrap();
+            let back = diff::undo(&tried.config, &tried.changes, 3).unwrap();
+            assert_eq!(back.hash(), state.config.hash(), "{paths:?}: {:?}", tried.changes);
+            assert_eq!(tried.changes[0].path, "app/a");
+        }
+    }
+
+    #[test]
+    fn a_join_token_is_for_one_node() {
+        let mut state = fixture::state();
+        let token = JoinToken {
+            hash: "aa".into(),
+            issuer: "admin".into(),
+            expires_us: 100,
+            ..JoinToken::default()
+        };
+        state.clock_us = 7;
+        let write = Write::JoinToken { id: "t".into(), token };
+        let tried = state.try_writes(&[write]).unwrap();
+        assert!(state.commit_writes(&tried).is_none(), "a token makes no revision");
+        assert_eq!(state.join_tokens["t"].expires_us, 107);
+        let used = |key: &str| Write::JoinTokenUsed { id: "t".into(), key_hash: key.into() };
+        let tried = state.try_writes(&[used("n12")]).unwrap();
+        state.commit_writes(&tried);
+        assert!(state.try_writes(&[used("n12")]).is_ok(), "its answer may have been lost");
+        assert!(state.try_writes(&[used("n13")]).is_err());
+        let after_a_shutdown = State { wall: Time(state.wall.0 + 100), ..state.clone() };
+        assert!(after_a_shutdown.try_writes(&[used("n12")]).is_err());
+        state.clock_us = 107;
+        assert!(state.try_writes(&[used("n12")]).is_err());
+    }
+}

@@ -1,0 +1,160 @@
+//! Adds evidence to records from [`level::RECORDED`] on: the second hash chain, events, and each
+//! job's log indexes and access rule.
+
+use super::ApplyContext;
+use crate::effect::{Effect, EventBody};
+use crate::job::Job;
+use crate::level;
+use crate::state::{HistoryChain, ProofChain, State};
+use crate::tree::Hash;
+use tiebeam_proto::proof;
+use tiebeam_proto::record::{EventRecord, FORMAT};
+
+impl HistoryChain {
+    /// Binds the newest record, which follows `previous` in the first chain, into the second one.
+    /// That begins behind the head which the first chain has then.
+    fn extend_proof(&mut self, previous: &Hash, canonical: &[u8]) {
+        if self.proof.first == 0 {
+            self.proof = ProofChain { first: self.index, begin: *previous, head: *previous };
+        }
+        self.proof.head = proof::link(&self.proof.head, &proof::digest(canonical));
+    }
+
+    /// Lets the second chain begin at a new floor. Without the link before it nobody could compute
+    /// the ones behind it: then the next record begins a new second chain.
+    pub(super) fn truncate_proof(&mut self, floor: u64, before: Option<Hash>) {
+        if self.proof.first > 0 && floor > self.proof.first {
+            let cut = before.map(|begin| ProofChain { first: floor, begin, ..self.proof });
+            self.proof = cut.unwrap_or_default();
+        }
+    }
+}
+
+impl ApplyContext {
+    /// Notes in a job's record that this entry holds its submission or its end.
+    pub(super) fn add_log_index(&self, job: &mut Job) {
+        if self.records_index && job.record.log.last() != Some(&self.index) {
+            job.record_mut().log.push(self.index);
+        }
+    }
+
+    /// The entries of a command with this one behind them.
+    pub(super) fn log_with_index(&self, log: &[u64]) -> Vec<u64> {
+        log.iter().copied().chain(self.records_index.then_some(self.index)).collect()
+    }
+}
+
+impl State {
+    pub(super) fn records_evidence(&self) -> bool {
+        self.feature_level >= level::RECORDED
+    }
+
+    /// Binds the newest record into the second chain.
+    pub(super) fn extend_proof(&mut self, previous: &Hash, canonical: &[u8]) {
+        if self.records_evidence() {
+            self.chain.extend_proof(previous, canonical);
+        }
+    }
+
+    /// The right that allowed a job, as its record shows it.
+    pub(super) fn recorded_rule(&self, rule: crate::state::AccessRule<'_>) -> Option<String> {
+        self.records_evidence().then(|| rule.to_record_text())
+    }
+
+    /// Archives this entry's events about nodes and the cluster.
+    pub(super) fn archive_events(&mut self, entry: &mut ApplyContext) {
+        if !self.records_evidence() {
+            return;
+        }
+        let events = entry.effects.iter().filter_map(|effect| match effect {
+            Effect::Event(event) => event_record(&event.body),
+            _ => None,
+        });
+        let (by, log, time) = (entry.header.proposer, entry.index, entry.header.wall);
+        for event in events.collect::<Vec<_>>() {
+            self.archive(entry, &EventRecord { by, log, time, format: FORMAT, ..event }, None);
+        }
+    }
+}
+
+/// The record for an event. Jobs have records of their own.
+fn event_record(body: &EventBody) -> Option<EventRecord> {
+    match body {
+        EventBody::Node { node, change, detail } => Some(EventRecord {
+            event: change.to_string(),
+            node: Some(*node),
+            text: detail.as_ref().map(ToString::to_string),
+            ..EventRecord::default()
+        }),
+        EventBody::Cluster { change, number } => Some(EventRecord {
+            event: change.to_string(),
+            text: Some(number.to_string()),
+            ..EventRecord::default()
+        }),
+        EventBody::Stage { .. }
+        | EventBody::Command { .. }
+        | EventBody::Config { .. }
+        | EventBody::Master { .. } => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{self, submission};
+    use crate::node_notice::Notice;
+    use crate::proposal::{Body, Submission, TruncateHistory};
+    use serde_json::{Value, json};
+    use std::sync::Arc;
+    use tiebeam_proto::record::Archived;
+    use tiebeam_proto::time::Time;
+
+    fn apply(state: &mut State, body: Body) -> Vec<Archived> {
+        fixture::archived_records(fixture::apply(state, body).1)
+    }
+
+    fn hand_edit() -> Body {
+        Body::Notice(Notice::HandEdit { node: 11, revision: 4, kept: None, paths: Vec::new() })
+    }
+
+    fn read(record: &Archived) -> Value {
+        serde_json::from_slice(&record.canonical).unwrap()
+    }
+
+    #[test]
+    fn the_second_chain_begins_with_the_level_and_binds_every_digest() {
+        let mut state = fixture::state();
+        state.feature_level = level::RECORDED - 1;
+        assert!(apply(&mut state, hand_edit()).is_empty(), "it is an event only");
+        assert_eq!(state.chain.proof, ProofChain::default());
+        state.feature_level = level::RECORDED;
+        let (mut link, first) = (state.chain.head, state.chain.index + 1);
+        for _ in 0..3 {
+            let record = apply(&mut state, hand_edit()).remove(0);
+            link = proof::link(&link, &proof::digest(&record.canonical));
+            assert_eq!((state.chain.proof.first, state.chain.proof.head), (first, link));
+        }
+        let cut = |floor_index, floor_proof| {
+            Body::Cut(TruncateHistory { floor_index, floor_proof, ..TruncateHistory::default() })
+        };
+        apply(&mut state, cut(first + 1, Some([7; 32])));
+        assert_eq!(state.chain.proof, ProofChain { first: first + 1, begin: [7; 32], head: link });
+        apply(&mut state, cut(first + 2, None));
+        assert_eq!(state.chain.proof, ProofChain::default(), "the next record begins a new one");
+        apply(&mut state, hand_edit());
+        assert_eq!(state.chain.proof.first, first + 3);
+    }
+
+    #[test]
+    fn job_record_has_log_indexes_and_access_rule() {
+        let mut state = fixture::state();
+        let call = Submission { user: Arc::from("admin"), ..submission(&state) };
+        apply(&mut state, Body::Submit(Box::new(call)));
+        let (begun, job) = (state.applied, state.last_job);
+        let late =
+            crate::proposal::Cancel { job, user: "admin".into(), time: Time(9), late: false };
+        let record = read(&apply(&mut state, Body::Cancel(late)).remove(0));
+        assert_eq!(record["log"], json!([begun, begun + 1]));
+        assert!(record["right"].is_string(), "{record}");
+    }
+}

@@ -1,0 +1,34 @@
+//! Each feed's cursor in the history. Cursors need [`level::FEEDS`](crate::level::FEEDS).
+
+use crate::effect::ApplyResult;
+use crate::state::State;
+use serde::{Deserialize, Serialize};
+
+/// The section of the configuration.
+pub const SECTION: &str = "feeds";
+
+/// The master's word that a feed's receiver has taken records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeedCursorMoved {
+    /// The feed's name.
+    pub feed: String,
+    /// The feed has delivered every record up to this number.
+    pub cursor: u64,
+}
+
+impl State {
+    /// A feed's cursor. The entry's `after` outweighs the cursor of an earlier feed of that name.
+    pub fn feed_cursor(&self, feed: &str) -> u64 {
+        let after = self.config.at(&[SECTION, feed, "after"]).and_then(|n| n.to_value().as_u64());
+        after.max(self.fed.get(feed).copied()).unwrap_or(0)
+    }
+
+    pub(crate) fn apply_feed_cursor(
+        &mut self,
+        FeedCursorMoved { feed, cursor }: &FeedCursorMoved,
+    ) -> ApplyResult {
+        let all = self.fed.update(feed.clone(), self.feed_cursor(feed).max(*cursor)).into_iter();
+        self.fed = all.filter(|(name, _)| self.config.at(&[SECTION, name]).is_some()).collect();
+        ApplyResult::Done
+    }
+}

@@ -1,0 +1,454 @@
+//! One device: its entry in the configuration, and the same with its profiles filled in.
+
+use crate::address::{Address, is_word};
+use crate::condition::Condition;
+use crate::escalation_step::{self, LadderStep};
+use crate::hold::Hold;
+use crate::pdu::Pdu;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::act::PAST_ACTS_MAX;
+use tiebeam_proto::RpcError;
+
+/// Fields that describe a single machine, and so are not allowed in a profile.
+pub const OWN_FIELDS: [&str; 10] =
+    ["also", "groups", "held", "host", "is", "labels", "node", "outlets", "pins", "profile"];
+
+/// The fields of a device or profile. `daemon/docs/devices.md` says what each one means.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct DeviceEntry {
+    pub address: Option<String>,
+    pub also: Vec<String>,
+    pub bmc: Option<BmcEntry>,
+    pub checks: Vec<String>,
+    down_s: Option<u16>,
+    pub groups: Vec<String>,
+    pub held: Option<Hold>,
+    pub host: Option<String>,
+    pub is: MachineIdentity,
+    pub labels: BTreeMap<String, String>,
+    pub ladder: Option<Vec<LadderStep>>,
+    look_s: Option<f64>,
+    pub node: Option<u32>,
+    pub outlets: Vec<String>,
+    pub pdu: Option<Pdu>,
+    per_day: Option<usize>,
+    pub pins: Pins,
+    pub profile: Option<String>,
+    pub repin: Option<RepinPolicy>,
+    pub scheduler: Option<WorkloadManager>,
+    pub ssh: Option<SshEntry>,
+    up_s: Option<u16>,
+    pub via: Option<Value>,
+    pub want: BTreeMap<String, Condition>,
+}
+
+/// When a job may pin a BMC's new key by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RepinPolicy {
+    /// Once, after the job's own update of that BMC.
+    AfterUpdate,
+}
+
+/// The workload manager that knows a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum WorkloadManager {
+    /// Asked by `sinfo`.
+    Slurm,
+}
+
+/// The field `bmc`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a map such as {address: n1-bmc}")]
+pub struct BmcEntry {
+    kind: BmcProtocol,
+    address: Option<String>,
+    /// The name of the login.
+    pub credential: Option<String>,
+    system: Option<String>,
+    authority: Option<String>,
+    answer_s: Option<u16>,
+}
+
+/// The field `ssh`.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a map such as {user: root}")]
+pub struct SshEntry {
+    user: Option<String>,
+    port: Option<u16>,
+    reboot: Vec<String>,
+    boot_id: Vec<String>,
+    /// The name of the private key.
+    pub credential: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BmcProtocol {
+    /// Over HTTPS.
+    #[default]
+    Redfish,
+    /// Version 2, over UDP.
+    Ipmi,
+}
+
+impl BmcProtocol {
+    /// The word in entries and results.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            BmcProtocol::Redfish => "redfish",
+            BmcProtocol::Ipmi => "ipmi",
+        }
+    }
+
+    /// The port of an address that names none.
+    pub const fn default_port(self) -> u16 {
+        match self {
+            BmcProtocol::Redfish => 443,
+            BmcProtocol::Ipmi => 623,
+        }
+    }
+}
+
+/// The keys that `device_trust` pinned for a device.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pins {
+    /// SHA-256 of the BMC's public key, so a renewed certificate with the old key passes.
+    pub bmc: Option<String>,
+    /// The system's path in Redfish: with the path a poll is one request.
+    pub system: Option<String>,
+    /// The cipher suite of IPMI.
+    pub cipher: Option<u8>,
+    /// The whole host key, because OpenSSH cannot be given a fingerprint.
+    pub ssh: Option<String>,
+}
+
+/// The machine that a BMC claims to manage.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MachineIdentity {
+    /// The manufacturer.
+    pub maker: Option<String>,
+    /// The model.
+    pub model: Option<String>,
+    /// The serial number.
+    pub serial: Option<String>,
+    /// The system's UUID, in lower case.
+    pub uuid: Option<String>,
+}
+
+impl MachineIdentity {
+    /// The facts by their names.
+    pub fn facts(&self) -> [(&'static str, Option<&str>); 4] {
+        let MachineIdentity { maker, model, serial, uuid } = self;
+        [("serial", serial), ("uuid", uuid), ("model", model), ("maker", maker)]
+            .map(|(name, fact)| (name, fact.as_deref()))
+    }
+
+    /// The sign that `seen` is another machine. A fact that one side lacks proves nothing. New
+    /// firmware may respell maker and model, so an equal serial number or UUID outweighs those.
+    pub fn mismatch(&self, observed: &MachineIdentity) -> Option<String> {
+        let mut is_identified = false;
+        for ((name, noted), (_, seen)) in self.facts().into_iter().zip(observed.facts()) {
+            let Some((noted, seen)) = noted.zip(seen) else { continue };
+            let is_unique = matches!(name, "serial" | "uuid");
+            if noted.eq_ignore_ascii_case(seen) {
+                is_identified |= is_unique && !is_placeholder(noted);
+            } else if is_unique || !is_identified {
+                return Some(format!("another machine answers: its {name} is {seen}, not {noted}"));
+            }
+        }
+        None
+    }
+}
+
+/// Whether boards leave the factory with this as their serial number or UUID.
+fn is_placeholder(fact: &str) -> bool {
+    let is_repeated = fact.trim_matches(['0', 'f', 'F', 'x', 'X', '-', '.', ' ']).is_empty();
+    // "To be filled by O.E.M.", "Default string" and "N/A" have no digit.
+    let is_prose = !fact.contains(|c: char| c.is_ascii_digit()) && fact.contains([' ', '/']);
+    is_repeated || is_prose || fact.contains("123456789") || fact.starts_with("03000200-0400-0500")
+}
+
+/// The way to a device's BMC.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BmcConnection {
+    pub kind: BmcProtocol,
+    /// Always with a port.
+    pub address: Address,
+    /// The name of the login.
+    pub credential: Option<String>,
+    /// The id of the device among the BMC's systems.
+    pub system: Option<String>,
+    /// Certificates of the authorities that may vouch for the BMC, PEM.
+    pub authority: Option<String>,
+    /// Seconds that an answer may take.
+    pub answer_s: Option<u16>,
+    /// The longest pause after a denied login, while the BMC starts after its own update.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub denial_pause_ms: Option<u64>,
+}
+
+/// The way to log in to a device.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SshSettings {
+    /// Without one, the credential's user or the site's configuration decides.
+    pub user: Option<String>,
+    /// The name of the private key.
+    pub credential: Option<String>,
+    /// The command that restarts the system; empty for that of Linux.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reboot: Vec<String>,
+    /// A command whose output differs after each start; empty for that of Linux.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub boot_id: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProbeTarget {
+    /// The device's own name.
+    pub name: String,
+    /// The port, if any, is that of ssh.
+    pub address: Address,
+    /// The way to the BMC.
+    pub bmc: Option<BmcConnection>,
+    /// The way to log in.
+    pub ssh: Option<SshSettings>,
+    /// The keys that are trusted.
+    pub pins: Pins,
+    /// The machine that is expected.
+    pub is: MachineIdentity,
+    /// For placeholders.
+    pub labels: BTreeMap<String, String>,
+    /// The ports among the device's own checks.
+    pub ports: Vec<u16>,
+}
+
+/// A device with its profiles filled in.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Device {
+    /// The merged fields.
+    pub entry: DeviceEntry,
+    /// The addresses that follow from the fields.
+    pub target: ProbeTarget,
+}
+
+/// Reads a map of fields, none of which is mandatory.
+///
+/// # Errors
+/// Names the first field that is unknown or has the wrong type.
+pub fn read_fields<T: DeserializeOwned>(fields: &Value) -> Result<T, RpcError> {
+    T::deserialize(fields).map_err(|error| {
+        let mut each = fields.as_object().into_iter().flatten();
+        let wrong = each.find(|(name, value)| T::deserialize(json!({*name: value})).is_err());
+        RpcError::invalid(wrong.map_or("as", |(name, _)| name), error)
+    })
+}
+
+/// Refuses a text that cannot name a device, group, label, profile, program or credential.
+///
+/// # Errors
+/// Names `field`.
+pub fn check_name(field: &str, name: &str) -> Result<(), RpcError> {
+    tiebeam_inventory::name::check(name).map_err(|why| RpcError::invalid(field, why))
+}
+
+impl DeviceEntry {
+    /// Checks what the types leave open.
+    ///
+    /// # Errors
+    /// Names the field.
+    pub fn check(&self) -> Result<(), RpcError> {
+        self.also.iter().try_for_each(|name| check_name("also", name))?;
+        self.groups.iter().try_for_each(|name| check_name("groups", name))?;
+        self.labels.keys().try_for_each(|name| check_name("labels", name))?;
+        if self.is.facts().iter().any(|(fact, _)| self.labels.contains_key(*fact)) {
+            let why = "maker, model, serial and uuid are what the BMC says; take another name";
+            return Err(RpcError::invalid("labels", why));
+        }
+        if self.ssh.iter().flat_map(|ssh| &ssh.user).any(|user| !is_word(user, 64)) {
+            return Err(RpcError::invalid("ssh", "a user has letters, digits, `-`, `_` and `.`"));
+        }
+        if self.via.is_some() && self.via_selectors().is_empty() {
+            return Err(RpcError::invalid("via", "name members by id, name or label=value"));
+        }
+        if !(50..=600_000).contains(&self.poll_interval_ms()) {
+            return Err(RpcError::invalid("look_s", "give 0.05 to 600 seconds"));
+        }
+        if self.max_daily_restarts() > PAST_ACTS_MAX {
+            return Err(RpcError::invalid("per_day", format!("give 0 to {PAST_ACTS_MAX}")));
+        }
+        let zero =
+            [("down_s", self.down_s), ("up_s", self.up_s)].into_iter().find(|s| s.1 == Some(0));
+        zero.map_or(Ok(()), |(field, _)| Err(RpcError::invalid(field, "give 1 second at least")))
+    }
+
+    /// Seconds that the machine gets to go down, and the power to change.
+    pub fn down_s(&self) -> u64 {
+        self.down_s.unwrap_or(60).into()
+    }
+
+    /// Seconds that the machine gets to come up: servers with much memory need many minutes.
+    pub fn up_s(&self) -> u64 {
+        self.up_s.unwrap_or(900).into()
+    }
+
+    /// Milliseconds between two polls that confirm a firmware update; the unit of its waits.
+    pub fn poll_interval_ms(&self) -> u64 {
+        (self.look_s.unwrap_or(30.0) * 1000.0) as u64
+    }
+
+    /// Restarts within a day, so that a script makes no boot loop.
+    pub fn max_daily_restarts(&self) -> usize {
+        self.per_day.unwrap_or(2)
+    }
+
+    /// The ladder.
+    pub fn rungs(&self) -> Vec<LadderStep> {
+        self.ladder.clone().unwrap_or_else(|| escalation_step::DEFAULT_LADDER.into())
+    }
+
+    /// The selectors of the members that reach the device.
+    pub fn via_selectors(&self) -> Vec<String> {
+        let one = |via: &Value| match via {
+            Value::Number(id) => Some(id.to_string()),
+            other => other.as_str().map(str::to_owned),
+        };
+        match &self.via {
+            Some(Value::Array(list)) => list.iter().filter_map(one).collect(),
+            via => via.iter().filter_map(one).collect(),
+        }
+    }
+
+    /// The device of this name with these fields.
+    ///
+    /// # Errors
+    /// An address is missing or malformed.
+    pub fn into_device(self, name: &str) -> Result<Device, RpcError> {
+        let port = |check: &String| check.strip_prefix("port:")?.parse().ok();
+        let mut target = ProbeTarget {
+            name: name.to_owned(),
+            ssh: self.ssh.clone().map(|SshEntry { user, credential, reboot, boot_id, .. }| {
+                SshSettings { user, credential, reboot, boot_id }
+            }),
+            pins: self.pins.clone(),
+            is: self.is.clone(),
+            labels: self.labels.clone(),
+            ports: self.checks.iter().filter_map(port).collect(),
+            ..ProbeTarget::default()
+        };
+        let address = target.resolve_address("address", self.address.as_deref().unwrap_or(name))?;
+        target.address = address.with_default_port(self.ssh.as_ref().and_then(|ssh| ssh.port));
+        if let Some(bmc) = self.bmc.clone() {
+            let BmcEntry { kind, address, credential, system, authority, answer_s } = bmc;
+            let address = address.ok_or_else(|| RpcError::invalid("bmc", "give its `address`"))?;
+            let address = target
+                .resolve_address("bmc", &address)?
+                .with_default_port(Some(kind.default_port()));
+            target.bmc = Some(BmcConnection {
+                kind,
+                address,
+                credential,
+                system,
+                authority,
+                answer_s,
+                denial_pause_ms: None,
+            });
+        }
+        Ok(Device { entry: self, target })
+    }
+}
+
+impl ProbeTarget {
+    /// The names of the credentials that the device needs.
+    pub fn credentials(&self) -> impl Iterator<Item = &String> {
+        let of_bmc = self.bmc.iter().flat_map(|bmc| &bmc.credential);
+        of_bmc.chain(self.ssh.iter().flat_map(|ssh| &ssh.credential))
+    }
+
+    /// Whether the device has a login or a port, which alone prove the state up.
+    pub fn has_liveness_check(&self) -> bool {
+        self.ssh.is_some() || !self.ports.is_empty()
+    }
+
+    fn resolve_address(&self, field: &str, template: &str) -> Result<Address, RpcError> {
+        let address =
+            self.expand_template(template, &BTreeMap::new()).and_then(|text| Address::parse(&text));
+        address.map_err(|why| RpcError::invalid(field, why))
+    }
+
+    /// A text with the device's placeholders and those of `words` filled in. Other braces stay:
+    /// arguments of awk have some.
+    ///
+    /// # Errors
+    /// The device lacks the label or the BMC that the text names.
+    pub fn expand_template(
+        &self,
+        template: &str,
+        words: &BTreeMap<String, String>,
+    ) -> Result<String, String> {
+        let mut pieces = template.split('{');
+        let mut text = pieces.next().unwrap_or_default().to_owned();
+        for piece in pieces {
+            let (key, rest) = piece.split_once('}').unwrap_or(("", piece));
+            let value = match (key, key.strip_prefix("label:")) {
+                ("name", _) => Some(&self.name),
+                ("address", _) => Some(&self.address.host),
+                ("bmc", _) => self.bmc.as_ref().map(|bmc| &bmc.address.host),
+                (_, Some(label)) => self.labels.get(label),
+                _ if words.contains_key(key) => words.get(key),
+                _ => {
+                    text.extend(["{", piece]);
+                    continue;
+                }
+            };
+            text.extend([value.ok_or_else(|| format!("the device has no {key}"))?.as_str(), rest]);
+        }
+        Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_serial_number_or_uuid_decides_which_machine_it_is() {
+        let identity = |facts: &str| -> MachineIdentity {
+            let mut facts = facts.split(',').map(|fact| (!fact.is_empty()).then_some(fact));
+            let mut next = || facts.next().flatten().map(str::to_owned);
+            MachineIdentity { maker: next(), model: next(), serial: next(), uuid: next() }
+        };
+        for (noted, observed, is_same) in [
+            ("Acme,X1,S1", "Acme Inc.,X-1,s1", true),
+            ("Acme,X1,,u1", "Acme Inc.,X1,S1,u1", true),
+            ("Acme,X1", "Acme Inc.,X1", false),
+            ("Acme,X1,S1", "Acme,X1,S2", false),
+            ("Acme,X1,S1,u1", "Acme,X1,S1,u2", false),
+            ("Acme,X1,Default string", "Acme,X2,Default string", false),
+            ("Acme,X1,0123456789", "Acme,X2,0123456789", false),
+        ] {
+            assert_eq!(
+                identity(noted).mismatch(&identity(observed)).is_none(),
+                is_same,
+                "{observed}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_importer_knows_every_field() {
+        let error = read_fields::<DeviceEntry>(&json!({"unknown": 1})).unwrap_err().message;
+        let expected = error.split_once("expected one of").unwrap().1.split('`').skip(1).step_by(2);
+        assert!(expected.eq(tiebeam_inventory::fields::NAMES), "{error}");
+    }
+}

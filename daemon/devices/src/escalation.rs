@@ -1,0 +1,68 @@
+//! The escalation of a restart: its steps from gentle to hard, and those that a machine supports.
+
+use crate::act::{DeviceRequest, PowerRequest};
+use crate::device_config::Device;
+use crate::escalation_step::{LadderStep, NOTIFY_PROGRAM};
+use crate::machine_status::MachineStatus;
+use crate::pdu::PowerFeed;
+use crate::registry::DeviceRegistry;
+use std::collections::BTreeMap;
+
+impl LadderStep {
+    /// The step of this rung for a machine that was seen so.
+    ///
+    /// # Errors
+    /// Why the rung is left out.
+    pub fn to_request(
+        &self,
+        registry: &DeviceRegistry,
+        device: &Device,
+        status: &MachineStatus,
+    ) -> Result<DeviceRequest, String> {
+        let cycle = |feeds| DeviceRequest::Cycle { down_s: device.entry.down_s(), feeds };
+        let program = |name: &str| match registry.action_program("ladder", name) {
+            Ok(program) => Ok(DeviceRequest::Program { program, words: BTreeMap::new() }),
+            Err(_) => Err(format!("there is no program {name} that acts")),
+        };
+        match self {
+            LadderStep::Ssh => {
+                status.login.clone().map(|()| DeviceRequest::Ssh).map_err(|failure| failure.why)
+            }
+            LadderStep::Reset | LadderStep::Cycle => {
+                match status.power.as_deref().map_err(|failure| &failure.why)? {
+                    _ if *self == LadderStep::Cycle => Ok(cycle(Vec::new())),
+                    // There a reset would leave no trace.
+                    "on" if !device.target.has_liveness_check() && !status.is_responsive() => {
+                        Ok(cycle(Vec::new()))
+                    }
+                    "on" => Ok(DeviceRequest::Power(PowerRequest::Reset)),
+                    power => Err(format!("the power is {power}")),
+                }
+            }
+            LadderStep::Outlet => exclusive_feeds(registry, device).map(cycle),
+            LadderStep::Program(name) => program(name),
+            LadderStep::Tell => program(NOTIFY_PROGRAM),
+        }
+    }
+
+    /// The rung in a dry run.
+    pub fn describe(&self, device: &Device) -> String {
+        match (self, &device.target.bmc) {
+            (LadderStep::Reset | LadderStep::Cycle, Some(bmc)) => {
+                format!("{self} by {}", bmc.kind.as_str())
+            }
+            (LadderStep::Outlet, _) => format!("outlets {}", device.entry.outlets.join(", ")),
+            _ => self.to_string(),
+        }
+    }
+}
+
+fn exclusive_feeds(registry: &DeviceRegistry, device: &Device) -> Result<Vec<PowerFeed>, String> {
+    let feeds = device.entry.outlets.iter().map(|name| registry.power_feed(name));
+    let feeds: Vec<PowerFeed> = feeds.collect::<Result<_, _>>().map_err(|error| error.message)?;
+    match feeds.iter().find(|feed| registry.is_outlet_shared(feed, &device.target.name)) {
+        Some(shared) => Err(format!("another device hangs on {}", shared.name)),
+        None if feeds.is_empty() => Err("the device has no outlets".to_owned()),
+        None => Ok(feeds),
+    }
+}

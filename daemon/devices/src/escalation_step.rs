@@ -1,0 +1,48 @@
+//! The names of the steps of a restart's escalation, as entries and calls spell them.
+
+use serde::Deserialize;
+use std::fmt;
+
+/// The name of the program that tells a person.
+pub(crate) const NOTIFY_PROGRAM: &str = "tell";
+
+/// One way to restart a machine. `daemon/docs/acts.md` says what each one sends.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub enum LadderStep {
+    Ssh,
+    Reset,
+    Cycle,
+    Outlet,
+    Program(String),
+    Tell,
+}
+
+/// The ladder of a device that names none.
+pub const DEFAULT_LADDER: [LadderStep; 5] =
+    [LadderStep::Ssh, LadderStep::Reset, LadderStep::Cycle, LadderStep::Outlet, LadderStep::Tell];
+
+impl TryFrom<String> for LadderStep {
+    type Error = &'static str;
+
+    fn try_from(name: String) -> Result<LadderStep, &'static str> {
+        let program =
+            name.strip_prefix("program:").map(|name| LadderStep::Program(name.to_owned()));
+        let known =
+            program.or_else(|| DEFAULT_LADDER.into_iter().find(|rung| rung.to_string() == name));
+        known.ok_or("a rung is ssh, reset, cycle, outlet, program:NAME or tell")
+    }
+}
+
+impl fmt::Display for LadderStep {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LadderStep::Ssh => out.write_str("ssh"),
+            LadderStep::Reset => out.write_str("reset"),
+            LadderStep::Cycle => out.write_str("cycle"),
+            LadderStep::Outlet => out.write_str("outlet"),
+            LadderStep::Program(name) => write!(out, "program:{name}"),
+            LadderStep::Tell => out.write_str(NOTIFY_PROGRAM),
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! An image's field `fits`, which selects the machines and components for it.
+
+use super::image::matches_any;
+use super::inventory::FirmwareItem;
+use crate::device_config::MachineIdentity;
+use crate::probe_protocol::BmcSystem;
+use serde::Deserialize;
+
+/// Lists of patterns. `daemon/docs/firmware.md` has the rules.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Compatibility {
+    classes: Vec<String>,
+    ids: Vec<String>,
+    makers: Vec<String>,
+    models: Vec<String>,
+    pci: Vec<String>,
+    systems: Vec<String>,
+    targets: Vec<String>,
+}
+
+/// The rule that leaves an image out. A later one is nearer to fitting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ImageMismatch {
+    Target,
+    Maker,
+    Id,
+    Model,
+}
+
+/// Whether a fact is outside a list that is not empty.
+fn excludes(patterns: &[String], fact: Option<&String>) -> bool {
+    !patterns.is_empty() && !matches_any(patterns, fact.map_or("", String::as_str))
+}
+
+fn matches_any_text(patterns: &[String], texts: &[String]) -> bool {
+    texts.iter().any(|text| matches_any(patterns, text))
+}
+
+impl Compatibility {
+    /// Whether the lists are enough to tell machines apart.
+    pub fn is_specific(&self) -> bool {
+        let names_machines = !self.makers.is_empty() || !self.models.is_empty();
+        !self.ids.is_empty() || !self.pci.is_empty() || names_machines && !self.targets.is_empty()
+    }
+
+    /// The rule by which the image is not for this item of this machine.
+    pub fn mismatch(&self, system: &BmcSystem, item: &FirmwareItem) -> Option<ImageMismatch> {
+        match self.matches_by_id(item) {
+            Some(true) if self.targets.is_empty() || item.is_named_by(&self.targets) => {
+                let needs_model = system.models_share_ids || !self.systems.is_empty();
+                (needs_model && !self.matches_model(system)).then_some(ImageMismatch::Model)
+            }
+            _ if !item.is_named_by(&self.targets) => Some(ImageMismatch::Target),
+            Some(_) => Some(ImageMismatch::Id),
+            None if self.makers.is_empty() && self.models.is_empty() => Some(ImageMismatch::Id),
+            None if !self.systems.is_empty() && !self.matches_model(system) => {
+                Some(ImageMismatch::Model)
+            }
+            None => {
+                let by_alias = system.alias.as_ref().map(|alias| self.identity_mismatch(alias));
+                self.identity_mismatch(&system.is).filter(|_| by_alias != Some(None))
+            }
+        }
+    }
+
+    /// Whether an id or the PCI ids fit; `None` if image and item have no kind of id in common.
+    fn matches_by_id(&self, item: &FirmwareItem) -> Option<bool> {
+        let is_of_class = item.class.is_none() || !excludes(&self.classes, item.class.as_ref());
+        let has_ids = item.ids().next().is_some() && self.ids.iter().any(|id| id != "0");
+        let by_id = has_ids.then(|| is_of_class && item.ids().any(|id| matches_any(&self.ids, id)));
+        let pci = item.pci.as_ref().filter(|_| !self.pci.is_empty());
+        by_id.max(pci.map(|pci| matches_any(&self.pci, pci)))
+    }
+
+    fn identity_mismatch(&self, is: &MachineIdentity) -> Option<ImageMismatch> {
+        if excludes(&self.makers, is.maker.as_ref()) {
+            return Some(ImageMismatch::Maker);
+        }
+        excludes(&self.models, is.model.as_ref()).then_some(ImageMismatch::Model)
+    }
+
+    /// Whether the machine is of a model that the image names. The maker's number is the best sign.
+    pub fn matches_model(&self, system: &BmcSystem) -> bool {
+        match &system.system_id {
+            Some(id) if !self.systems.is_empty() => matches_any(&self.systems, id),
+            None if !self.systems.is_empty() && self.models.is_empty() => false,
+            _ => !excludes(&self.models, system.is.model.as_ref()),
+        }
+    }
+
+    /// Whether a pattern, such as `R750` or `PowerEdge R7*`, names a model of the image.
+    pub fn has_model_like(&self, patterns: &[String]) -> bool {
+        let last_word = |text: &String| text.rsplit(' ').next().unwrap_or_default().to_owned();
+        let words = |texts: &[String]| Vec::from_iter(texts.iter().map(last_word));
+        matches_any_text(&words(patterns), &words(&self.models))
+    }
+
+    /// A misfit in words.
+    pub fn explain(
+        &self,
+        mismatch: ImageMismatch,
+        is: &MachineIdentity,
+        item: &FirmwareItem,
+    ) -> String {
+        let (rule, wanted, found) = match mismatch {
+            ImageMismatch::Target => ("target", &self.targets, Some(&item.target)),
+            ImageMismatch::Maker => ("maker", &self.makers, is.maker.as_ref()),
+            ImageMismatch::Id => ("software id", &self.ids, item.ids().next()),
+            ImageMismatch::Model => ("model", &self.models, is.model.as_ref()),
+        };
+        format!(
+            "is for the {rule} {:.200}, not {}",
+            wanted.join(" or "),
+            found.map_or("none", |f| f)
+        )
+    }
+
+    /// Whether each names models, and none of the other's.
+    fn is_for_other_models(&self, other: &Compatibility) -> bool {
+        let own = &self.models;
+        let theirs = &other.models;
+        !own.is_empty()
+            && !theirs.is_empty()
+            && !matches_any_text(own, theirs)
+            && !matches_any_text(theirs, own)
+    }
+
+    /// Whether both have one id, and other models. An iDRAC then needs both images.
+    pub fn differs_by_model_alone(&self, other: &Compatibility) -> bool {
+        matches_any_text(&self.ids, &other.ids) && self.is_for_other_models(other)
+    }
+
+    /// Whether both are for the same things.
+    pub fn overlaps(&self, other: &Compatibility) -> bool {
+        (self.targets == other.targets || matches_any_text(&self.targets, &other.targets))
+            && (matches_any_text(&self.models, &other.models)
+                || matches_any_text(&self.ids, &other.ids))
+            && !self.is_for_other_models(other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{from_value, json};
+
+    #[test]
+    fn an_image_fits_by_id_and_where_ids_are_shared_by_model_too() {
+        let r750 = json!({"maker": "Dell Inc.", "model": "PowerEdge R750", "system_id": "090E",
+                          "models_share_ids": true});
+        let blade = json!({"maker": "HPE", "model": "EX425",
+                           "alias": {"maker": "cray", "model": "WNC"}});
+        let bios = json!({"target": "BIOS", "software_id": "159"});
+        let port = json!({"target": "NIC", "software_id": "0", "pci": "15B3:A2D6:15B3:0128"});
+        let rom = json!({"target": "ROM", "other_ids": ["g1"], "class": "rom"});
+        for (fits, system, item, mismatch) in [
+            (json!({"ids": ["159"]}), &r750, &bios, None),
+            (
+                json!({"ids": ["159"], "models": ["* R640"]}),
+                &r750,
+                &bios,
+                Some(ImageMismatch::Model),
+            ),
+            (json!({"ids": ["159"], "models": ["* R640"]}), &blade, &bios, None),
+            (json!({"ids": ["159"], "systems": ["090e"], "models": ["x"]}), &r750, &bios, None),
+            (
+                json!({"ids": ["159"], "systems": ["0716"], "models": ["x"]}),
+                &blade,
+                &bios,
+                Some(ImageMismatch::Model),
+            ),
+            (
+                json!({"ids": ["159"], "systems": ["0716"]}),
+                &blade,
+                &bios,
+                Some(ImageMismatch::Model),
+            ),
+            (
+                json!({"makers": ["Dell*"], "systems": ["0716"], "targets": ["BIOS"]}),
+                &r750,
+                &bios,
+                Some(ImageMismatch::Model),
+            ),
+            (json!({"ids": ["0"]}), &r750, &port, Some(ImageMismatch::Target)),
+            (json!({"ids": ["1"], "makers": ["Dell*"], "targets": ["NIC"]}), &r750, &port, None),
+            (json!({"ids": ["1"], "pci": ["15b3:a2d6:*:*"]}), &r750, &port, None),
+            (json!({"pci": ["15B3:1015:*:*"]}), &r750, &port, Some(ImageMismatch::Target)),
+            (json!({"ids": ["g1"], "classes": ["rom"]}), &blade, &rom, None),
+            (
+                json!({"ids": ["g1"], "classes": ["cpld"]}),
+                &blade,
+                &rom,
+                Some(ImageMismatch::Target),
+            ),
+            (
+                json!({"makers": ["cray*"], "models": ["WNC"], "targets": ["ROM"]}),
+                &blade,
+                &rom,
+                None,
+            ),
+        ] {
+            let read: Compatibility = from_value(fits.clone()).unwrap();
+            let found = read
+                .mismatch(&from_value(system.clone()).unwrap(), &from_value(item.clone()).unwrap());
+            assert_eq!(found, mismatch, "{fits}");
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! `/join`: the endpoint for nodes that are not members yet.
+//!
+//! There is no login: the body carries a token, which the service checks. It is for the master
+//! alone, so that wrong tokens are counted and slowed down in one place; any other node says where
+//! that is. Called by `http`.
+
+use super::body;
+use super::connection::Connection;
+use super::http::{body_error_response, drain_and_respond};
+use super::request_facts::request_facts;
+use super::response::{self, HttpResponse};
+use super::service::{JoinCall, Routing};
+use http::request::Parts;
+use hyper::body::Incoming;
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+/// Bytes of a request to join: a token, a name, an address, a certificate request.
+const BODY_BYTES_MAX: usize = 16 << 10;
+
+/// Answers one request to join.
+pub async fn handle_join(
+    connection: &Arc<Connection>,
+    mut parts: Parts,
+    mut body: Incoming,
+) -> HttpResponse {
+    let shared = &connection.shared;
+    match shared.service.routing() {
+        Routing::Here => {}
+        Routing::NoMaster => return drain_and_respond(&parts, body, response::no_master()).await,
+        Routing::Master { address } => {
+            let redirect = response::redirect(&format!("https://{address}/join"));
+            return drain_and_respond(&parts, body, redirect).await;
+        }
+    }
+    let read = body::read_body(&mut body, &mut parts, BODY_BYTES_MAX, &shared.admission).await;
+    let mut charged = match read {
+        Ok(charged) => charged,
+        Err(error) => return body_error_response(&parts, body, &error, BODY_BYTES_MAX).await,
+    };
+    let peer = &connection.peer;
+    let bytes = charged.bytes.len();
+    let call = JoinCall {
+        body: Zeroizing::new(std::mem::take(&mut charged.bytes)),
+        facts: request_facts("join", &parts, peer, shared.service.node_id(), None, bytes),
+        source: peer.login_source(),
+        stop: shared.drain.stop_token().clone(),
+    };
+    let (status, value) = shared.service.join(call).await;
+    response::json(status, &value)
+}

@@ -1,0 +1,97 @@
+//! Parses and runs the body of an RPC request in any of the three protocols, so that `http` needs
+//! to know none.
+
+use super::FrontShared;
+use super::dispatch::{self, RequestContext, is_login_method};
+use super::response::HttpResponse;
+use super::service::MethodClass;
+use super::{jsonrpc, rest, xmlrpc};
+use std::sync::Arc;
+use tiebeam_proto::{ErrorCode, Params};
+
+/// A body that was read, or what is wrong with it: that too is an answer of its protocol.
+#[derive(Debug)]
+pub enum RpcMessage {
+    /// JSON-RPC.
+    Json(jsonrpc::Message),
+    /// XML-RPC.
+    Xml(xmlrpc::Message),
+    /// One of the forms of `/rest`.
+    Rest(rest::Message),
+}
+
+impl RpcMessage {
+    /// Reads a body of the RPC paths: XML if its first non-blank byte is `<`, else JSON.
+    /// Content-Type is not looked at: real clients send the wrong one.
+    pub fn parse(body: &[u8]) -> RpcMessage {
+        let without_bom = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+        // Text of two bytes a character is XML that somebody's library wrote; its answer is, too.
+        let is_utf16 = matches!(body, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, b'<', ..]);
+        match without_bom.iter().find(|byte| !byte.is_ascii_whitespace()) {
+            Some(b'<') => RpcMessage::Xml(xmlrpc::parse(body)),
+            _ if is_utf16 => RpcMessage::Xml(xmlrpc::parse(body)),
+            _ => RpcMessage::Json(jsonrpc::parse(without_bom)),
+        }
+    }
+
+    /// Reads a body of `/rest`.
+    pub fn parse_rest(body: &[u8], shared: &FrontShared) -> RpcMessage {
+        RpcMessage::Rest(rest::parse(body, shared))
+    }
+
+    /// The protocol's name in the record.
+    pub const fn protocol(&self) -> &'static str {
+        match self {
+            RpcMessage::Json(_) => "json-rpc",
+            RpcMessage::Xml(_) => "xml-rpc",
+            RpcMessage::Rest(_) => "rest",
+        }
+    }
+
+    /// The class of the strictest call. A message without a valid call is answered on this node.
+    pub fn class(&self, shared: &FrontShared) -> MethodClass {
+        let class_of =
+            |(method, params): &(String, Params)| dispatch::call_class(shared, method, params);
+        let strictest = match self {
+            RpcMessage::Json(message) => message.calls().map(class_of).max(),
+            RpcMessage::Xml(message) => message.as_ref().ok().map(class_of),
+            RpcMessage::Rest(message) => message.call().map(class_of),
+        };
+        strictest.unwrap_or(MethodClass::Here)
+    }
+
+    /// Whether the body is a single call of a method that needs no login.
+    pub fn is_login(&self) -> bool {
+        self.single_call().is_some_and(|(method, _params)| is_login_method(method))
+    }
+
+    /// The call, if the message is exactly one.
+    pub fn single_call(&self) -> Option<&(String, Params)> {
+        match self {
+            RpcMessage::Json(jsonrpc::Message::Single(member)) => member.call.as_ref().ok(),
+            RpcMessage::Json(_) => None,
+            RpcMessage::Xml(message) => message.as_ref().ok(),
+            RpcMessage::Rest(message) => message.call(),
+        }
+    }
+
+    /// Runs every call in it. The error code that all its answers have is returned beside the
+    /// answer, because a few codes are answers of HTTP.
+    pub async fn run(self, context: Arc<RequestContext>) -> (HttpResponse, Option<ErrorCode>) {
+        match self {
+            RpcMessage::Xml(message) => xmlrpc::run(message, &context).await,
+            RpcMessage::Rest(message) => message.run(&context).await,
+            RpcMessage::Json(message) => {
+                let context = &context;
+                let reply = message
+                    .run(|id, method, params| async move {
+                        let table = &context.shared.table;
+                        Some(table.call(context, &id, &method, params).await)
+                    })
+                    .await;
+                let common_error = reply.common_error;
+                (reply.into(), common_error)
+            }
+        }
+    }
+}

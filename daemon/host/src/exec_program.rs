@@ -1,0 +1,137 @@
+//! The last step of starting a command: the shim's child executes the program.
+//!
+//! Owns everything a process does to itself before it turns into the program: session, cgroup,
+//! user, limits, folder. It reads what to do from the front of its standard input and leaves the
+//! rest of that input to the program. What goes wrong is written to the file `launch` of the
+//! command's folder, made by the shim and opened before the user changes: so a program that exits
+//! with 127 and one that could not be started are never confused, not on a full disk either.
+
+use super::{
+    command::{LaunchSpec, read_frame},
+    journal::CommandDir,
+};
+use nix::{
+    sys::{
+        prctl,
+        signal::{SigSet, Signal},
+        stat::{Mode, umask},
+    },
+    unistd::{Gid, Uid, getppid, initgroups, setresgid, setresuid, setsid},
+};
+use std::{
+    ffi::CString,
+    fs::{self, File, OpenOptions},
+    io::{self, Read, Write},
+    os::{fd::AsFd, unix::process::CommandExt},
+    path::Path,
+    process::{Command, ExitCode},
+};
+
+/// The exit status of a launch that failed; the file `launch` says why.
+const EXIT_LAUNCH_FAILED: u8 = 127;
+/// Under memory pressure a command goes before the daemon does.
+const OOM_SCORE_ADJUST: &str = "500";
+
+/// Becomes the program. Returns only if that failed.
+pub(crate) fn run(dir: &CommandDir) -> ExitCode {
+    let _ = prctl::set_dumpable(false);
+    super::shim::close_inherited_fds();
+    // The error overwrites a blank line, so it needs no new disk space.
+    let Ok(mut error_file) = OpenOptions::new().write(true).open(dir.launch_error_path()) else {
+        return ExitCode::from(EXIT_LAUNCH_FAILED);
+    };
+    let Err(reason) = exec_program();
+    let _ = error_file.write_all(reason.as_bytes());
+    ExitCode::from(EXIT_LAUNCH_FAILED)
+}
+
+fn exec_program() -> Result<std::convert::Infallible, String> {
+    let mut input =
+        io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(context("stdin"))?;
+    let (launch, _): (LaunchSpec, usize) =
+        read_frame(&mut input).map_err(context("the launch order"))?;
+    drop(input);
+    SigSet::empty().thread_set_mask().map_err(context("the signal mask"))?;
+    setsid().map_err(context("setsid"))?;
+    if let Some(cgroup) = &launch.cgroup {
+        // Without it the shim finds the tree by descent.
+        let _ = fs::write(cgroup.join("cgroup.procs"), "0");
+    }
+    // The daemon has them off for itself; a database, say, is slower without.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
+    let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJUST);
+    umask(Mode::from_bits_truncate(0o022));
+    if let Some(limit) = launch.open_files_max {
+        super::open_files::lower_limit(limit).map_err(context("the limit of open files"))?;
+    }
+    change_user(&launch)?;
+    // Setuid programs (sudo, ping without capabilities) give nothing to a command.
+    prctl::set_no_new_privs().map_err(context("no_new_privs"))?;
+    // After the change of user, which clears it. If the shim went before, nobody watches over us.
+    prctl::set_pdeathsig(Signal::SIGKILL).map_err(context("the parent-death signal"))?;
+    if getppid().as_raw() != launch.parent {
+        return Err("the shim has gone".to_owned());
+    }
+    let cwd = launch.cwd.as_deref().unwrap_or("/".as_ref());
+    std::env::set_current_dir(cwd)
+        .map_err(context(&format!("the working folder {}", cwd.display())))?;
+    let error = build_command(&launch).exec();
+    let name = format!("the program {}", launch.program.display());
+    Err(explain_missing_interpreter(&launch.program, &error)
+        .map_or_else(|| context(&name)(error), |why| format!("{name}: {why}")))
+}
+
+/// Explains "not found" for a script that exists: its interpreter is missing.
+fn explain_missing_interpreter(program: &Path, error: &io::Error) -> Option<String> {
+    if error.kind() != io::ErrorKind::NotFound {
+        return None;
+    }
+    let mut head = Vec::new();
+    File::open(program).ok()?.take(256).read_to_end(&mut head).ok()?;
+    let line = head.split(|byte| *byte == b'\n').next()?.strip_prefix(b"#!")?;
+    let line = String::from_utf8_lossy(line);
+    let interpreter = line.split_whitespace().next().unwrap_or_default();
+    Some(match line.ends_with('\r') {
+        true => format!(
+            "its first line ends as Windows ends lines, so {interpreter} is not found: save it \
+             with Unix line ends"
+        ),
+        false => format!("its first line names {interpreter}, which is not there"),
+    })
+}
+
+fn build_command(launch: &LaunchSpec) -> Command {
+    let mut command = Command::new(&launch.program);
+    let mut argv = launch.argv.iter();
+    if let Some(name) = argv.next() {
+        command.arg0(name);
+    }
+    command
+        .args(argv)
+        .env_clear()
+        .env("PATH", &launch.path)
+        .env("LANG", "C.UTF-8")
+        .env("HOME", &launch.account.home)
+        .env("USER", &launch.account.name)
+        .env("LOGNAME", &launch.account.name)
+        .envs(&launch.env);
+    command
+}
+
+fn change_user(launch: &LaunchSpec) -> Result<(), String> {
+    let account = &launch.account;
+    if !account.change {
+        return Ok(());
+    }
+    let name = CString::new(account.name.as_str()).map_err(context("the user's name"))?;
+    let (uid, gid) = (Uid::from_raw(account.uid), Gid::from_raw(account.gid));
+    initgroups(&name, gid).map_err(context("the user's groups"))?;
+    setresgid(gid, gid, gid).map_err(context("the user's group"))?;
+    setresuid(uid, uid, uid).map_err(context("the user"))
+}
+
+/// Names what an error is about.
+fn context<E: std::fmt::Display>(what: &str) -> impl FnOnce(E) -> String {
+    let what = what.to_owned();
+    move |error| format!("{what}: {error}")
+}

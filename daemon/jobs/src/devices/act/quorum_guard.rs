@@ -1,0 +1,183 @@
+//! Protects the quorum when a device is a node of this cluster. Such devices are handled one at a
+//! time.
+
+use super::device_handle::DeviceHandle;
+use super::params::ActionKind;
+use crate::JobError;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use tiebeam_core::State;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::member::NodeState;
+use tiebeam_devices::address::Address;
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::probe_protocol::DeviceReport;
+use tiebeam_devices::select::string_items;
+
+/// Seconds for which the lock `nodes` is waited for; most holders have it for milliseconds.
+const LOCK_TIMEOUT_S: u64 = 60;
+/// Seconds for which a member must stay as it should be: the master notices a loss a little late.
+const STEADY_S: u64 = 5;
+
+/// The member that this act may take down.
+pub(crate) fn affected_node(machine: &DeviceHandle<'_>) -> Option<u32> {
+    let is_member = |node: &u32| machine.run.world().latest_state().members.contains_key(node);
+    machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
+}
+
+/// Declines a member whose entry does not say so: a forgotten field must not cost the majority.
+pub(crate) fn check_node_declared(
+    machine: &DeviceHandle<'_>,
+    report: &DeviceReport,
+) -> Result<(), JobError> {
+    let state = machine.run.world().latest_state();
+    let named = machine.device.entry.node;
+    for node in
+        state.members.keys().filter(|node| Some(**node) != named && machine.call.is_disruptive())
+    {
+        let member = state.config.value(&State::node_path(*node)).unwrap_or_default();
+        let facts = machine.run.cluster().node_facts(*node);
+        if let Some(sign) = matching_attribute(machine.device, report, &member, &facts["machine"]) {
+            return Err(JobError::Declined(format!(
+                "by its {sign} it is a member of this cluster; run device_set with `node: {node}`"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The address or machine id that shows the device to be a member.
+fn matching_attribute(
+    device: &Device,
+    report: &DeviceReport,
+    member: &Value,
+    machine: &Value,
+) -> Option<&'static str> {
+    let Device { entry, target } = device;
+    let mut hosts: Vec<String> = report.addresses.iter().map(ToString::to_string).collect();
+    hosts.extend([&target.name, &target.address.host].into_iter().chain(&entry.also).cloned());
+    let is_device = |host: &str| hosts.iter().any(|own| own.eq_ignore_ascii_case(host));
+    let uuid = report.systems.first().map_or(&target.is, |system| &system.is).uuid.as_deref();
+    let advertised = member["address"].as_str().and_then(|text| Address::parse(text).ok());
+    let mut addresses =
+        string_items(&machine["addresses"]).chain(advertised.iter().map(|a| &*a.host));
+    let signs = [
+        (uuid.is_some() && uuid == machine["uuid"].as_str(), "UUID"),
+        (addresses.any(is_device), "address"),
+        (member["name"].as_str().is_some_and(is_device), "name"),
+    ];
+    signs.into_iter().find_map(|(holds, sign)| holds.then_some(sign))
+}
+
+/// Declines unless the other voters are a majority of all. `gone` are counted as away.
+pub(crate) fn check_majority(machine: &DeviceHandle<'_>, gone: &[u32]) -> Result<(), JobError> {
+    let world = machine.run.world();
+    let state = world.latest_state();
+    let voters: Vec<u32> = state.voters().map(|(node, _)| node).collect();
+    let Some(own) = affected_node(machine).filter(|node| voters.contains(node)) else {
+        return Ok(());
+    };
+    let unsure = state
+        .acts
+        .values()
+        .flatten()
+        .filter_map(|act| act.member_at_risk(world.clock().clock_us()));
+    let unsure = BTreeSet::from_iter(unsure.filter(|node| *node != own));
+    let is_available = |node: &&u32| {
+        **node != own
+            && !gone.contains(node)
+            && !unsure.contains(node)
+            && world.cluster().node_state(**node) == NodeState::Online
+    };
+    let left = voters.len() - 1;
+    let online = voters.iter().filter(is_available).count();
+    if online > voters.len() / 2 {
+        return Ok(());
+    }
+    let verb = if online == 1 { "answers" } else { "answer" };
+    let notes = unsure.iter().map(|node| format!("; node {node} may still go down after an act"));
+    Err(JobError::Declined(format!(
+        "it is a member, and of the {left} voters that would be left {online} {verb}, which is no \
+         majority{}",
+        String::from_iter(notes)
+    )))
+}
+
+/// As [`check_majority`], but only voters count that speak from now on.
+pub(crate) async fn confirm_majority(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let world = machine.run.world();
+    let since_us = machine.run.clock().clock_us();
+    let check = || {
+        let state = world.latest_state();
+        let voters = state.voters().map(|(node, _)| node);
+        check_majority(
+            machine,
+            &Vec::from_iter(voters.filter(|node| !world.cluster().seen_since(*node, since_us))),
+        )
+    };
+    machine.wait_briefly_until(|| check().is_ok()).await;
+    machine.ensure_not_stopped().and(check())
+}
+
+/// Takes the lock `nodes`, and hands the master's place over if the device has it.
+pub(crate) async fn prepare_node_outage(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    if affected_node(machine).is_none() {
+        return Ok(());
+    }
+    let world = machine.run.world();
+    let lock = [Lock::write("nodes")];
+    let began_s = machine.now_s();
+    while !machine.current_job()?.locks.contains(&lock[0]) {
+        // A job of the feature level before cannot take a lock on its way.
+        if machine.now_s() >= began_s + LOCK_TIMEOUT_S
+            || machine.current_job()?.act_target().is_none()
+        {
+            let why = "it is a member, and the lock `nodes` is taken; see lock_list";
+            return Err(JobError::Declined(why.to_owned()));
+        }
+        match world.latest_state().locks_held.conflicts(&lock) {
+            true => machine.backoff(began_s).await?,
+            false => world.acquire(lock[0].clone()).await?,
+        }
+    }
+    confirm_majority(machine).await?;
+    step_down_if_affected(machine).await
+}
+
+/// Hands the master's place over if the device has it.
+pub(crate) async fn step_down_if_affected(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let world = machine.run.world();
+    if affected_node(machine) == Some(world.cluster().master().0) {
+        world.cluster().transfer_leadership(&[]).await?;
+        return Err(JobError::Indeterminate("the job goes on on the new master".to_owned()));
+    }
+    Ok(())
+}
+
+/// Keeps the lock until the master sees the member as the act has left it: ready again, or gone.
+pub(crate) async fn await_member_state(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
+    let has_acted = machine.current_job()?.has_acted();
+    let Some(node) = affected_node(machine).filter(|_| has_acted) else { return Ok(()) };
+    let world = machine.run.world();
+    let is_off = matches!(machine.call.verb, ActionKind::SetPower(_));
+    let is_settled = || match world.cluster().node_state(node) {
+        NodeState::Online => !is_off && world.cluster().caught_up(node),
+        _ => is_off,
+    };
+    let began_s = machine.memoize_time("settling").await?;
+    let wait = async {
+        let mut since_s = machine.now_s();
+        while !is_settled() || machine.now_s() < since_s + STEADY_S {
+            if !is_settled() {
+                since_s = machine.now_s();
+                if since_s >= began_s + STEADY_S + machine.device.entry.up_s() {
+                    let how = if is_off { "still answers; check `node`" } else { "is not ready" };
+                    return Err(JobError::Failed(format!("the act worked, but node {node} {how}")));
+                }
+            }
+            machine.backoff(machine.now_s()).await?;
+        }
+        Ok(())
+    };
+    machine.memoize("settled", wait).await
+}

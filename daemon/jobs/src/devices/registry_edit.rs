@@ -1,0 +1,202 @@
+//! Changing the registry. A job's edit is tried at admission, so a mistake makes no job, and again
+//! in the job, which writes the difference.
+
+use super::params;
+use super::summary::ResultSummary;
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use tiebeam_core::declaration::{Declaration, Params};
+use tiebeam_core::lock::Lock;
+use tiebeam_core::path::path;
+use tiebeam_core::section;
+use tiebeam_core::{State, level};
+use tiebeam_devices::device_config::Device;
+use tiebeam_devices::hold::{EvacuationStep, Hold};
+use tiebeam_devices::inventory::DeviceLines;
+use tiebeam_devices::registry::{DeviceRegistry, RegistrySection};
+use tiebeam_proto::RpcError;
+
+/// Fields with the feature level that they need: an older master could not read such an entry.
+const NEWER_FIELDS: [(&str, u32); 5] = [
+    ("/host", level::FIRMWARE),
+    ("/look_s", level::FIRMWARE),
+    ("/repin", level::FIRMWARE),
+    ("/pdu/off_oid", level::MAKERS),
+    ("/pdu/status", level::MAKERS),
+];
+
+#[derive(Default)]
+pub(crate) struct EditSummary {
+    /// The entries that the call is about.
+    pub names: Vec<String>,
+    /// For the job's warnings.
+    pub warnings: Vec<String>,
+    /// The lines of an imported file, for errors.
+    pub lines: DeviceLines,
+}
+
+impl EditSummary {
+    /// An edit of these entries.
+    pub fn from_names(names: impl IntoIterator<Item = impl Into<String>>) -> EditSummary {
+        EditSummary { names: names.into_iter().map(Into::into).collect(), ..EditSummary::default() }
+    }
+}
+
+/// Changes a copy of the registry as the parameters say.
+pub(crate) type RegistryEdit = fn(&mut DeviceRegistry, &Params) -> Result<EditSummary, RpcError>;
+
+/// The base of these jobs' declarations. Each locks all device sections, because rules span them
+/// and an edit takes milliseconds.
+pub(crate) const DECLARATION: Declaration = Declaration {
+    locks: |_, _| section::device_sections().map(Lock::write).collect(),
+    since_level: level::DEVICES,
+    ..Declaration::MODIFY
+};
+
+fn try_edit(
+    state: &State,
+    params: &Params,
+    edit: RegistryEdit,
+) -> Result<(DeviceRegistry, EditSummary), RpcError> {
+    match try_single_edit(state, params, edit) {
+        Some(edited) => Ok(edited),
+        None => apply_and_validate(DeviceRegistry::from_config(&state.config), state, params, edit),
+    }
+}
+
+/// Edits one registered device without validating the whole registry. That is allowed if the edit
+/// changes no name, BMC or outlet, because only those have rules across devices.
+fn try_single_edit(
+    state: &State,
+    params: &Params,
+    edit: RegistryEdit,
+) -> Option<(DeviceRegistry, EditSummary)> {
+    let [name] = &params::strings(params, "devices")[..] else { return None };
+    state.config.at(&["devices", name])?;
+    let shared = |registry: &DeviceRegistry| {
+        let Device { entry, target } = registry.device(name).ok()?;
+        Some((entry.also, entry.pdu, json!(target.bmc)))
+    };
+    let registry = DeviceRegistry::for_device(&state.config, name);
+    let before = shared(&registry)?;
+    let (registry, edited) = apply_and_validate(registry, state, params, edit).ok()?;
+    (edited.names == [name.as_str()] && shared(&registry)? == before).then_some((registry, edited))
+}
+
+fn apply_and_validate(
+    mut registry: DeviceRegistry,
+    state: &State,
+    params: &Params,
+    edit: RegistryEdit,
+) -> Result<(DeviceRegistry, EditSummary), RpcError> {
+    let edited = edit(&mut registry, params)?;
+    let located = |error: RpcError| RpcError {
+        message: edited.lines.add_line_number(&error.message),
+        ..error
+    };
+    registry.validate().map_err(located)?;
+    for (name, entry) in &registry.devices {
+        let is_moved = |field: &&str| breaks_job_hold(state, name, field, &entry[field]);
+        if let Some(field) = ["host", "node"].into_iter().find(is_moved) {
+            return Err(RpcError::invalid(field, format!("a job holds {name}; see device_return")));
+        }
+    }
+    for (pointer, level) in NEWER_FIELDS {
+        let mut entries = registry.devices.values().chain(registry.profiles.values());
+        if state.feature_level < level && entries.any(|entry| entry.pointer(pointer).is_some()) {
+            return Err(RpcError::not_in_this_version(&pointer[1..]));
+        }
+    }
+    Ok((registry, edited))
+}
+
+/// Refuses a call whose edit would break a rule.
+pub(crate) fn check_edit(
+    state: &State,
+    params: &Params,
+    edit: RegistryEdit,
+) -> Result<(), RpcError> {
+    try_edit(state, params, edit).map(drop)
+}
+
+/// Refuses a removal after which another entry would lack something.
+pub(crate) fn check_unused(registry: &DeviceRegistry) -> Result<(), RpcError> {
+    registry.validate().map_err(|error| {
+        let why = format!("it is in use. Without it, {}", error.message);
+        RpcError::invalid("name", why).hint("change or remove that entry first")
+    })
+}
+
+/// Makes the edit in a job, which is planned again if the registry changes meanwhile.
+pub(crate) fn plan_edit(
+    run: &Run,
+    edit: RegistryEdit,
+) -> Result<(DeviceRegistry, EditSummary), JobError> {
+    for section in section::device_sections() {
+        run.revision_at(&path(&[section]));
+    }
+    Ok(try_edit(&run.state(), run.params(), edit)?)
+}
+
+/// Makes an edit of devices, profiles, programs or advice and writes it.
+pub(crate) async fn run_edit(
+    run: Run,
+    section: &str,
+    edit: RegistryEdit,
+) -> Result<Value, JobError> {
+    let (mut registry, EditSummary { names, warnings, .. }) = plan_edit(&run, edit)?;
+    warnings.into_iter().for_each(|warning| run.warn(warning));
+    let before = run.state();
+    let mut tally = ResultSummary::default();
+    for name in &names {
+        let at = path(&[section, name]);
+        let result = match (
+            before.config.value(&at),
+            section_entries(&mut registry, section).remove(name),
+        ) {
+            (old, new) if old == new => "kept",
+            (old, Some(new)) => {
+                run.set(&at, new)?;
+                if old.is_some() { "changed" } else { "added" }
+            }
+            (_, None) => {
+                run.remove(&at)?;
+                "removed"
+            }
+        };
+        tally.add(result, name);
+    }
+    Ok(tally.output())
+}
+
+/// The entries of a section.
+pub(crate) fn section_entries<'a>(
+    registry: &'a mut DeviceRegistry,
+    section: &str,
+) -> &'a mut RegistrySection {
+    match section {
+        "advice" => &mut registry.advice,
+        "profiles" => &mut registry.profiles,
+        "programs" => &mut registry.programs,
+        _ => &mut registry.devices,
+    }
+}
+
+/// Refuses fields that would not fit into the configuration so many times, before they are copied.
+pub(crate) fn check_size(devices: usize, fields: &Value) -> Result<(), RpcError> {
+    if devices * fields.to_string().len() <= tiebeam_proto::limits::CONFIG_LIMITS.1 {
+        return Ok(());
+    }
+    let error = RpcError::invalid("devices", "the configuration has no room for so many entries");
+    Err(error.hint("put the fields that devices share into a profile"))
+}
+
+/// Whether a new `host` or `node` would make `device_return` bring the wrong thing back.
+pub(crate) fn breaks_job_hold(state: &State, name: &str, field: &str, new: &Value) -> bool {
+    let Some(hold) = Hold::for_device(&state.config, name).filter(|hold| hold.job.is_some()) else {
+        return false;
+    };
+    let step = if field == "host" { EvacuationStep::Vcenter } else { EvacuationStep::Node };
+    (!new.is_null() || hold.undo.contains(&step))
+        && state.config.at(&["devices", name, field]).is_some_and(|old| old.to_value() != *new)
+}

@@ -1,0 +1,102 @@
+//! A feed's entry in the configuration, and the declarations that the jobs on feeds share.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::feed_cursor::SECTION;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::{State, level};
+use tiebeam_devices::registry::{find_entry, parse_entries};
+use tiebeam_proto::Outcome;
+
+pub(crate) const NAME: Param = Param::mandatory("name", ParamType::Name, "the feed's name");
+
+/// A job that changes one feed that exists.
+pub(crate) const DECLARATION: Declaration = Declaration {
+    group: "feeds",
+    params: &[NAME],
+    examples: &[r#"{"name": "ops"}"#],
+    locks: |_, params| vec![Lock::write(format!("{SECTION}/{}", feed_name(params)))],
+    state_check: |state, _, params| {
+        find_entry(&feeds(state), ("name", "feed"), feed_name(params)).map(drop)
+    },
+    since_level: level::FEEDS,
+    ..Declaration::MODIFY
+};
+
+/// The open fields of an entry. `to` and `secret` stand beside them, sealed.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Feed {
+    #[serde(rename = "as")]
+    pub form: FeedFormat,
+    /// The part of `to` that is not secret.
+    pub receiver: String,
+    pub what: FeedFilter,
+    /// The receiver's CA certificate, PEM.
+    pub authority: Option<String>,
+    /// The sender of a mail.
+    pub from: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FeedFormat {
+    #[default]
+    Webhook,
+    Slack,
+    Teams,
+    Mail,
+    Lines,
+}
+
+/// The filter of a feed. An empty list has its default.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct FeedFilter {
+    kinds: Vec<FeedRecordKind>,
+    outcomes: Vec<Outcome>,
+    pub(crate) names: Vec<String>,
+    users: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum FeedRecordKind {
+    Read,
+    Modify,
+    Act,
+    Event,
+}
+
+impl FeedFilter {
+    /// Whether a record of the history is sent.
+    pub fn matches(&self, record: &Value) -> bool {
+        fn allows<'a, T: PartialEq + Deserialize<'a>>(list: &[T], value: &'a Value) -> bool {
+            T::deserialize(value).is_ok_and(|one| list.is_empty() || list.contains(&one))
+        }
+        if record["event"].is_string() {
+            return self.kinds.contains(&FeedRecordKind::Event);
+        }
+        let kinds = if self.kinds.is_empty() {
+            &[FeedRecordKind::Modify, FeedRecordKind::Act]
+        } else {
+            &self.kinds[..]
+        };
+        record["mode"] != "dry_run"
+            && allows(kinds, &record["kind"])
+            && allows(&self.outcomes, &record["outcome"])
+            && allows(&self.names, &record["name"])
+            && allows(&self.users, &record["user"])
+    }
+}
+
+/// All feeds.
+pub fn feeds(state: &State) -> BTreeMap<String, Feed> {
+    parse_entries(&state.config, &[SECTION])
+}
+
+pub(crate) fn feed_name(params: &Params) -> &str {
+    params.get("name").and_then(Value::as_str).unwrap_or_default()
+}

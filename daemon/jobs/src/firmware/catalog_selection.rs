@@ -1,0 +1,64 @@
+//! Chooses the packages of a catalog. A maker's catalog covers all its models and all parts
+//! that they can have, so the registered machines' own inventories decide.
+
+use super::inventory;
+use crate::{JobError, Run};
+use std::collections::BTreeMap;
+use tiebeam_devices::device_config::{BmcProtocol, Device, MachineIdentity};
+use tiebeam_devices::firmware::image_requests::CatalogSelection;
+use tiebeam_devices::firmware::inventory::FirmwareItem;
+use tiebeam_devices::hostlist::fold;
+use tiebeam_devices::probe_protocol::BmcSystem;
+use tiebeam_devices::registry::DeviceRegistry;
+
+/// The maker whose catalogs are read.
+const VENDOR: &str = "Dell";
+
+/// A device whose maker was never noted has to be asked.
+fn may_match_vendor(device: &Device) -> bool {
+    device.target.bmc.as_ref().is_some_and(|bmc| bmc.kind == BmcProtocol::Redfish)
+        && device.target.is.maker.as_ref().is_none_or(|maker| maker.starts_with(VENDOR))
+}
+
+/// The selection that the job's parameters and the registered machines make.
+pub async fn build_selection(run: &Run) -> Result<CatalogSelection, JobError> {
+    let all = run.bool_param("all", false);
+    Ok(CatalogSelection {
+        machines: if all { Vec::new() } else { inventory_by_model(run).await? },
+        models: run.list_param("models"),
+        all,
+        tools: run.bool_param("tools", false),
+        download: run.bool_param("download", false),
+        is_dry_run: run.is_preview(),
+    })
+}
+
+async fn inventory_by_model(run: &Run) -> Result<Vec<(BmcSystem, Vec<FirmwareItem>)>, JobError> {
+    let registry = DeviceRegistry::from_config(&run.state().config);
+    let devices = registry.devices.keys().filter_map(|name| registry.device(name).ok());
+    let devices = Vec::from_iter(devices.filter(may_match_vendor));
+    let mut by_model = BTreeMap::<_, (BmcSystem, Vec<FirmwareItem>)>::new();
+    let mut unread = Vec::new();
+    for (device, polled) in
+        devices.iter().zip(inventory::poll_fleet(run, &registry, &devices).await?)
+    {
+        let Ok(inventory::FirmwareStatus { system, firmware }) = polled else {
+            unread.push(device.target.name.as_str());
+            continue;
+        };
+        let is = MachineIdentity { serial: None, uuid: None, ..system.is.clone() };
+        let model = (system.system_id.clone(), is.model.clone());
+        let (_, parts) = by_model.entry(model).or_insert((BmcSystem { is, ..system }, Vec::new()));
+        for FirmwareItem { software_id, pci, .. } in firmware.items {
+            let part = FirmwareItem { software_id, pci, ..FirmwareItem::default() };
+            if !parts.contains(&part) {
+                parts.push(part);
+            }
+        }
+    }
+    if !unread.is_empty() {
+        let text = "the BMC cannot be read, so nothing is loaded for its parts; see `models`";
+        run.warn(format!("{:.300}: {text}", fold(unread)));
+    }
+    Ok(by_model.into_values().collect())
+}

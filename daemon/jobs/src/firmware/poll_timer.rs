@@ -1,0 +1,41 @@
+//! Timeouts that are counted in a machine's poll intervals.
+
+use crate::JobError;
+use crate::devices::act::device_handle::DeviceHandle;
+
+/// A new master begins such a wait anew, which only makes it longer. Limits are recorded instead.
+#[derive(Clone, Copy)]
+pub struct PollTimer<'a> {
+    machine: &'a DeviceHandle<'a>,
+    since_us: u64,
+}
+
+impl<'a> PollTimer<'a> {
+    /// A wait that begins now.
+    pub fn new(machine: &'a DeviceHandle<'a>) -> PollTimer<'a> {
+        PollTimer { machine, since_us: machine.run.clock().clock_us() }
+    }
+
+    fn elapsed_ms(self) -> u64 {
+        self.machine.run.clock().clock_us().saturating_sub(self.since_us) / 1000
+    }
+
+    /// Whether the time of so many polls has passed.
+    pub fn polls_elapsed(self, polls: u32) -> bool {
+        self.elapsed_ms() >= u64::from(polls) * self.machine.device.entry.poll_interval_ms()
+    }
+
+    /// Whether so many seconds have passed.
+    pub fn has_lasted_s(self, seconds: impl Into<u64>) -> bool {
+        self.elapsed_ms() >= seconds.into() * 1000
+    }
+
+    /// Tells how far the job is and pauses: for a look at most, and less while the wait is young.
+    pub async fn pause(self, percent: u8, text: &str) -> Result<(), JobError> {
+        let world = self.machine.run.world();
+        let interval_ms = self.machine.device.entry.poll_interval_ms();
+        world.progress(percent, text);
+        world.clock().sleep((self.elapsed_ms() / 10).max(2000).min(interval_ms)).await;
+        self.machine.ensure_not_stopped()
+    }
+}

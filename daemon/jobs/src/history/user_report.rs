@@ -1,0 +1,69 @@
+//! `what_happened` about a user: own jobs and logins, cancels, and changes of the account.
+
+use super::period::{PeriodScan, RowInclusion};
+use super::request::{TimelineReport, TimelineRequest};
+use crate::JobError;
+use tiebeam_proto::record::{Change, ChangeOp};
+use tiebeam_proto::timeline::answers::author;
+use tiebeam_proto::timeline::{Seen, narrowed, rows};
+
+/// Cancels, changes of the account, and deletions that the answer names, of each.
+const NAMED_MAX: usize = 3;
+
+/// Describes a job's changes to a user's entry.
+pub(super) fn account_changes(record: &Seen, user: &str) -> Vec<Change> {
+    narrowed(&record.change, &format!("users/{user}"))
+}
+
+pub(super) fn explain_user(
+    question: &TimelineRequest<'_>,
+    user: &str,
+) -> Result<TimelineReport, JobError> {
+    let mut changed = Vec::new();
+    let mut deleted = Vec::new();
+    let mut cancelled = Vec::new();
+    let listing = |record: &Seen| {
+        let changes = account_changes(record, user);
+        let is_cancelled = record.cancelled_by() == Some(user);
+        let attribution = || format!("at {} ({})", record.at(), author(record));
+        if changes.iter().any(|change| is_deletion(change, user)) {
+            let earlier = "Earlier rows are about that account.";
+            push_limited(
+                &mut deleted,
+                format!("The account {user} was deleted {}. {earlier}", attribution()),
+            );
+        } else if !changes.is_empty() {
+            let what = rows::changes(&changes);
+            push_limited(
+                &mut changed,
+                format!("The account was changed {}: {what}.", attribution()),
+            );
+        }
+        if is_cancelled {
+            let job = record.job.as_deref().unwrap_or_default();
+            push_limited(&mut cancelled, format!("{user} cancelled {job} ({}).", record.name));
+        }
+        if record.user.as_deref() == Some(user) {
+            RowInclusion::Counted
+        } else if is_cancelled || !changes.is_empty() {
+            RowInclusion::Shown
+        } else {
+            RowInclusion::Omitted
+        }
+    };
+    let mut answer =
+        PeriodScan::read(question, question.start_time(), question.until, listing)?.answer;
+    answer.sentences.push(answer.tally.sentence_about(user));
+    answer.sentences.extend(deleted.into_iter().chain(changed).chain(cancelled));
+    Ok(answer)
+}
+
+fn is_deletion(change: &Change, user: &str) -> bool {
+    change.op == ChangeOp::Remove && change.path.strip_prefix("users/") == Some(user)
+}
+
+fn push_limited(sentences: &mut Vec<String>, sentence: String) {
+    if sentences.len() < NAMED_MAX {
+        sentences.push(sentence);
+    }
+}

@@ -1,0 +1,141 @@
+//! Paces the logins to one BMC. BMCs lock accounts after a few wrong passwords, but some also deny
+//! a right one now and then, above all after their own restart.
+
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, DENIED, TRIED_AGAIN};
+use tiebeam_devices::probe_protocol::DeviceCredential;
+
+/// The pause for a login that is taken to be wrong.
+pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
+/// The pauses after the first denials in a row of a login that has worked.
+const SHORT_PAUSES: [Duration; 3] =
+    [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(30)];
+
+type Fingerprint = [u8; 32];
+
+fn fingerprint(login: &DeviceCredential, key: &str) -> Fingerprint {
+    Sha256::digest([&login.user, &login.secret, key].join("\0")).into()
+}
+
+#[derive(Default)]
+struct LoginHistory {
+    has_worked: bool,
+    denials_in_a_row: usize,
+    last_denial: Option<(Instant, CheckFailure)>,
+}
+
+impl LoginHistory {
+    fn pause(&self) -> Duration {
+        let short = SHORT_PAUSES.get(self.denials_in_a_row.saturating_sub(1));
+        short.filter(|_| self.has_worked).copied().unwrap_or(PAUSE_AFTER_DENIAL)
+    }
+}
+
+/// The history of each login, by the credential's revision and the BMC's key.
+#[derive(Default)]
+pub struct LoginPacer {
+    histories: BTreeMap<(u64, String), LoginHistory>,
+    /// The last accepted login. A credential that is stored again unchanged has a new revision.
+    accepted: Option<Fingerprint>,
+    /// Whether the first login that this process tries is known to have worked before.
+    pub is_first_proven: bool,
+    /// The pause after which the last denied login is worth one more try in the same conversation.
+    retry_after: Option<Duration>,
+}
+
+impl LoginPacer {
+    fn history(&mut self, login: &DeviceCredential, key: &str) -> &mut LoginHistory {
+        let has_worked = self.is_first_proven && self.histories.is_empty()
+            || self.accepted == Some(fingerprint(login, key));
+        let new = || LoginHistory { has_worked, ..LoginHistory::default() };
+        self.histories.entry((login.revision, key.to_owned())).or_insert_with(new)
+    }
+
+    /// Refuses a login during its pause, which is cut to `pause_max`.
+    pub fn check_not_paused(
+        &mut self,
+        login: &DeviceCredential,
+        key: &str,
+        pause_max: Duration,
+    ) -> Result<(), CheckFailure> {
+        let history = self.history(login, key);
+        match &history.last_denial {
+            Some((when, failure)) if when.elapsed() < history.pause().min(pause_max) => {
+                Err(failure.clone())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub fn record_accepted(&mut self, login: &DeviceCredential, key: &str) {
+        *self.history(login, key) = LoginHistory { has_worked: true, ..LoginHistory::default() };
+        self.accepted = Some(fingerprint(login, key));
+    }
+
+    /// Begins a pause. `detail` is empty, or says what else the BMC answered.
+    pub fn record_denied(
+        &mut self,
+        login: &DeviceCredential,
+        key: &str,
+        detail: &str,
+    ) -> CheckFailure {
+        let history = self.history(login, key);
+        history.denials_in_a_row += 1;
+        let pause = history.pause();
+        let remedy = match pause {
+            PAUSE_AFTER_DENIAL => "credential_set ends the pause of 10 minutes".to_owned(),
+            _ => format!("{TRIED_AGAIN} after {} s", pause.as_secs()),
+        };
+        let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
+        let failure = CheckFailureKind::Refused.with_reason(format!("{DENIED}{detail}; {remedy}"));
+        history.last_denial = Some((Instant::now(), failure.clone()));
+        self.accepted.take_if(|_| pause == PAUSE_AFTER_DENIAL);
+        self.retry_after = (pause == SHORT_PAUSES[0]).then_some(pause);
+        failure
+    }
+
+    /// The time to wait, if the last denial was a stray one that callers need not see.
+    pub fn take_retry(&mut self) -> Option<Duration> {
+        self.retry_after.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pauses_s(pacer: &mut LoginPacer, revision: u64) -> Vec<u64> {
+        let login = DeviceCredential { revision, ..DeviceCredential::default() };
+        let deny = |_| {
+            assert!(pacer.record_denied(&login, "key", "").is_denial());
+            assert!(pacer.check_not_paused(&login, "key", PAUSE_AFTER_DENIAL).is_err());
+            assert!(pacer.check_not_paused(&login, "key", Duration::ZERO).is_ok());
+            pacer.history(&login, "key").pause().as_secs()
+        };
+        (0..5).map(deny).collect()
+    }
+
+    #[test]
+    fn only_a_proven_credential_gets_short_pauses() {
+        let mut pacer = LoginPacer::default();
+        assert_eq!(pauses_s(&mut pacer, 1), [600; 5]);
+        pacer.record_accepted(
+            &DeviceCredential { revision: 1, ..DeviceCredential::default() },
+            "key",
+        );
+        assert_eq!(pauses_s(&mut pacer, 1), [1, 2, 30, 600, 600]);
+
+        assert_eq!(pauses_s(&mut pacer, 2), [600; 5]);
+        pacer.record_accepted(
+            &DeviceCredential { revision: 2, ..DeviceCredential::default() },
+            "key",
+        );
+        assert_eq!(pauses_s(&mut pacer, 3), [1, 2, 30, 600, 600], "stored again, unchanged");
+
+        let mut restarted = LoginPacer { is_first_proven: true, ..LoginPacer::default() };
+        assert_eq!(pauses_s(&mut restarted, 1), [1, 2, 30, 600, 600]);
+        assert_eq!(pauses_s(&mut restarted, 2), [600; 5]);
+    }
+}

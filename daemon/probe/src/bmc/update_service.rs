@@ -1,0 +1,79 @@
+//! A BMC's update service with the resources around it, and the maker's profile that fits them.
+
+use super::https::RedfishClient;
+use super::redfish::{ROOT, get_linked, member_paths};
+use serde_json::Value;
+use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
+use tiebeam_devices::firmware::inventory::resource_id;
+use tiebeam_devices::firmware::makers::{self, RedfishResources, VendorProfile};
+
+/// A BMC's resources. `manager` and `enclosure` are null until they are asked for.
+pub struct UpdateService<'a> {
+    pub root: Value,
+    pub system: &'a Value,
+    pub service: Value,
+    pub manager: Value,
+    enclosure: Value,
+}
+
+impl<'a> UpdateService<'a> {
+    pub async fn read(
+        client: &mut RedfishClient<'_>,
+        system: &'a Value,
+    ) -> Result<Self, CheckFailure> {
+        let root = client.get(ROOT).await?;
+        let service = get_linked(client, &root["UpdateService"]).await?;
+        Ok(UpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
+    }
+
+    /// Reads the BMC's own resource. Blades also list controllers that cannot be restarted.
+    pub async fn read_manager(
+        &mut self,
+        client: &mut RedfishClient<'_>,
+    ) -> Result<(), CheckFailure> {
+        let can_restart = |manager: &Value| manager["Actions"]["#Manager.Reset"].is_object();
+        if self.manager.is_null() {
+            self.manager = get_linked(client, &self.system["Links"]["ManagedBy"][0]).await?;
+        }
+        if !can_restart(&self.manager) {
+            for path in member_paths(client, &self.root["Managers"]).await? {
+                self.manager = client.get(&path).await?;
+                if can_restart(&self.manager) {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the chassis with the id `Enclosure`, and returns the paths of all chassis.
+    pub async fn read_enclosure(
+        &mut self,
+        client: &mut RedfishClient<'_>,
+    ) -> Result<Vec<String>, CheckFailure> {
+        let paths = member_paths(client, &self.root["Chassis"]).await?;
+        if let Some(path) = paths.iter().find(|path| resource_id(path) == "Enclosure") {
+            self.enclosure = client.get(path).await?;
+        }
+        Ok(paths)
+    }
+
+    pub fn resources(&self) -> RedfishResources<'_> {
+        let UpdateService { root, system, service, manager, enclosure } = self;
+        RedfishResources { root, system, service, manager, enclosure }
+    }
+
+    pub fn profile(&self) -> &'static dyn VendorProfile {
+        makers::detect_profile(self.resources())
+    }
+
+    /// The action that makes the BMC fetch an image.
+    pub fn simple_update(&self) -> &Value {
+        &self.service["Actions"]["#UpdateService.SimpleUpdate"]
+    }
+
+    /// The path of that action.
+    pub fn simple_update_path(&self) -> Option<String> {
+        sanitized_string(&self.simple_update()["target"])
+    }
+}

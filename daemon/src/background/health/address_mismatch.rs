@@ -1,0 +1,63 @@
+//! Problems with addresses: a node's own settings and the configuration disagree.
+
+use crate::local::settings::{Settings, host_and_port};
+use std::net::IpAddr;
+use tiebeam_core::State;
+
+/// The address problems of `node`, which has these settings.
+pub fn address_problems(state: &State, node: u32, settings: &Settings) -> Vec<String> {
+    let configured =
+        |node: u32| state.config.at(&["nodes", &node.to_string()])?.string_field("address");
+    let own = configured(node).filter(|address| has_moved(address, settings));
+    let own = own.map(|address| {
+        let new = settings.advertised_address();
+        format!(
+            "the configuration has {address} for node {node}, which is at {new}: run `node_modify \
+             nid: {node} address: {new}`. If {address} leads here too, set `advertise` to it"
+        )
+    });
+    let given = settings.peer.addresses_by_node().unwrap_or_default();
+    let others = given.into_iter().filter(|(other, _)| *other != node).filter_map(|(other, new)| {
+        let address = configured(other).filter(|address| *address != new)?;
+        Some(format!(
+            "the configuration has {address} for node {other}, and peer.addresses has {new}: run \
+             `node_modify nid: {other} address: {new}`"
+        ))
+    });
+    own.into_iter().chain(others).collect()
+}
+
+/// A host name may lead to the node under any address, so only its port is compared.
+fn has_moved(configured: &str, settings: &Settings) -> bool {
+    let Some((host, port)) = host_and_port(configured) else { return false };
+    let matches_own = |own: &str| {
+        host_and_port(own).is_some_and(|(own_host, own_port)| {
+            let is_same = match (host.parse::<IpAddr>(), own_host.parse::<IpAddr>()) {
+                (Ok(host), Ok(own_host)) => host == own_host,
+                _ => true,
+            };
+            is_same && port == own_port
+        })
+    };
+    !matches_own(&settings.advertised_address()) && !matches_own(&settings.listen.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_has_moved_if_neither_listen_nor_advertise_fits() {
+        let moved = |configured, listen: &str, advertise: Option<&str>| {
+            let advertise = advertise.map(str::to_owned);
+            let listen = listen.parse().unwrap();
+            has_moved(configured, &Settings { listen, advertise, ..Settings::default() })
+        };
+        assert!(!moved("10.0.0.1:7", "10.0.0.1:7", None));
+        assert!(moved("10.0.0.1:7", "10.0.0.2:7", None));
+        assert!(moved("10.0.0.1:7", "10.0.0.1:8", None));
+        assert!(moved("10.0.0.1:7", "0.0.0.0:7", Some("10.0.0.2:7")));
+        assert!(!moved("10.0.0.1:7", "192.168.0.1:8", Some("10.0.0.1:7")));
+        assert!(!moved("n11.example.org:7", "10.0.0.2:7", None));
+    }
+}

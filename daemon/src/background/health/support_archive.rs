@@ -1,0 +1,386 @@
+//! Collects the support archive of `debug_collect`, on one node and across all nodes.
+//!
+//! Nothing in it is a secret: settings have none, the log is written without parameters, records
+//! and the published configuration have commitments in the place of secrets. Keys, State itself and
+//! the command journal stay where they are. The job `debug_collect` asks for it; a peer gives its
+//! part over the peer channel.
+
+use crate::background::health;
+use crate::background::health::metrics;
+use crate::background::publish;
+use crate::cluster::Cluster;
+use crate::cluster::rpc::{self, RemoteError};
+use crate::engine::Engine;
+use crate::local::{logging, settings};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::world::{DebugArchive, DebugRequest};
+use tiebeam_proto::time::Time;
+use tiebeamd_store::durable::{self, DurableError};
+use tiebeamd_store::history::{History, IndexFields};
+
+/// Folder of the archives, below the data folder.
+const FOLDER: &str = "debug";
+/// Archives that are kept.
+const ARCHIVES_MAX: usize = 5;
+/// Bytes of records in an archive.
+const RECORDS_BYTES_MAX: usize = 4 << 20;
+/// Records in a row that ended before the time asked for or cannot be read, behind which none of it
+/// is expected.
+const EARLIER_MAX: usize = 1_000;
+/// Microseconds that are looked back if nobody says how far.
+const DEFAULT_PERIOD_US: i64 = 24 * 3600 * 1_000_000;
+/// zstd's level: the archive is made once and looked at rarely.
+const ZSTD_LEVEL: i32 = 6;
+
+/// Texts by file name.
+pub type DebugBundle = BTreeMap<String, String>;
+
+/// This node's part of the support archive.
+pub fn local_bundle(engine: &Engine, from: Time, to: Time) -> DebugBundle {
+    let state = engine.applied.state();
+    let pretty = |value: Value| format!("{value:#}\n");
+    let own = engine.identity.node_id;
+    let file = engine.data.join(settings::FILE);
+    let live = json!({
+        "applied": state.applied,
+        "term": state.term,
+        "role": format!("{:?}", *engine.role.borrow()),
+        "revision": state.revision,
+        "chain": {"index": state.chain.index, "floor": state.chain.floor_index},
+        "gaps": engine.history.gaps(state.chain.floor_index.max(1)),
+        "members": state.members.iter().map(|(node, member)| json!({
+            "node": node,
+            "raft_id": member.raft_id,
+            "voter": member.voter,
+            "joining": member.joining,
+            "online": engine.cluster.is_online(member.raft_id),
+            "heard_ms": engine.cluster.since_last_contact(member.raft_id)
+                .map(|ago| ago.as_millis()),
+            "report": engine.cluster.report_of(member.raft_id).map(|report| format!("{report:?}")),
+        })).collect::<Vec<_>>(),
+        "running": state.running.iter().collect::<Vec<_>>(),
+        "waiting": state.waiting.iter().collect::<Vec<_>>(),
+        "uncommitted": state.uncommitted.iter().collect::<Vec<_>>(),
+        "in_doubt": state.doubts.iter().map(|(_, doubt)| doubt.job.clone()).collect::<Vec<_>>(),
+    });
+    let files = [
+        ("facts.json", pretty(health::node_facts(engine, own))),
+        ("health.json", pretty(health::health_report(engine))),
+        ("live.json", pretty(live)),
+        ("metrics.txt", metrics::render_metrics(engine)),
+        ("tiebeamd.yaml", std::fs::read_to_string(file).unwrap_or_else(|why| why.to_string())),
+        ("cluster.yaml", publish::render(&state)),
+        ("log.txt", logging::recent_lines(from, to)),
+    ];
+    files.into_iter().map(|(name, text)| (name.to_owned(), text)).collect()
+}
+
+/// Records of that time, a line each, newest first: of every job that ran in it, however long. One
+/// that cannot be read has a line that says why.
+fn records_in_period(history: &History, from: Time, to: Time) -> String {
+    let mut text = String::new();
+    let oldest = history.oldest().unwrap_or(u64::MAX);
+    let mut earlier = 0;
+    for index in (oldest..=history.newest()).rev() {
+        let (line, is_near) = match history.record(index) {
+            Ok(Some(record)) => {
+                let facts = IndexFields::from_json(&record.canonical);
+                // Records are in the log's order, and a master's clock may have been behind for a
+                // while. A record without a time is from a later version.
+                let is_near = facts.ended == 0 || facts.ended >= from.0;
+                let line = String::from_utf8_lossy(&record.canonical).into_owned();
+                ((is_near && facts.begun <= to.0).then_some(line), is_near)
+            }
+            Ok(None) => continue,
+            Err(why) => {
+                (Some(json!({"index": index, "unreadable": why.to_string()}).to_string()), false)
+            }
+        };
+        earlier = if is_near { 0 } else { earlier + 1 };
+        if earlier > EARLIER_MAX || text.len() >= RECORDS_BYTES_MAX {
+            break;
+        }
+        text.extend(line.into_iter().flat_map(|line| [line, "\n".to_owned()]));
+    }
+    text
+}
+
+/// Gathers from the nodes, and writes the archive of this job.
+///
+/// # Errors
+/// It cannot be written.
+pub async fn collect_archive(
+    engine: &Arc<Engine>,
+    job: &str,
+    request: DebugRequest,
+) -> Result<DebugArchive, JobError> {
+    let to = request.to.unwrap_or_else(|| engine.proposer.wall_now());
+    let from = request.from.unwrap_or(Time(to.0.saturating_sub(DEFAULT_PERIOD_US)));
+    let limit = Duration::from_secs(request.timeout_s);
+    let requests = request.nodes.iter().map(|node| node_bundle(engine, *node, from, to, limit));
+    let answers = join_all(requests).await;
+    let mut failed = Vec::new();
+    let mut bundles = Vec::new();
+    for (node, answer) in request.nodes.iter().zip(answers) {
+        match answer {
+            Ok(bundle) => bundles.push((*node, bundle)),
+            Err(why) => failed.push((*node, why)),
+        }
+    }
+    let path = engine.data.join(FOLDER).join(format!("debug-{job}.tar.zst"));
+    let (shared, at, created_at) = (engine.clone(), path.clone(), engine.proposer.wall_now());
+    let written = tokio::task::spawn_blocking(move || {
+        let records = records_in_period(&shared.history, from, to);
+        write_archive(&at, &bundles, &records, created_at)
+    });
+    let bytes = match written.await {
+        Ok(Ok(bytes)) => bytes,
+        Ok(Err(error)) => {
+            tracing::error!(error = %tiebeam_proto::report::chain(&error), "no debug archive");
+            return Err(JobError::failed("the archive cannot be written; the log says why"));
+        }
+        Err(_) => return Err(JobError::failed("the archive was not written to its end")),
+    };
+    Ok(DebugArchive { file: path.display().to_string(), bytes, failed })
+}
+
+/// One node's part; or why there is none.
+async fn node_bundle(
+    engine: &Arc<Engine>,
+    node: u32,
+    from: Time,
+    to: Time,
+    limit: Duration,
+) -> Result<DebugBundle, String> {
+    if node == engine.identity.node_id {
+        let engine = engine.clone();
+        let bundle = tokio::task::spawn_blocking(move || local_bundle(&engine, from, to)).await;
+        return bundle.map_err(|_| "it failed here".to_owned());
+    }
+    let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
+    let member = member.ok_or("it is no member")?;
+    let bundle = fetch_bundle(&engine.cluster, member, (from, to), limit).await;
+    bundle.map_err(|error| tiebeam_proto::report::chain(&error))
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ArchiveError {
+    #[error("the folder of the archives cannot be made")]
+    Folder(#[source] DurableError),
+    #[error("{} cannot be written", .0.display())]
+    Write(PathBuf, #[source] std::io::Error),
+}
+
+fn write_archive(
+    path: &Path,
+    bundles: &[(u32, DebugBundle)],
+    records: &str,
+    created_at: Time,
+) -> Result<u64, ArchiveError> {
+    let folder = path.parent().unwrap_or(Path::new("."));
+    durable::make_folder(folder, 0o700).map_err(ArchiveError::Folder)?;
+    let temporary = path.with_extension("new");
+    let written = pack(&temporary, bundles, records, created_at).and_then(|bytes| {
+        std::fs::rename(&temporary, path)?;
+        Ok(bytes)
+    });
+    if written.is_err() {
+        // Delete the partial archive, because the disk may be full.
+        let _ = std::fs::remove_file(&temporary);
+    }
+    prune_archives(folder, path);
+    written.map_err(|error| ArchiveError::Write(temporary, error))
+}
+
+fn pack(
+    path: &Path,
+    bundles: &[(u32, DebugBundle)],
+    records: &str,
+    created_at: Time,
+) -> std::io::Result<u64> {
+    let packed = zstd::Encoder::new(File::create(path)?, ZSTD_LEVEL)?;
+    let mut archive = tar::Builder::new(packed);
+    let seconds = u64::try_from(created_at.0 / 1_000_000).unwrap_or(0);
+    let mut add = |name: String, text: &str| {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(seconds);
+        archive.append_data(&mut header, name, text.as_bytes())
+    };
+    for (node, bundle) in bundles {
+        for (name, text) in bundle {
+            add(format!("n{node}/{name}"), text)?;
+        }
+    }
+    add("records.jsonl".to_owned(), records)?;
+    let file = archive.into_inner().and_then(zstd::Encoder::finish)?;
+    file.sync_all()?;
+    Ok(file.metadata()?.len())
+}
+
+/// Keeps the newest archives; `made` is the newest, whatever the clock said when the others were
+/// made. Best effort: one too many hurts nobody.
+fn prune_archives(folder: &Path, newest: &Path) {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut found: Vec<_> = entries
+        .filter(|entry| entry.file_name().to_string_lossy().ends_with(".tar.zst"))
+        .filter_map(|entry| {
+            let path = entry.path();
+            Some((path == newest, entry.metadata().ok()?.modified().ok()?, path))
+        })
+        .collect();
+    found.sort_unstable_by(|one, other| other.cmp(one));
+    for (_, _, old) in found.into_iter().skip(ARCHIVES_MAX) {
+        let _ = std::fs::remove_file(old);
+    }
+}
+
+/// A member's part of the support archive, for that period.
+async fn fetch_bundle(
+    cluster: &Cluster,
+    member: u64,
+    (from, to): (Time, Time),
+    limit: Duration,
+) -> Result<DebugBundle, RemoteError> {
+    let body = cluster
+        .request_peer(member, rpc::get(format!("/debug/{}/{}", from.0, to.0)), limit)
+        .await?;
+    serde_json::from_slice(&body).map_err(|_| RemoteError::Status {
+        status: 200,
+        text: "what it told cannot be read".to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::Read;
+    use tiebeam_testkit::eventually;
+    use tiebeamd_store::durable::scratch::ScratchFolder;
+
+    #[test]
+    fn an_archive_holds_a_folder_per_node_and_five_are_kept() {
+        let data = ScratchFolder::new();
+        let bundle = |text: &str| DebugBundle::from([("facts.json".to_owned(), text.to_owned())]);
+        for job in 1..=7 {
+            let path = data.path().join(FOLDER).join(format!("debug-11.{job}.tar.zst"));
+            let bundles = [(11, bundle("eleven")), (12, bundle("twelve"))];
+            let bytes = write_archive(&path, &bundles, "{}\n", Time(5_000_000)).expect("written");
+            assert_eq!(std::fs::metadata(&path).expect("there").len(), bytes);
+        }
+        let archives = std::fs::read_dir(data.path().join(FOLDER)).expect("the folder").count();
+        assert_eq!(archives, ARCHIVES_MAX);
+        let last = data.path().join(FOLDER).join("debug-11.7.tar.zst");
+        let unpacked = zstd::decode_all(File::open(last).expect("open")).expect("zstd");
+        let mut archive = tar::Archive::new(unpacked.as_slice());
+        let mut files = Vec::new();
+        for entry in archive.entries().expect("tar") {
+            let mut entry = entry.expect("an entry");
+            let mut text = String::new();
+            entry.read_to_string(&mut text).expect("text");
+            files.push((entry.path().expect("a name").display().to_string(), text));
+        }
+        let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
+        assert_eq!(names, ["n11/facts.json", "n12/facts.json", "records.jsonl"]);
+        assert_eq!(files[1].1, "twelve");
+    }
+
+    #[test]
+    fn an_archive_stays_although_the_clock_was_ahead_before() {
+        let data = ScratchFolder::new();
+        let path = |job: usize| data.path().join(FOLDER).join(format!("debug-11.{job}.tar.zst"));
+        let ahead = std::time::SystemTime::now() + Duration::from_secs(365 * 86_400);
+        for job in 1..=ARCHIVES_MAX {
+            write_archive(&path(job), &[], "{}\n", Time(5_000_000)).expect("written");
+            let file = File::options().write(true).open(path(job)).expect("open");
+            file.set_modified(ahead).expect("a date");
+        }
+        write_archive(&path(ARCHIVES_MAX + 1), &[], "{}\n", Time(5_000_000)).expect("written");
+        assert!(path(ARCHIVES_MAX + 1).exists());
+        assert_eq!(
+            std::fs::read_dir(data.path().join(FOLDER)).expect("the folder").count(),
+            ARCHIVES_MAX
+        );
+    }
+
+    #[test]
+    fn an_archive_that_cannot_be_written_leaves_nothing() {
+        let data = ScratchFolder::new();
+        let path = data.path().join(FOLDER).join("debug-11.1.tar.zst");
+        // Something is in the way of its name.
+        std::fs::create_dir_all(path.join("full")).expect("a folder");
+        assert!(write_archive(&path, &[], "{}\n", Time(5_000_000)).is_err());
+        let left = std::fs::read_dir(data.path().join(FOLDER)).expect("the folder").count();
+        assert_eq!(left, 1, "only what was there");
+    }
+
+    #[test]
+    fn large_records_and_long_jobs_in_the_period_are_included() {
+        use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator, job_record};
+        use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+        let (data, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
+        let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(data.path(), None))
+            .expect("a history");
+        for index in 1..=60 {
+            let mut record = job_record(index);
+            record["note"] = json!("x".repeat(40_000));
+            if index == 55 {
+                // It was submitted long before the others.
+                record["stages"]["submitted"] = json!(Time(BASE_TIME_US - 1_000_000));
+            }
+            if index == 30 {
+                // The clock of its master was behind.
+                let stages = record["stages"].as_object_mut().expect("stages");
+                stages.values_mut().for_each(|time| *time = json!(Time(BASE_TIME_US)));
+            }
+            thread.handle.archive(maker.link(&record)).expect("taken");
+        }
+        let at = |second: i64| Time(BASE_TIME_US + second * 1_000_000);
+        let text = records_in_period(&thread.history, at(11), at(59));
+        let jobs: Vec<String> = text
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).expect("a record")["job"].to_string())
+            .collect();
+        let within = (11..=59).rev().filter(|index| *index != 30);
+        let expected: Vec<String> = within.map(|index| format!("\"11.{index}\"")).collect();
+        assert_eq!(jobs, expected);
+        thread.stop().expect("stopped");
+    }
+
+    #[test]
+    fn unreadable_records_are_listed_and_hide_no_older_ones() {
+        use tiebeamd_store::history::fixture::{BASE_TIME_US, RecordGenerator};
+        use tiebeamd_store::history::{HistoryOptions, HistoryThread};
+        let data = ScratchFolder::new();
+        let start =
+            HistoryOptions { segment_bytes: 1, ..HistoryOptions::in_data_dir(data.path(), None) };
+        let thread = HistoryThread::spawn(&start).expect("a history");
+        for group in RecordGenerator::new().jobs(9).chunks(3) {
+            group.iter().for_each(|record| thread.handle.archive(record.clone()).expect("taken"));
+            thread.handle.sync_to(group[2].link.index).expect("durable");
+        }
+        // A bit flips in the middle, once that is sealed.
+        let path = data.path().join("history/00000000000000000004.seg");
+        eventually("the segment is sealed", || path.with_extension("idx").exists());
+        thread.stop().expect("stopped");
+        let mut bytes = std::fs::read(&path).expect("a segment");
+        bytes[100] ^= 1;
+        std::fs::write(&path, bytes).expect("written");
+        let thread = HistoryThread::spawn(&start).expect("a history");
+        let text = records_in_period(&thread.history, Time(BASE_TIME_US), Time(i64::MAX));
+        let lines: Vec<Value> =
+            text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+        let unreadable = lines.iter().filter(|line| line["unreadable"].is_string()).count();
+        assert_eq!((lines.len(), unreadable), (9, 3), "{text}");
+        assert_eq!(lines[8]["job"], "11.1");
+        thread.stop().expect("stopped");
+    }
+}

@@ -1,0 +1,61 @@
+//! Reports this node's status to the cluster: a suspect wall clock, and hand edits of the published
+//! file.
+//!
+//! The node's own log, `/health` and metrics show the same without a master. This module only sends
+//! the notices, and its callers detect them.
+
+use crate::engine::Engine;
+use crate::engine::propose::propose_via_master;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::node_notice::Notice;
+use tiebeam_core::proposal::Body;
+
+/// The number of attempts to report a hand edit, and the pause between them.
+const TRIES: u32 = 60;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Reports a change in whether this node's wall clock is suspect, and reports when an accepted
+/// offset has ended. It is polled, so a lost notice is repeated.
+pub async fn report_clock_status(engine: &Engine) {
+    let (state, own) = (engine.applied.state(), engine.identity.node_id);
+    let clocks = &engine.cluster.clocks;
+    if !engine.cluster.is_caught_up() || !clocks.has_enough_readings(&state) {
+        return;
+    }
+    let off_s = clocks.suspect_offset_us(&state).map(|off_us| off_us / 1_000_000);
+    let known = state.clocks.get(&own).copied().unwrap_or_default();
+    // The accepted offset ends once the clock is right, so the same offset later is suspect again.
+    let is_corrected = known.accepted_us.is_some() && clocks.is_accurate(&state);
+    if known.suspect_s.is_some() != off_s.is_some() || is_corrected {
+        propose_via_master(
+            engine,
+            Body::Notice(Notice::Clock { node: own, off_s, right: is_corrected }),
+        )
+        .await;
+    }
+}
+
+/// Reports a hand edit, and retries until a master takes it.
+pub fn report_hand_edit(
+    engine: &Arc<Engine>,
+    revision: u64,
+    saved_as: Option<String>,
+    paths: Vec<String>,
+) {
+    let engine = engine.clone();
+    let notice =
+        Notice::HandEdit { node: engine.identity.node_id, revision, kept: saved_as, paths };
+    tokio::spawn(async move {
+        for _ in 0..TRIES {
+            if propose_via_master(&engine, Body::Notice(notice.clone())).await {
+                return;
+            }
+            tokio::select! {
+                () = tokio::time::sleep(RETRY_DELAY) => {}
+                () = engine.stop.cancelled() => return,
+            }
+        }
+        tracing::warn!("there was no master to tell of the hand edit");
+    });
+}

@@ -1,0 +1,148 @@
+//! Decides which voters may lead, and ranks them as successors of the master.
+//!
+//! Pure rules over State and reports, which `reconcile` and every leadership transfer use.
+
+use super::{Cluster, MemberReport};
+use tiebeam_core::State;
+
+/// A learner is promoted when it lacks no more entries than this.
+const LAG_MAX: u64 = 1_000;
+
+/// The section that says how nodes are reached and wanted.
+pub fn nodes_path() -> tiebeam_core::Path {
+    tiebeam_core::path::path(&["nodes"])
+}
+
+/// A node's preference as master; 0 for never.
+pub fn affinity(state: &State, node: u32) -> i64 {
+    let value = state.config.value(&State::node_path(node).child("affinity"));
+    value.and_then(|value| value.as_i64()).unwrap_or(1)
+}
+
+/// Whether a node's affinity allows it to lead. If no voter's does, every voter may lead, because
+/// there must be a master.
+pub fn may_lead(state: &State, node: u32) -> bool {
+    affinity(state, node) > 0 || state.voters().all(|(voter, _)| affinity(state, voter) == 0)
+}
+
+/// Whether nobody else votes.
+pub fn is_only_voter(state: &State, node: u32) -> bool {
+    state.voters().all(|(voter, _)| voter == node) && state.voters().next().is_some()
+}
+
+/// A voter's rank as the next master. Earlier fields weigh more.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    /// It may lead, and did not say that it cannot.
+    can_lead: bool,
+    has_caught_up: bool,
+    affinity: i64,
+    applied: u64,
+}
+
+fn successor_rank(
+    state: &State,
+    node: u32,
+    near: bool,
+    report: Option<&MemberReport>,
+) -> SuccessorRank {
+    let affinity = affinity(state, node);
+    SuccessorRank {
+        can_lead: affinity > 0 && is_able_to_lead(report),
+        has_caught_up: near,
+        affinity,
+        applied: report.map_or(0, |report| report.applied),
+    }
+}
+
+/// Whether a member did not say that it cannot lead: one that hands the place on at once, or does
+/// not take it, is not to be given it.
+fn is_able_to_lead(report: Option<&MemberReport>) -> bool {
+    report.is_none_or(|report| !report.cannot_lead)
+}
+
+/// Whether a voter can be given the place by the rules and by its own word.
+pub fn is_eligible_leader(cluster: &Cluster, state: &State, raft_id: u64) -> bool {
+    let node = state.member_by_raft_id(raft_id).map(|(node, _)| node);
+    node.is_some_and(|node| may_lead(state, node))
+        && is_able_to_lead(cluster.report_of(raft_id).as_ref())
+}
+
+/// The other voters that answer, in the order in which they are to be the next master: those that
+/// may and can lead, have caught up, are wanted most and lack the least.
+pub fn ranked_successors(cluster: &Cluster, state: &State) -> Vec<u64> {
+    let others = state
+        .voters()
+        .filter(|(node, member)| *node != cluster.node_id() && cluster.is_online(member.raft_id));
+    let mut ranked: Vec<_> = others
+        .map(|(node, member)| {
+            let near = is_nearly_caught_up(cluster, state, node);
+            let report = cluster.report_of(member.raft_id);
+            (successor_rank(state, node, near, report.as_ref()), member.raft_id)
+        })
+        .collect();
+    ranked.sort_unstable_by(|one, other| other.cmp(one));
+    ranked.into_iter().map(|(_, raft_id)| raft_id).collect()
+}
+
+/// Whether a member has reported that it lacks next to nothing.
+pub fn is_nearly_caught_up(cluster: &Cluster, state: &State, node: u32) -> bool {
+    let member = state.members.get(&node);
+    let report = member.and_then(|member| cluster.report_of(member.raft_id));
+    node == cluster.node_id() || report.is_some_and(|report| has_small_lag(state, &report))
+}
+
+/// Whether a member that reported this lacks next to nothing.
+pub fn has_small_lag(state: &State, report: &MemberReport) -> bool {
+    let log_is_current = report.applied + LAG_MAX >= state.applied;
+    let history_is_complete = report.history_from <= state.chain.floor_index.max(1)
+        && report.history_to + LAG_MAX >= state.chain.index;
+    log_is_current && history_is_complete
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use tiebeam_core::Tree;
+    use tiebeam_core::state::Member;
+
+    #[test]
+    fn node_with_affinity_0_leads_only_as_a_last_resort() {
+        let member = |node: u64| Member {
+            raft_id: node << 16 | 1,
+            key_hash: String::new(),
+            voter: true,
+            joining: false,
+            since: 0,
+        };
+        let members = [(11_u32, member(11)), (12, member(12))].into_iter().collect();
+        let mut state = State { members, ..State::default() };
+        assert!(may_lead(&state, 11) && may_lead(&state, 12));
+        let mut never = |node: u32| {
+            let at = State::node_path(node).child("affinity");
+            state.config = state.config.set(&at, &json!(0), 1).expect("a small tree");
+            (may_lead(&state, 11), may_lead(&state, 12))
+        };
+        assert_eq!(never(11), (false, true));
+        assert_eq!(never(12), (true, true), "there has to be a master");
+    }
+
+    #[test]
+    fn voter_that_cannot_lead_ranks_last_despite_its_affinity() {
+        let at = State::node_path(12).child("affinity");
+        let config = Tree::new().set(&at, &json!(9), 1).expect("a small tree");
+        let state = State { config, ..State::default() };
+        let able = MemberReport { applied: 5, ..Default::default() };
+        let unable = MemberReport { cannot_lead: true, ..able };
+        let rank = |node, report| successor_rank(&state, node, true, report);
+        assert!(rank(12, Some(&able)) > rank(13, Some(&able)));
+        assert!(rank(12, Some(&unable)) < rank(13, Some(&able)));
+        assert!(rank(12, Some(&unable)) < rank(13, None), "an earlier version does not say it");
+        assert!(
+            is_able_to_lead(Some(&able))
+                && is_able_to_lead(None)
+                && !is_able_to_lead(Some(&unable))
+        );
+    }
+}

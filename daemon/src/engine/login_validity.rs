@@ -1,0 +1,112 @@
+//! Checks logins against the newest State, to find those that were revoked or have expired.
+
+use super::Engine;
+use super::propose::propose_via_master;
+use crate::auth;
+use std::sync::Arc;
+use tiebeam_core::proposal::{Body, Rehash};
+use tiebeam_core::{State, settings};
+use tiebeamd_front::service::{AuthMethod, Caller, LoginStatus};
+
+/// A caller who proved to be `user` by a one-time secret; `None` if there is no such user.
+pub fn caller_by_secret(state: &State, user: &str) -> Option<Arc<Caller>> {
+    let credential_revision = state.credential_revision(user)?;
+    let user = user.to_owned();
+    Some(Arc::new(Caller { user, via: AuthMethod::Basic, expires_us: None, credential_revision }))
+}
+
+/// Puts our own hash in the place of a migrated one, after a login that verified it.
+pub async fn store_rehash(engine: &Engine, login: &auth::Login) {
+    let Some(new) = &login.rehash else { return };
+    let Some(old) = verified_hash(&engine.applied.state(), login) else { return };
+    let rehash = Rehash { user: login.caller.user.clone(), old, new: new.expose().clone() };
+    // If it cannot be kept now, the next login tries again.
+    let _ = propose_via_master(engine, Body::Rehash(rehash)).await;
+}
+
+/// The hash that a login was verified against; `None` if the user was changed since: it may be
+/// that of another password now, which must not give way to the old one.
+fn verified_hash(state: &State, login: &auth::Login) -> Option<String> {
+    let caller = &login.caller;
+    let is_same = state.credential_revision(&caller.user) == Some(caller.credential_revision);
+    state.credentials.get(caller.user.as_str()).filter(|_| is_same)?.hash.clone()
+}
+
+/// Whether a client's certificate is a login. A connection may be older than the setting.
+pub fn accepts_client_certs(state: &State) -> bool {
+    settings::string_setting(&state.config, "ssl", "cert_verify") != "none"
+}
+
+/// Whether a login is still good, by the State of this node.
+pub fn login_status(engine: &Engine, caller: &Caller) -> LoginStatus {
+    login_status_at(&engine.applied.state(), engine.applied.clock_us(), caller)
+}
+
+/// By cluster time, as at the login: the wall clocks of two nodes may be years apart.
+fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus {
+    let revoked = match &caller.via {
+        AuthMethod::Bearer { token_id } => auth::token::is_revoked(state, token_id),
+        AuthMethod::Certificate { .. } => !accepts_client_certs(state),
+        AuthMethod::Basic | AuthMethod::Unix { .. } => false,
+    };
+    let same = state.credential_revision(&caller.user) == Some(caller.credential_revision);
+    if revoked || !same || !state.is_user_enabled(&caller.user) {
+        return LoginStatus::Revoked;
+    }
+    if caller.expires_us.is_some_and(|end_us| end_us <= clock_us) {
+        return LoginStatus::Expired;
+    }
+    LoginStatus::Valid
+}
+
+/// Resolves when a login is revoked; never, if it is not.
+pub async fn until_revoked(engine: &Engine, caller: &Caller) {
+    let mut changes = engine.applied.follow_cluster();
+    while login_status(engine, caller) != LoginStatus::Revoked {
+        if changes.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use tiebeam_core::fixture;
+    use tiebeam_core::path::path;
+
+    #[test]
+    fn rehash_does_not_restore_a_replaced_password() {
+        let mut state = fixture::state();
+        let revision = state.credential_revision("admin").expect("there is an admin");
+        let caller = Caller {
+            user: "admin".to_owned(),
+            via: AuthMethod::Basic,
+            expires_us: None,
+            credential_revision: revision,
+        };
+        let login = auth::Login { caller, rehash: None };
+        assert_eq!(verified_hash(&state, &login).as_deref(), Some("$6$x"));
+        // While it was verified, somebody set another one.
+        let count = path(&["users", "admin", "credential"]);
+        state.config = state.config.set(&count, &json!(99), revision + 1).expect("a count");
+        assert_eq!(verified_hash(&state, &login), None);
+    }
+
+    #[test]
+    fn token_expires_by_cluster_time() {
+        let state = fixture::state();
+        let caller = Caller {
+            user: "admin".to_owned(),
+            via: AuthMethod::Bearer { token_id: "t".to_owned() },
+            expires_us: Some(5_000),
+            credential_revision: state.credential_revision("admin").expect("there is an admin"),
+        };
+        assert_eq!(login_status_at(&state, 4_999, &caller), LoginStatus::Valid);
+        assert_eq!(login_status_at(&state, 5_000, &caller), LoginStatus::Expired);
+        let mut ended = state;
+        ended.revoked.insert(Arc::from("t"), 5_000);
+        assert_eq!(login_status_at(&ended, 4_999, &caller), LoginStatus::Revoked);
+    }
+}

@@ -1,0 +1,159 @@
+//! This member's probe for surveys: one child process, started with the first survey and ended when
+//! none has come for a while. A probe that dies costs the surveys under way and nothing else.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::probe_protocol::{ProbeRequest, SurveyResult};
+use tiebeamd_probe::{INHERITED_ENV, PAUSE_AFTER_DENIAL, SUBCOMMAND, SURVEY};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::process::{Child, Command};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+/// The probe's working directory below the data folder.
+const FOLDER: &str = "probe";
+/// Surveys at once: each holds its devices in memory.
+const SURVEYS_MAX: usize = 256;
+/// The probe's timeout beyond a survey's own.
+pub const TIMEOUT_MARGIN: Duration = Duration::from_secs(4);
+
+/// A request on its way: its number, its line, and where the answer goes.
+type PendingRequest = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<SurveyResult>);
+
+/// The way to the probe.
+pub struct ProbeHandle {
+    requests: mpsc::Sender<PendingRequest>,
+    /// Fires when the probe has overrun a survey's time: a probe that stands still is replaced.
+    is_stuck: Arc<Notify>,
+    permits: Semaphore,
+    next_number: AtomicU64,
+}
+
+/// The variables that a probe gets from the daemon.
+pub fn probe_environment() -> BTreeMap<String, String> {
+    INHERITED_ENV
+        .iter()
+        .filter_map(|name| Some(((*name).into(), std::env::var(name).ok()?)))
+        .collect()
+}
+
+/// The working directory of acts. The one of surveys is emptied whenever their probe starts.
+pub async fn create_act_dir(data: &Path) -> PathBuf {
+    let folder = data.join(format!("{FOLDER}-acts"));
+    // Without the folder the command does not start, and says why.
+    let _ = tokio::fs::create_dir_all(&folder).await;
+    folder
+}
+
+impl ProbeHandle {
+    /// Starts no process yet. `program` is the daemon's own.
+    pub fn new(program: PathBuf, data: &Path) -> ProbeHandle {
+        let (requests, receiver) = mpsc::channel(1);
+        let is_stuck = Arc::new(Notify::new());
+        let task = supervise_probe(program, data.join(FOLDER), receiver, is_stuck.clone());
+        tokio::spawn(crate::state::supervisor::stop_on_panic("probe", task));
+        ProbeHandle {
+            requests,
+            is_stuck,
+            permits: Semaphore::new(SURVEYS_MAX),
+            next_number: AtomicU64::new(0),
+        }
+    }
+
+    /// Has the probe answer a request, whose secrets are open.
+    ///
+    /// # Errors
+    /// The probe cannot be started, has ended, or does not answer.
+    pub async fn request(&self, mut request: ProbeRequest) -> SurveyResult {
+        let failed =
+            |why: &str| CheckFailureKind::Failed.with_reason(format!("the member's probe {why}"));
+        let _permit = self.permits.try_acquire().map_err(|_| failed("has too many surveys"))?;
+        request.number = self.next_number.fetch_add(1, Relaxed);
+        let line = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());
+        let (reply, answer) = oneshot::channel();
+        let exchange = async {
+            self.requests.send((request.number, line, reply)).await.ok()?;
+            answer.await.ok()
+        };
+        let limit = Duration::from_secs(request.survey.timeout_s) + TIMEOUT_MARGIN;
+        let answer = timeout(limit, exchange).await.inspect_err(|_| self.is_stuck.notify_waiters());
+        let answer = answer.map_err(|_| failed("did not answer and is replaced"))?;
+        answer.ok_or_else(|| failed("has ended; the daemon's log says why"))?
+    }
+}
+
+async fn supervise_probe(
+    program: PathBuf,
+    folder: PathBuf,
+    mut requests: mpsc::Receiver<PendingRequest>,
+    is_stuck: Arc<Notify>,
+) {
+    while let Some(first) = requests.recv().await {
+        let served = async { serve(start(&program, &folder).await?, first, &mut requests).await };
+        let ended = tokio::select! {
+            ended = served => ended,
+            () = is_stuck.notified() => Err(io::ErrorKind::TimedOut.into()),
+        };
+        if let Err(error) = ended {
+            tracing::warn!(%error, "the probe for devices failed");
+        }
+    }
+}
+
+async fn start(program: &Path, folder: &Path) -> io::Result<Child> {
+    // A probe that was killed has left files of ssh behind.
+    let _ = tokio::fs::remove_dir_all(folder).await;
+    tokio::fs::create_dir_all(folder).await?;
+    spawn(program, SURVEY, folder)
+}
+
+/// Starts a probe for one kind of work, with pipes to both ends. The probe dies with its handle.
+pub fn spawn(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
+    let mut command = Command::new(program);
+    command.arg0("tiebeamd").args([SUBCOMMAND, work]).current_dir(folder);
+    command.env_clear().envs(probe_environment()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.kill_on_drop(true).spawn()
+}
+
+/// Writes and reads side by side: either pipe may be full while the other one is.
+async fn serve(
+    mut child: Child,
+    first: PendingRequest,
+    requests: &mut mpsc::Receiver<PendingRequest>,
+) -> io::Result<()> {
+    let pipes = child.stdin.take().zip(child.stdout.take());
+    let (mut input, output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+    let replies = Mutex::new(BTreeMap::<u64, oneshot::Sender<SurveyResult>>::new());
+    let waiting = || replies.lock().unwrap_or_else(PoisonError::into_inner);
+    let write = async {
+        let mut next = Some(first);
+        while let Some((number, line, reply)) = next {
+            waiting().retain(|_, reply| !reply.is_closed());
+            waiting().insert(number, reply);
+            input.write_all(&line).await?;
+            input.write_all(b"\n").await?;
+            // The probe remembers denied logins, so it outlives the longest survey and that pause.
+            next = timeout(3 * PAUSE_AFTER_DENIAL, requests.recv()).await.ok().flatten();
+        }
+        Ok(())
+    };
+    let read = async {
+        let mut lines = BufReader::new(output).lines();
+        while let Some(line) = lines.next_line().await? {
+            let (number, answer): (u64, SurveyResult) = serde_json::from_str(&line)?;
+            let _ = waiting().remove(&number).map(|reply| reply.send(answer));
+        }
+        Err(io::Error::other(format!("it ended with {}", child.wait().await?)))
+    };
+    tokio::select! {
+        ended = write => ended,
+        ended = read => ended,
+    }
+}

@@ -1,0 +1,38 @@
+//! The revision of the configuration that this node has published.
+
+use tokio::sync::watch;
+
+pub struct PublishedRevision {
+    revision: watch::Sender<u64>,
+}
+
+impl Default for PublishedRevision {
+    fn default() -> PublishedRevision {
+        PublishedRevision { revision: watch::Sender::new(0) }
+    }
+}
+
+impl PublishedRevision {
+    /// Notes that this revision is published.
+    pub fn set(&self, revision: u64) {
+        self.revision.send_replace(revision);
+    }
+
+    /// The published revision; 0 before the first.
+    pub fn revision(&self) -> u64 {
+        *self.revision.borrow()
+    }
+
+    /// Follows the published revision.
+    pub fn subscribe(&self) -> watch::Receiver<u64> {
+        self.revision.subscribe()
+    }
+
+    /// Waits until at least this revision is published.
+    pub fn wait_for(&self, revision: u64) -> impl Future<Output = ()> + Send + 'static {
+        let mut follow = self.revision.subscribe();
+        async move {
+            let _ = follow.wait_for(|published| *published >= revision).await;
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Gives the authenticator access to State's users and password hashes.
+
+use crate::auth::{Account, Users};
+use crate::cluster::Cluster;
+use crate::engine::login_validity::accepts_client_certs;
+use crate::local::certificate::is_user_name;
+use crate::state::applied::AppliedState;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::expiry::Now;
+use tiebeam_core::level;
+use tiebeam_core::path::path;
+use tiebeamd_front::service::ClientCertificate;
+
+/// The users of the applied State.
+pub struct StateUsers {
+    applied: Arc<AppliedState>,
+    cluster: Arc<Cluster>,
+    cluster_id: String,
+}
+
+impl StateUsers {
+    /// The users of this applied State, of the cluster with this id.
+    pub fn new(
+        applied: Arc<AppliedState>,
+        cluster: Arc<Cluster>,
+        cluster_id: String,
+    ) -> StateUsers {
+        StateUsers { applied, cluster, cluster_id }
+    }
+}
+
+/// The user whom a certificate names: by its URI, else by its common name.
+fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option<String> {
+    let prefix = format!("tiebeam://{cluster_id}/user/");
+    let ours: Vec<&String> =
+        certificate.uris.iter().filter(|uri| uri.starts_with("tiebeam://")).collect();
+    match ours.as_slice() {
+        [] => certificate.common_name.clone(),
+        [uri] => uri.strip_prefix(&prefix).filter(|user| is_user_name(user)).map(str::to_owned),
+        _ => None,
+    }
+}
+
+fn account(state: &State, name: &str) -> Option<Account> {
+    let credential_revision = state.credential_revision(name)?;
+    let id = state.config.at(&["users", name, "id"]).map(|id| id.to_value());
+    let credential = state.credentials.get(name);
+    Some(Account {
+        name: name.to_owned(),
+        enabled: state.is_user_enabled(name),
+        credential_revision,
+        hash: credential.and_then(|credential| credential.hash.clone()),
+        userid: id.and_then(|id| id.as_u64()).and_then(|id| u32::try_from(id).ok()),
+    })
+}
+
+impl Users for StateUsers {
+    fn account(&self, name: &str) -> Option<Account> {
+        account(&self.applied.state(), name)
+    }
+
+    fn by_userid(&self, userid: u32) -> Option<Account> {
+        let state = self.applied.state();
+        let users = state.config.get(&path(&["users"]))?;
+        let names = users.as_map()?.iter().map(|(name, _)| name.to_string());
+        names
+            .filter_map(|name| account(&state, &name))
+            .find(|account| account.userid == Some(userid))
+    }
+
+    fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String> {
+        // A connection may be older than the setting.
+        accepts_client_certs(&self.applied.state())
+            .then(|| certificate_user(certificate, &self.cluster_id))?
+    }
+
+    fn token_revoked(&self, id: &str) -> bool {
+        crate::auth::token::is_revoked(&self.applied.state(), id)
+    }
+
+    fn now(&self) -> Now {
+        self.cluster.expiry_clock()
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.applied.state().feature_level
+    }
+
+    fn applied(&self) -> Option<u64> {
+        let state = self.applied.state();
+        (state.feature_level >= level::RECORDED).then_some(state.applied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_names_one_user_of_this_cluster_or_nobody() {
+        let named = |uris: &[&str]| {
+            let uris = uris.iter().map(|uri| (*uri).to_owned()).collect();
+            let common_name = Some("alice".to_owned());
+            let certificate = ClientCertificate { common_name, uris, ..Default::default() };
+            certificate_user(&certificate, "c1")
+        };
+        assert_eq!(named(&["https://example.org/"]).as_deref(), Some("alice"));
+        assert_eq!(named(&["tiebeam://c1/user/bob"]).as_deref(), Some("bob"));
+        for nobody in ["tiebeam://c1/node/11/1", "tiebeam://c2/user/bob", "tiebeam://c1/user/a b"] {
+            assert_eq!(named(&[nobody]), None, "{nobody}");
+        }
+        assert_eq!(named(&["tiebeam://c1/user/bob", "tiebeam://c1/user/eve"]), None);
+    }
+}

@@ -1,0 +1,150 @@
+//! Results of volatile reads: nobody keeps a record, only this master knows them, for 5 minutes.
+//! Their ids are `<node>.v<number>`.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tiebeam_proto::ResultObject;
+
+/// The lifetime of a result.
+const RESULT_TTL: Duration = Duration::from_secs(300);
+/// Results kept at once of each sort (see [`VolatileResults::insert`]).
+const RESULTS_MAX: usize = 1_000;
+/// Numbers that each run of the daemon has for itself.
+const IDS_PER_RUN: u64 = 1_000_000_000;
+/// Bytes of them as JSON: a thousand times the whole configuration would be gigabytes.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
+
+/// The kept results.
+pub struct VolatileResults {
+    node: u32,
+    inner: Mutex<StoredResults>,
+}
+
+#[derive(Default)]
+struct StoredResults {
+    last: u64,
+    /// Of `job_start`: nobody has seen them yet.
+    undelivered: VolatileQueue,
+    /// Of `job_exec`: their callers have them.
+    delivered: VolatileQueue,
+}
+
+#[derive(Default)]
+struct VolatileQueue {
+    bytes: usize,
+    results: VecDeque<VolatileEntry>,
+}
+
+struct VolatileEntry {
+    created: Instant,
+    user: String,
+    id: String,
+    /// The result object as JSON, which takes a fraction of its room.
+    json: Vec<u8>,
+}
+
+impl VolatileResults {
+    /// An empty table for a node that started in this term. Ids are issued only by a leader, so
+    /// each restart has a later term, and no id is reused.
+    pub fn new(node: u32, term: u64) -> VolatileResults {
+        let last = term.saturating_sub(1).saturating_mul(IDS_PER_RUN);
+        VolatileResults {
+            node,
+            inner: Mutex::new(StoredResults { last, ..StoredResults::default() }),
+        }
+    }
+
+    fn stored(&self) -> MutexGuard<'_, StoredResults> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The next id.
+    pub fn next_id(&self) -> String {
+        let mut stored = self.stored();
+        stored.last += 1;
+        format!("{}.v{}", self.node, stored.last)
+    }
+
+    /// Keeps a result of `user`; the oldest ones go for it. Those that were `answered` with do not
+    /// drive out those of which the caller has only the id so far.
+    pub fn insert(&self, user: &str, result: &ResultObject, delivered: bool) {
+        // A result that cannot be serialized could not be returned either.
+        let Ok(json) = serde_json::to_vec(result) else { return };
+        let (user, id) = (user.to_owned(), result.result_jobid.clone());
+        let entry = VolatileEntry { created: Instant::now(), user, id, json };
+        let mut stored = self.stored();
+        match delivered {
+            true => stored.delivered.put(entry),
+            false => stored.undelivered.put(entry),
+        }
+    }
+
+    /// The result with this id, if it is this user's.
+    pub fn find(&self, user: &str, id: &str) -> Option<ResultObject> {
+        let stored = self.stored();
+        let fits = |one: &&VolatileEntry| {
+            one.id == id && one.user == user && one.created.elapsed() <= RESULT_TTL
+        };
+        let mut all = stored.undelivered.results.iter().chain(&stored.delivered.results);
+        serde_json::from_slice(&all.find(fits)?.json).ok()
+    }
+}
+
+impl VolatileQueue {
+    fn put(&mut self, entry: VolatileEntry) {
+        self.bytes += entry.json.len();
+        self.results.push_back(entry);
+        while self.results.len() > RESULTS_MAX
+            || self.bytes > QUEUE_BYTES_MAX
+            || self.results.front().is_some_and(|oldest| oldest.created.elapsed() > RESULT_TTL)
+        {
+            let Some(oldest) = self.results.pop_front() else { break };
+            self.bytes -= oldest.json.len();
+        }
+    }
+}
+
+/// Whether an id is one of a volatile read.
+pub fn is_volatile_id(id: &str) -> bool {
+    id.split_once(".v").is_some_and(|(node, number)| {
+        [node, number].iter().all(|part| {
+            !part.is_empty() && part.len() < 20 && part.bytes().all(|byte| byte.is_ascii_digit())
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_proto::Outcome;
+
+    #[test]
+    fn ids_are_not_reused_after_a_restart() {
+        let first = |term| VolatileResults::new(11, term).next_id();
+        assert_eq!(first(1), "11.v1", "a new cluster");
+        assert_ne!(first(2), first(3));
+        assert!(is_volatile_id(&first(1_000_000)));
+    }
+
+    #[test]
+    fn delivered_results_do_not_evict_undelivered_ones() {
+        let results = VolatileResults::new(11, 1);
+        let result = |bytes: usize| {
+            let mut result = ResultObject::finished(&results.next_id(), Outcome::Ok, None);
+            result.result_output = Some("x".repeat(bytes).into());
+            result
+        };
+        let started = result(10);
+        results.insert("alice", &started, false);
+        for _ in 0..5 {
+            results.insert("bob", &result(QUEUE_BYTES_MAX / 4), true);
+        }
+        assert_eq!(results.find("alice", "11.v1"), Some(started));
+        assert_eq!(results.find("bob", "11.v1"), None, "it is hers");
+        let stored = results.stored();
+        assert!(stored.delivered.bytes <= QUEUE_BYTES_MAX, "{}", stored.delivered.bytes);
+        let ids: Vec<&str> = stored.delivered.results.iter().map(|one| one.id.as_str()).collect();
+        assert_eq!(ids, ["11.v4", "11.v5", "11.v6"], "the newest that fit");
+    }
+}

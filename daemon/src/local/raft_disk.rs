@@ -1,0 +1,185 @@
+//! Implements the replica's disk trait with files in the data directory.
+//!
+//! Files are 0600 and folders 0700. Only a write to a full disk is retried. Any other error is the
+//! caller's to stop for.
+
+use std::collections::BTreeMap;
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tiebeam_replica::env::{Disk, DiskError, FileId, OpenMode, Rng};
+use tiebeamd_store::durable;
+
+/// A write waits this long for disk space. The node measures each second, and then releases its
+/// reserve.
+const DISK_FULL_WAIT: Duration = Duration::from_secs(3);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
+
+/// Files below one folder.
+pub struct DataDisk {
+    root: PathBuf,
+    open: BTreeMap<FileId, (String, File)>,
+    last_id: u64,
+}
+
+impl Clone for DataDisk {
+    /// The same folder with no file open: handles belong to the disk that opened them.
+    fn clone(&self) -> DataDisk {
+        DataDisk::new(&self.root)
+    }
+}
+
+impl DataDisk {
+    /// The disk below `root`.
+    pub fn new(root: &Path) -> DataDisk {
+        DataDisk { root: root.to_owned(), open: BTreeMap::new(), last_id: 0 }
+    }
+
+    fn file(&self, id: FileId) -> &(String, File) {
+        self.open.get(&id).expect("a file handle is used only while it is open")
+    }
+}
+
+fn disk_error(operation: &'static str, path: &str, source: io::Error) -> DiskError {
+    let path = path.to_owned();
+    match source.kind() {
+        io::ErrorKind::NotFound => DiskError::NotFound { path },
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskError::NoSpace { path },
+        _ => DiskError::Io { operation, path, source },
+    }
+}
+
+impl Disk for DataDisk {
+    fn list(&mut self, folder: &str) -> Result<Vec<String>, DiskError> {
+        let entries = match std::fs::read_dir(self.root.join(folder)) {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) => return Err(disk_error("list", folder, error)),
+        };
+        let mut names = Vec::new();
+        for entry in entries {
+            let entry = entry.map_err(|error| disk_error("list", folder, error))?;
+            names.push(entry.file_name().to_string_lossy().into_owned());
+        }
+        names.sort();
+        Ok(names)
+    }
+
+    fn create_folder(&mut self, folder: &str) -> Result<(), DiskError> {
+        let path = self.root.join(folder);
+        match DirBuilder::new().mode(0o700).create(&path) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            Err(error) => return Err(disk_error("create", folder, error)),
+        }
+        let parent = path.parent().unwrap_or(&self.root);
+        durable::sync_folder_io(parent).map_err(|error| disk_error("sync", folder, error))
+    }
+
+    fn open(&mut self, path: &str, mode: OpenMode) -> Result<FileId, DiskError> {
+        let mut options = OpenOptions::new();
+        options.read(true).mode(0o600);
+        match mode {
+            OpenMode::Read => {}
+            OpenMode::Write => {
+                options.write(true);
+            }
+            OpenMode::Create => {
+                options.write(true).create(true).truncate(true);
+            }
+        }
+        let opened = options.open(self.root.join(path));
+        let file = opened.map_err(|error| disk_error("open", path, error))?;
+        self.last_id += 1;
+        let id = FileId(self.last_id);
+        self.open.insert(id, (path.to_owned(), file));
+        Ok(id)
+    }
+
+    fn close(&mut self, file: FileId) {
+        self.open.remove(&file);
+    }
+
+    fn file_len(&mut self, file: FileId) -> Result<u64, DiskError> {
+        let (path, file) = self.file(file);
+        file.metadata()
+            .map(|metadata| metadata.len())
+            .map_err(|error| disk_error("measure", path, error))
+    }
+
+    fn read_at(
+        &mut self,
+        file: FileId,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<usize, DiskError> {
+        let (path, file) = self.file(file);
+        let mut done = 0;
+        while done < buffer.len() {
+            let at = offset + done as u64;
+            match file.read_at(&mut buffer[done..], at) {
+                Ok(0) => break,
+                Ok(read) => done += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(disk_error("read", path, error)),
+            }
+        }
+        Ok(done)
+    }
+
+    fn write_at(&mut self, file: FileId, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let (path, file) = self.file(file);
+        let until = Instant::now() + DISK_FULL_WAIT;
+        loop {
+            match file.write_all_at(bytes, offset).map_err(|error| disk_error("write", path, error))
+            {
+                Err(DiskError::NoSpace { .. }) if Instant::now() < until => {
+                    std::thread::sleep(DISK_FULL_RETRY);
+                }
+                written => return written,
+            }
+        }
+    }
+
+    fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError> {
+        let (path, file) = self.file(file);
+        file.set_len(len).map_err(|error| disk_error("resize", path, error))
+    }
+
+    fn sync(&mut self, file: FileId) -> Result<(), DiskError> {
+        let (path, file) = self.file(file);
+        file.sync_data().map_err(|error| disk_error("sync", path, error))
+    }
+
+    fn sync_folder(&mut self, folder: &str) -> Result<(), DiskError> {
+        let synced = durable::sync_folder_io(&self.root.join(folder));
+        synced.map_err(|error| disk_error("sync", folder, error))
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
+        let renamed = std::fs::rename(self.root.join(from), self.root.join(to));
+        renamed.map_err(|error| disk_error("rename", from, error))
+    }
+
+    fn remove(&mut self, path: &str) -> Result<(), DiskError> {
+        std::fs::remove_file(self.root.join(path))
+            .map_err(|error| disk_error("remove", path, error))
+    }
+
+    fn crash_point(&mut self, point: &'static str) -> Result<(), DiskError> {
+        tiebeamd_host::crash_point(point);
+        Ok(())
+    }
+}
+
+/// The operating system's random numbers.
+pub struct SystemRng;
+
+impl Rng for SystemRng {
+    fn next_u64(&mut self) -> u64 {
+        let bytes = crate::local::keys::cluster_key::random_bytes::<8>();
+        u64::from_le_bytes(bytes.expect("the operating system gives random bytes"))
+    }
+}

@@ -1,0 +1,112 @@
+//! The limits that a call meets before it becomes a job: disk space, and what one user may put into
+//! State and the history. They refuse new calls only, so apply does not know them.
+
+use crate::engine::Engine;
+use tiebeam_core::deferred::DEFERRED_MAX;
+use tiebeam_core::{Job, State};
+use tiebeam_executor::submit::AdmittedCall;
+use tiebeam_proto::json::weight_of_members;
+use tiebeam_proto::limits::{READ_PARAMETERS_BYTES_PER_HOUR, WAITING_JOBS_BYTES_MAX};
+use tiebeam_proto::{ErrorCode, Kind, RpcError};
+
+/// Parameters up to this weight count towards no limit in bytes. The number of jobs bounds them.
+const SMALL_PARAMETERS_BYTES: usize = 2048;
+
+/// Checks the limits that hold for every recorded job.
+///
+/// # Errors
+/// Names the limit and the way out.
+pub fn check_admission(
+    engine: &Engine,
+    state: &State,
+    call: &AdmittedCall,
+) -> Result<(), RpcError> {
+    check_disk(engine, call)?;
+    check_deferred_count(state, call)?;
+    check_read_parameters(engine, state, call)
+}
+
+fn check_disk(engine: &Engine, call: &AdmittedCall) -> Result<(), RpcError> {
+    if engine.space.is_exhausted() {
+        return Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is full")
+            .hint("make room; reads with `volatile` go on, for they leave no record"));
+    }
+    let is_master_change = call.declaration.name == "master_change";
+    if call.declaration.kind == Kind::Read || is_master_change || engine.space.has_enough_space() {
+        return Ok(());
+    }
+    Err(RpcError::new(ErrorCode::TooBusy, "the disk of this node is nearly full")
+        .hint("make room, or lower disk.free_bytes_min; reads go on"))
+}
+
+fn check_deferred_count(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
+    let own = state.deferred.iter().filter(|job| *state.jobs[*job].record.user == *call.user);
+    if call.kwargs.not_before.is_some() && own.count() >= DEFERRED_MAX {
+        let text = format!("{DEFERRED_MAX} of your jobs wait for their time; cancel some");
+        return Err(RpcError::invalid("not_before", text));
+    }
+    Ok(())
+}
+
+/// The history drops its oldest records when it is full, whatever they are. So a user who may only
+/// read must not be able to fill it.
+fn check_read_parameters(
+    engine: &Engine,
+    state: &State,
+    call: &AdmittedCall,
+) -> Result<(), RpcError> {
+    if call.declaration.kind != Kind::Read || state.is_issuer(&call.user) {
+        return Ok(());
+    }
+    let bytes = weight_of_members(&call.params).saturating_sub(SMALL_PARAMETERS_BYTES);
+    if bytes == 0
+        || engine.read_parameters.try_consume(&call.user, bytes, READ_PARAMETERS_BYTES_PER_HOUR)
+    {
+        return Ok(());
+    }
+    let mib = READ_PARAMETERS_BYTES_PER_HOUR >> 20;
+    let text = format!("your reads have put {mib} MiB of parameters into the history in this hour");
+    Err(RpcError::new(ErrorCode::TooLarge, text)
+        .field("params")
+        .hint("call with `volatile`, which leaves no record"))
+}
+
+/// Checks that State has room for a job that may have to wait.
+///
+/// # Errors
+/// The parameters of the user's waiting jobs, or of everybody's, would exceed their limit.
+pub fn check_waiting_bytes(state: &State, call: &AdmittedCall) -> Result<(), RpcError> {
+    let bytes = weight_of_members(&call.params);
+    let has_to_wait = call.kwargs.not_before.is_some() || state.has_lock_conflict(&call.locks);
+    if bytes <= SMALL_PARAMETERS_BYTES || !has_to_wait {
+        return Ok(());
+    }
+    let mut own = bytes;
+    let mut all = bytes;
+    for job in state.waiting.iter().chain(&state.deferred).map(|job| &state.jobs[job]) {
+        let weight = parameter_weight(job);
+        all += weight;
+        if *job.record.user == *call.user {
+            own += weight;
+        }
+    }
+    let (user_max, all_max) = WAITING_JOBS_BYTES_MAX;
+    // The last share is for administrators.
+    let capacity = if state.is_issuer(&call.user) { all_max } else { all_max - user_max };
+    let (whose, limit) = match (own > user_max, all > capacity) {
+        (true, _) => ("your", user_max),
+        (_, true) => ("all", capacity),
+        _ => return Ok(()),
+    };
+    let text = format!("the parameters of {whose} waiting jobs may have {} MiB", limit >> 20);
+    Err(RpcError::new(ErrorCode::TooLarge, text)
+        .field("params")
+        .hint("wait until some have begun, or cancel some; `tiebeam jobs` lists them"))
+}
+
+/// The record lacks secret parameters, and the sealed text does not show how many values it holds.
+fn parameter_weight(job: &Job) -> usize {
+    let sealed = job.inputs.as_ref().map_or(0, |text| text.len() / 4 * 3);
+    let weight = weight_of_members(&job.record.parameters).max(sealed);
+    if weight > SMALL_PARAMETERS_BYTES { weight } else { 0 }
+}

@@ -1,0 +1,132 @@
+//! Builds a caller's view of a job: the result object with the caller's own secrets. Jobs that the
+//! caller may not see stay hidden.
+
+use crate::engine::Engine;
+use crate::engine::records::HistoryUnreadable;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::account::JobViewer;
+use tiebeam_core::proposal::DerivedSecretRef;
+use tiebeam_core::{State, job};
+use tiebeam_proto::record::JobRecord;
+use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
+
+/// The record of a job and whether it ended.
+type FoundRecord = Option<(Arc<JobRecord>, bool)>;
+
+/// The record of a job that `user` may see, and whether it ended.
+///
+/// # Errors
+/// `unknown_job_id`, the same for a job that is hidden and one that never was; `internal` for who
+/// sees every job, if the history is not whole where the record would be.
+pub fn visible_record(
+    engine: &Engine,
+    user: &str,
+    id: &str,
+) -> Result<(Arc<JobRecord>, bool), RpcError> {
+    filter_for_viewer(&engine.viewer(user), id, engine.job_record(id))
+}
+
+/// Filters a lookup for `user`. A user who cannot see all jobs gets one response for hidden,
+/// missing and unreadable jobs, so that none can be told apart.
+fn filter_for_viewer(
+    viewer: &JobViewer,
+    id: &str,
+    found: Result<FoundRecord, HistoryUnreadable>,
+) -> Result<(Arc<JobRecord>, bool), RpcError> {
+    match found {
+        Ok(Some((record, ended))) if viewer.can_see(&record.user, &record.job) => {
+            Ok((record, ended))
+        }
+        Err(unreadable) if viewer.sees_all => {
+            Err(RpcError::new(ErrorCode::Internal, unreadable.to_string()))
+        }
+        _ => Err(RpcError::unknown_job_id(id)),
+    }
+}
+
+/// The result object of a record for `user`.
+pub fn result_object(engine: &Engine, user: &str, record: &JobRecord, ended: bool) -> ResultObject {
+    if !ended {
+        return ResultObject::unfinished(&record.job);
+    }
+    let mut result = job::result_object(record);
+    fill_in_secrets(engine, user, record, &mut result);
+    result
+}
+
+/// Derives the secrets of a result again for the user whose job it was.
+fn fill_in_secrets(engine: &Engine, user: &str, record: &JobRecord, result: &mut ResultObject) {
+    let state = engine.applied.state();
+    let Some(Value::Object(output)) = &mut result.result_output else { return };
+    let secrets = unexpired_secrets(&state, &record.job, engine.applied.clock_us());
+    if secrets.is_empty() || !engine.viewer(user).owns(&record.user, &record.job) {
+        return;
+    }
+    let until = record.stages.finished.map(|end| end.0.saturating_add_unsigned(job::DERIVED_US));
+    if until.is_some_and(|until| until < engine.expiry_clock().wall.0) {
+        return;
+    }
+    for secret in secrets {
+        let derived = engine.keys.cluster.derive(&secret.purpose, &secret.subject, &secret.nonce);
+        if let Ok(derived) = derived {
+            output.insert(secret.field.clone(), json!(secret.render(derived.expose())));
+        }
+    }
+}
+
+/// The secrets that the result of this job shows at this cluster time. State's own clock stands
+/// while nothing is entered, and would show them for as long.
+fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [DerivedSecretRef] {
+    let derived = job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
+    let derived = derived.filter(|(until, _)| clock_us <= *until);
+    derived.map_or(&[][..], |(_, secrets)| secrets.as_slice())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_expires_while_the_cluster_is_idle() {
+        let secret = DerivedSecretRef {
+            field: "token".into(),
+            purpose: "join".into(),
+            subject: "12".into(),
+            nonce: "n".into(),
+            form: None,
+        };
+        let mut state = State::default();
+        state.derived.insert(7, (600, vec![secret.clone()]));
+        // No entry has moved State's clock on since.
+        assert_eq!(state.clock_us, 0);
+        assert_eq!(unexpired_secrets(&state, "11.7", 600), [secret]);
+        assert!(unexpired_secrets(&state, "11.7", 601).is_empty());
+        assert!(unexpired_secrets(&state, "11.8", 1).is_empty());
+    }
+
+    #[test]
+    fn hidden_missing_and_unreadable_jobs_are_indistinguishable() {
+        let state = tiebeam_core::fixture::state();
+        let record = serde_json::from_value(tiebeamd_store::history::fixture::job_record(3))
+            .expect("a record");
+        let record: Arc<JobRecord> = Arc::new(record);
+        let lookup = |user: &str, found: Result<FoundRecord, HistoryUnreadable>| {
+            filter_for_viewer(&JobViewer::new(&state, user, 0), "11.7", found)
+                .map(drop)
+                .map_err(|error| error.code)
+        };
+        let hidden = || Ok(Some((record.clone(), true)));
+        let unknown = Err(ErrorCode::UnknownJobId);
+        assert_eq!(lookup("eve", hidden()), unknown);
+        assert_eq!(lookup("eve", Ok(None)), unknown);
+        assert_eq!(lookup("eve", Err(HistoryUnreadable)), unknown, "it may be one that never was");
+        assert_eq!(
+            lookup("admin", Err(HistoryUnreadable)),
+            Err(ErrorCode::Internal),
+            "nothing is hidden"
+        );
+        assert_eq!(lookup("admin", Ok(None)), unknown);
+        assert_eq!(lookup("admin", hidden()), Ok(()));
+    }
+}

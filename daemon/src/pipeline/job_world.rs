@@ -1,0 +1,594 @@
+//! The daemon's implementation of [`tiebeam_jobs::World`] and its traits.
+
+use super::child_job;
+use super::command::{self, internal_error};
+use super::job_entries::{propose_job_entry, record_value};
+use crate::background::certificates::serving;
+use crate::background::health;
+use crate::cluster::succession;
+use crate::engine::Engine;
+use crate::engine::{history_scan, records};
+use crate::local::secret::Secret;
+use crate::pipeline::waits::wait_for_stop;
+use crate::state::progress::ProgressUpdate;
+use futures_util::future::BoxFuture;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tiebeam_core::apply::incarnation::GAP;
+use tiebeam_core::apply::retention::TREE_EVERY;
+use tiebeam_core::expiry::Now;
+use tiebeam_core::lock::Lock;
+use tiebeam_core::member::NodeState;
+use tiebeam_core::proposal::{AcquireLock, Body};
+use tiebeam_core::{Path, State, Tree, diff};
+use tiebeam_devices::check_result::CheckFailureKind;
+use tiebeam_devices::firmware::image_requests::ImageRequest;
+use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyResult};
+use tiebeam_executor::command::{recorded_value, unrequested_command};
+use tiebeam_jobs::JobError;
+use tiebeam_jobs::reader::HistoryReadFn;
+use tiebeam_jobs::world::{
+    CertificateInput, CheckedCertificate, ChildJob, CommandRequest, DaemonInstance, DebugArchive,
+    DebugRequest, DerivedSecret, SealedSecret, World,
+};
+use tiebeam_jobs::world::{Clock, Cluster, Devices, History, Secrets};
+use tiebeam_proto::canonical;
+use tiebeam_proto::record::{CommandRecord, JobRecord};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinError;
+
+/// Changes that a look back undoes at most: a full tree is never further, unless the newest of
+/// them waits for its committed stamp.
+const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
+
+/// Allows one scan of the whole history at a time. Such a scan takes a blocking thread for minutes,
+/// and logins need the same few threads.
+static FULL_SCAN: Semaphore = Semaphore::const_new(1);
+
+/// Scans of `what_happened` and `config_log` at once: half of the cores. Two at least, so that one
+/// long scan does not hold up all others.
+static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let cores = std::thread::available_parallelism().map_or(2, usize::from);
+    Semaphore::new((cores / 2).clamp(2, 4))
+});
+
+/// A member has an election timeout and this margin to take over leadership.
+const HAND_OVER_MARGIN: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Debug)]
+pub struct JobRunContext {
+    /// The seed of the commitments' salts.
+    pub nonce: String,
+    /// Present for a job that is in State and may run commands.
+    pub live: Option<LiveJob>,
+}
+
+/// A job that is in State.
+#[derive(Clone, Debug)]
+pub struct LiveJob {
+    /// Its sequence number.
+    pub sequence: u64,
+    /// Its id.
+    pub id: String,
+    /// Turns true when its commands are not waited for any more.
+    pub given_up: watch::Receiver<bool>,
+}
+
+/// The world of one run.
+pub struct JobWorld {
+    engine: Arc<Engine>,
+    facts: JobRunContext,
+}
+
+impl JobWorld {
+    /// The world of a run of this job.
+    pub fn new(engine: Arc<Engine>, facts: JobRunContext) -> JobWorld {
+        JobWorld { engine, facts }
+    }
+
+    /// The job, if it may have commands and child jobs. A dry run of an act certainly does nothing,
+    /// whatever its function asks for.
+    fn require_live_job(&self) -> Result<LiveJob, JobError> {
+        if self.own_job().is_some_and(|job| job.record.is_preview()) {
+            return Err(JobError::failed("a dry run has no commands and no parts"));
+        }
+        let none = || JobError::failed("a job that is done in one entry has no commands or parts");
+        self.facts.live.clone().ok_or_else(none)
+    }
+
+    /// Waits, or returns `None` once the job is being stopped. A cancel then need not wait for the
+    /// grace period of commands.
+    fn unless_stopped<T: Send + 'static>(
+        &self,
+        wait: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, Option<T>> {
+        let (engine, live) = (self.engine.clone(), self.facts.live.clone());
+        Box::pin(async move {
+            let Some(LiveJob { sequence, .. }) = live else { return Some(wait.await) };
+            tokio::select! {
+                done = wait => Some(done),
+                () = wait_for_stop(&engine, sequence) => {
+                    // A function that counts its pauses asks for all that are left, one by one.
+                    tokio::task::yield_now().await;
+                    None
+                }
+            }
+        })
+    }
+}
+
+impl World for JobWorld {
+    fn clock(&self) -> &dyn Clock {
+        self
+    }
+
+    fn secrets(&self) -> &dyn Secrets {
+        self
+    }
+
+    fn history(&self) -> &dyn History {
+        self
+    }
+
+    fn cluster(&self) -> &dyn Cluster {
+        self
+    }
+
+    fn devices(&self) -> &dyn Devices {
+        self
+    }
+
+    fn command(
+        &self,
+        request: CommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+        let (engine, live) = (self.engine.clone(), self.require_live_job());
+        Box::pin(async move { command::run_command(&engine, live?, request).await })
+    }
+
+    fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
+        self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
+    }
+
+    fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>> {
+        let (engine, live) = (self.engine.clone(), self.require_live_job());
+        Box::pin(async move {
+            let job = live?.sequence;
+            propose_job_entry(&engine, job, Body::Acquire(AcquireLock { job, lock })).await
+        })
+    }
+
+    fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String> {
+        let live = self.facts.live.as_ref()?;
+        unrequested_command(&self.engine.applied.state(), live.sequence, asked)
+    }
+
+    fn recorded(&self, key: &str) -> Option<Value> {
+        let live = self.facts.live.as_ref()?;
+        recorded_value(&self.engine.applied.state(), live.sequence, key)
+    }
+
+    fn record(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
+        let (engine, live, key) = (self.engine.clone(), self.facts.live.clone(), key.to_owned());
+        Box::pin(async move {
+            let live = live.ok_or_else(|| {
+                JobError::failed("a job that is done in one entry is never run again")
+            })?;
+            record_value(&engine, live.sequence, key, value).await
+        })
+    }
+
+    fn run_child(&self, child: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+        let (engine, live) = (self.engine.clone(), self.require_live_job());
+        Box::pin(async move { child_job::run_child_job(&engine, live?.sequence, child).await })
+    }
+
+    fn latest_state(&self) -> Arc<State> {
+        self.engine.applied.state()
+    }
+
+    fn submitted_to(&self) -> u32 {
+        let live = self.facts.live.as_ref();
+        let id = live.and_then(|live| tiebeam_core::job::parse_job_id(&live.id));
+        id.map_or(self.engine.identity.node_id, |(node, _)| node)
+    }
+
+    fn progress(&self, percent: u8, text: &str) {
+        let Some(LiveJob { id, .. }) = &self.facts.live else { return };
+        let state = self.engine.applied.state();
+        let Some(job) = state.live_job(id) else { return };
+        let (job, user) = (id.clone(), job.record.user.to_string());
+        self.engine.metrics.progress.record(ProgressUpdate {
+            job,
+            user,
+            percent,
+            text: text.to_owned(),
+        });
+    }
+}
+
+impl Clock for JobWorld {
+    fn now(&self) -> Time {
+        self.engine.proposer.wall_now()
+    }
+
+    fn clock_off_us(&self) -> Option<i64> {
+        self.engine.cluster.clocks.suspect_offset_us(&self.engine.applied.state())
+    }
+
+    fn clock_error_us(&self) -> i64 {
+        self.engine.cluster.clocks.error_us(&self.engine.applied.state())
+    }
+
+    fn expiry_clock(&self) -> Now {
+        self.engine.expiry_clock()
+    }
+
+    fn clock_us(&self) -> u64 {
+        self.engine.applied.clock_us()
+    }
+
+    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
+        let wait = self.unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds)));
+        Box::pin(async move {
+            wait.await;
+        })
+    }
+}
+
+impl Secrets for JobWorld {
+    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let password = Arc::new(Secret::new(password));
+            let hashed = engine.auth.passwords().hash(password).await;
+            hashed.map_err(|error| JobError::Failed(error.to_string()))
+        })
+    }
+
+    fn check_ready_hash(&self, hash: &str) -> Result<(), JobError> {
+        crate::auth::check_imported_hash(hash).map_err(|error| JobError::Failed(error.to_string()))
+    }
+
+    fn seal(&self, path: &Path, value: &Value) -> Result<SealedSecret, JobError> {
+        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
+        let keys = &self.engine.keys.cluster;
+        let text = keys.seal(&plain).map_err(|error| internal_error("seal a secret", &error))?;
+        let digest = keys
+            .commitment(&self.facts.nonce, path.as_str(), &plain)
+            .map_err(|error| internal_error("commit to a secret", &error))?;
+        Ok(SealedSecret { text, digest })
+    }
+
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
+        let keys = &self.engine.keys.cluster;
+        let nonce = self.facts.nonce.clone();
+        let secret = keys.derive(purpose, subject, &nonce);
+        let hash = secret.map(|secret| crate::local::keys::one_time_hash(secret.expose()));
+        DerivedSecret { hash: hash.unwrap_or_default(), nonce }
+    }
+
+    fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool {
+        let keys = &self.engine.keys.cluster;
+        let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
+        // A removed node has the older keys, so a secret under one of them is sealed anew.
+        keys.uses_newest_key(sealed) && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
+    }
+
+    fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError> {
+        serving::validate_certificate(&self.engine, offer)
+    }
+
+    fn certificates(&self) -> Value {
+        serving::describe_certificates(&self.engine)
+    }
+
+    fn ca_fingerprint(&self) -> Result<String, JobError> {
+        let facts = serving::describe_certificates(&self.engine);
+        let found = facts["authority"]["fingerprint"].as_str();
+        let found = found.map(|text| text.trim_start_matches("sha256:").to_owned());
+        found.ok_or_else(|| JobError::failed("the authority's certificate cannot be read"))
+    }
+}
+
+impl History for JobWorld {
+    fn first_job_of(&self, user: &str) -> u64 {
+        self.engine.first_job_of(user)
+    }
+
+    fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
+        records::revision_record(&self.engine, revision)
+            .map_err(|error| internal_error("read the history", &error))
+    }
+
+    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>> {
+        let engine = self.engine.clone();
+        let off_us = self.clock_error_us();
+        Box::pin(async move {
+            let read = run_with_permit(&SCANS, move || {
+                reading(&history_scan::HistoryScanner::new(&engine, off_us))
+            })
+            .await;
+            read.unwrap_or_else(|_| Err(JobError::failed("the search was stopped")))
+        })
+    }
+
+    fn job(&self, id: &str) -> Result<Option<Seen>, JobError> {
+        let found = self
+            .engine
+            .job_record(id)
+            .map_err(|error| internal_error("read the history", &error))?;
+        Ok(found.map(|(record, _)| Seen::read(&canonical::of_sorted(&*record))))
+    }
+
+    fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
+        history_scan::find_previous_success(&self.engine, job)
+            .map_err(|error| internal_error("read the history", &error))
+    }
+
+    fn tree_at(&self, revision: u64) -> Result<Tree, JobError> {
+        let state = self.engine.applied.state();
+        let unknown = || {
+            let newest = state.revision;
+            let text = format!(
+                "unknown_revision: revision {revision} is not kept; the newest is {newest}"
+            );
+            JobError::Failed(text)
+        };
+        if revision == 0 || revision > state.revision {
+            return Err(unknown());
+        }
+        let (mut tree, mut at) = self.nearest_tree(&state, revision)?;
+        let mut steps = 0;
+        while at > revision {
+            let records = records::revision_records(&self.engine, Some(at + 1), 256)
+                .map_err(|error| internal_error("read the history", &error))?;
+            for record in &records {
+                if record.result.result_revision != Some(at) || steps > UNDO_STEPS_MAX {
+                    return Err(unknown());
+                }
+                if at == revision {
+                    break;
+                }
+                tree = diff::undo(&tree, &record.change, at)?;
+                at = previous_revision(at, record);
+                steps += 1;
+            }
+            if records.is_empty() {
+                return Err(unknown());
+            }
+        }
+        // A revision in the gap before a new incarnation never existed.
+        if at == revision { Ok(tree) } else { Err(unknown()) }
+    }
+
+    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let verified =
+                run_with_permit(&FULL_SCAN, move || health::verify_history(&engine)).await;
+            verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
+        })
+    }
+
+    fn record_of(&self, job: &str) -> Option<Arc<JobRecord>> {
+        Some(self.engine.job_record(job).ok()??.0)
+    }
+
+    fn progress_of(&self, job: &str) -> Option<String> {
+        Some(self.engine.metrics.progress.latest(job)?.1)
+    }
+}
+
+impl Cluster for JobWorld {
+    fn master(&self) -> (u32, u64) {
+        (self.engine.identity.node_id, self.engine.role.borrow().term)
+    }
+
+    fn node_facts(&self, node: u32) -> Value {
+        health::node_facts(&self.engine, node)
+    }
+
+    fn node_state(&self, node: u32) -> NodeState {
+        self.engine.cluster.node_state(node)
+    }
+
+    fn seen_since(&self, node: u32, since_us: u64) -> bool {
+        let elapsed = Duration::from_micros(self.clock_us().saturating_sub(since_us));
+        let raft_id = self.latest_state().members.get(&node).map(|member| member.raft_id);
+        let ago = raft_id.and_then(|raft_id| self.engine.cluster.since_last_contact(raft_id));
+        node == self.engine.identity.node_id || ago.is_some_and(|ago| ago < elapsed)
+    }
+
+    fn node_booted(&self, node: u32) -> Option<String> {
+        health::node_facts(&self.engine, node)["booted"].as_str().map(str::to_owned)
+    }
+
+    fn health(&self) -> Value {
+        health::health_report(&self.engine)
+    }
+
+    fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool> {
+        let engine = self.engine.clone();
+        let wait = async move {
+            let limit = std::time::Duration::from_secs(timeout_s);
+            if node == engine.identity.node_id {
+                let wait = engine.published.wait_for(revision);
+                return tokio::time::timeout(limit, wait).await.is_ok();
+            }
+            let published = || {
+                let state = engine.applied.state();
+                let member = state.members.get(&node)?.raft_id;
+                engine.cluster.report_of(member).map(|report| report.published)
+            };
+            let wait = async {
+                while published() < Some(revision) {
+                    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+                }
+            };
+            tokio::time::timeout(limit, wait).await.is_ok()
+        };
+        let wait = self.unless_stopped(wait);
+        Box::pin(async move { wait.await.unwrap_or(false) })
+    }
+
+    fn daemon_instance(
+        &self,
+        node: u32,
+        ending: String,
+    ) -> BoxFuture<'static, Option<DaemonInstance>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { super::restart::query_or_restart(&engine, node, ending).await })
+    }
+
+    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
+        let (engine, job) =
+            (self.engine.clone(), self.require_live_job().map(|live| live.id).unwrap_or_default());
+        Box::pin(async move { crate::background::feeds::send_test(&engine, &name, &job).await })
+    }
+
+    fn last_retry_error(&self, kind: &str, subject: &str) -> Option<String> {
+        self.engine.retry_errors.by_kind(kind).remove(subject)
+    }
+
+    fn caught_up(&self, node: u32) -> bool {
+        succession::is_nearly_caught_up(&self.engine.cluster, &self.engine.applied.state(), node)
+    }
+
+    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
+        let (engine, to) = (self.engine.clone(), to.to_vec());
+        Box::pin(async move { transfer_leadership(&engine, &to).await })
+    }
+
+    fn collect_debug(
+        &self,
+        request: DebugRequest,
+    ) -> BoxFuture<'static, Result<DebugArchive, JobError>> {
+        let engine = self.engine.clone();
+        let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
+        Box::pin(async move {
+            crate::background::health::support_archive::collect_archive(&engine, &job, request)
+                .await
+        })
+    }
+}
+
+impl Devices for JobWorld {
+    fn survey(&self, node: u32, survey: DeviceSurvey) -> BoxFuture<'static, SurveyResult> {
+        let (engine, is_live) = (self.engine.clone(), self.facts.live.is_some());
+        let pending = self.unless_stopped(async move {
+            tokio::select! {
+                found = super::devices::survey_on_node(&engine, node, survey) => Some(found),
+                // A caller waits for the answer. A live job goes on under the next master instead.
+                () = engine.stop.cancelled(), if !is_live => None,
+            }
+        });
+        let stopped = || Err(CheckFailureKind::Late.with_reason("the look was stopped"));
+        Box::pin(async move { pending.await.flatten().unwrap_or_else(stopped) })
+    }
+
+    fn image_request(
+        &self,
+        node: u32,
+        request: ImageRequest,
+    ) -> BoxFuture<'static, Result<Value, String>> {
+        let engine = self.engine.clone();
+        let done = self.unless_stopped(async move {
+            super::image_requests::send_image_request(&engine, node, request).await
+        });
+        Box::pin(async move { done.await.ok_or("the job was stopped")? })
+    }
+}
+
+impl JobWorld {
+    /// The nearest whole configuration at or above a revision: a full tree, or the newest one.
+    fn nearest_tree(&self, state: &State, revision: u64) -> Result<(Tree, u64), JobError> {
+        // The first revision of a new incarnation has a full tree, too, whatever lies before it.
+        for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
+            if full >= state.revision {
+                continue;
+            }
+            let found = records::full_tree(&self.engine, full);
+            let found = found.map_err(|error| internal_error("read the history", &error))?;
+            if let Some(record) = found {
+                let tree = Tree::new().set(&Path::root(), &record.tree.config, full)?;
+                return Ok((tree, full));
+            }
+        }
+        Ok((state.config.clone(), state.revision))
+    }
+}
+
+/// Does long blocking work under a permit. The permit moves into the task, which continues even if
+/// the caller stops waiting.
+async fn run_with_permit<T: Send + 'static>(
+    permits: &'static Semaphore,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    let permit = permits.acquire().await;
+    let work = move || {
+        let done = work();
+        drop(permit);
+        done
+    };
+    tokio::task::spawn_blocking(work).await
+}
+
+/// The revision before the one that this record made: a new incarnation leaves a gap.
+fn previous_revision(revision: u64, record: &JobRecord) -> u64 {
+    if revision.is_multiple_of(GAP) { record.scheduling.base_revision } else { revision - 1 }
+}
+
+/// Hands leadership to the first of these members that takes it; if none is named, to any voter
+/// that can. One that has just become a voter may not be ready to lead yet, so there is a second
+/// round.
+///
+/// # Errors
+/// Nobody takes it.
+pub async fn transfer_leadership(engine: &Engine, to: &[u32]) -> Result<(), JobError> {
+    let state = engine.applied.state();
+    let voter = |node: &u32| state.members.get(node).filter(|m| m.voter).map(|m| m.raft_id);
+    let candidates: Vec<u64> = match to {
+        [] => succession::ranked_successors(&engine.cluster, &state),
+        named => named.iter().filter_map(voter).collect(),
+    };
+    let mut role = engine.role.clone();
+    for next in candidates.iter().chain(&candidates) {
+        engine.proposer.transfer_leadership(Some(*next));
+        let stepped_down = role.wait_for(|role| !role.leads);
+        // Raft ignores a second request for the same member until the first one is given up.
+        let wait = engine.cluster.election_timeout() + HAND_OVER_MARGIN;
+        if tokio::time::timeout(wait, stepped_down).await.is_ok() {
+            return Ok(());
+        }
+    }
+    Err(JobError::failed(
+        "no voter took the leadership over: see node_state for who is online, and node_list for \
+         affinities (0 never leads)",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_one_history_verification_runs_at_a_time() {
+        let (go_on, waits) = std::sync::mpsc::channel::<()>();
+        let (begun, begins) = tokio::sync::oneshot::channel();
+        let first = tokio::spawn(run_with_permit(&FULL_SCAN, move || {
+            let _ = begun.send(());
+            let _ = waits.recv();
+        }));
+        begins.await.unwrap();
+        let second = tokio::spawn(run_with_permit(&FULL_SCAN, || ()));
+        assert!(FULL_SCAN.try_acquire().is_err(), "the second one waits");
+        drop(go_on);
+        first.await.unwrap().unwrap();
+        second.await.unwrap().unwrap();
+    }
+}

@@ -1,0 +1,164 @@
+//! A node that found damage: it stays up, answers `/health`, `/metrics` and the unix socket's
+//! status call, and nothing else. It takes no part in the log, so it can neither lose nor invent
+//! anything; what it found is for the operator to read.
+
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_proto::{ErrorCode, Params, RpcError};
+use tiebeamd_front::service::{
+    AuthMethod, Call, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo,
+    MethodClass, RequestSource, Routing, Service,
+};
+
+/// The one method that is left: what was found.
+const STATUS_METHOD: &str = "node_damage";
+
+/// The service of a damaged node.
+pub struct DamagedService {
+    pub node_id: u32,
+    /// The damage, in one line.
+    pub damage: String,
+}
+
+/// The way out for the operator.
+const HINT: &str = "tiebeamd check shows the places. One of several nodes: node_remove on another \
+                    one, then tiebeamd join with an empty data folder. A single node: put back a \
+                    copy of the data folder, or tiebeamd restore with a backup";
+
+impl DamagedService {
+    fn damage_report(&self) -> Value {
+        json!({
+            "live": true,
+            "ready": false,
+            "damage": self.damage,
+            "hint": HINT,
+            "version": env!("CARGO_PKG_VERSION"),
+        })
+    }
+
+    fn refusal(&self) -> RpcError {
+        RpcError::new(ErrorCode::NoMaster, "this node found damage and serves nothing")
+            .hint("GET /health/live tells what it found")
+    }
+}
+
+impl Service for DamagedService {
+    fn node_id(&self) -> u32 {
+        self.node_id
+    }
+
+    fn routing(&self) -> Routing {
+        Routing::NoMaster
+    }
+
+    fn methods(&self) -> Vec<&'static str> {
+        vec![STATUS_METHOD]
+    }
+
+    fn method_class(&self, method: &str) -> MethodClass {
+        if method == STATUS_METHOD { MethodClass::Here } else { MethodClass::Master }
+    }
+
+    fn method_help(&self, method: &str) -> Option<String> {
+        (method == STATUS_METHOD).then(|| "node_damage(): what this node found".to_owned())
+    }
+
+    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
+        (method == STATUS_METHOD).then(|| vec![vec!["struct"]])
+    }
+
+    fn openrpc(&self) -> Value {
+        json!({"openrpc": "1.2.6", "methods": []})
+    }
+
+    fn is_job(&self, _name: &str) -> bool {
+        false
+    }
+
+    /// Passwords are in State, which is not to be trusted here: only who is root on this machine
+    /// is let in, over the unix socket.
+    fn login(
+        &self,
+        credentials: Credentials,
+        _source: RequestSource,
+    ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>> {
+        let caller = match credentials {
+            Credentials::Unix { uid: 0, pid } => Ok(Arc::new(Caller {
+                user: "root".to_owned(),
+                via: AuthMethod::Unix { uid: 0, pid },
+                expires_us: None,
+                credential_revision: 0,
+            })),
+            Credentials::Unix { .. } => Err(LoginError::Wrong),
+            _ => Err(LoginError::NoMaster),
+        };
+        Box::pin(async { caller })
+    }
+
+    fn login_status(&self, _caller: &Caller) -> LoginStatus {
+        LoginStatus::Valid
+    }
+
+    fn revoked(&self, _caller: Arc<Caller>) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
+
+    fn call(
+        &self,
+        _call: Call,
+        method: String,
+        _params: Params,
+    ) -> BoxFuture<'static, Result<Value, RpcError>> {
+        let answer =
+            if method == STATUS_METHOD { Ok(self.damage_report()) } else { Err(self.refusal()) };
+        Box::pin(async { answer })
+    }
+
+    fn subscribe(
+        &self,
+        _caller: Arc<Caller>,
+        _filter: Value,
+    ) -> BoxFuture<'static, Result<Events, RpcError>> {
+        let refusal = self.refusal();
+        Box::pin(async { Err(refusal) })
+    }
+
+    fn master(&self) -> Option<MasterInfo> {
+        None
+    }
+
+    fn confirm_master(&self) -> BoxFuture<'static, bool> {
+        Box::pin(async { false })
+    }
+
+    fn liveness(&self) -> (bool, Value) {
+        (true, self.damage_report())
+    }
+
+    fn readiness(&self) -> (bool, Value) {
+        (false, self.damage_report())
+    }
+
+    fn applied_index(&self) -> u64 {
+        0
+    }
+
+    fn may_read_metrics(&self, caller: &Caller) -> bool {
+        caller.user == "root"
+    }
+
+    fn metrics_text(&self) -> String {
+        "# HELP tiebeam_damaged Whether this node found damage and serves nothing.\n\
+         # TYPE tiebeam_damaged gauge\ntiebeam_damaged 1\n# EOF\n"
+            .to_owned()
+    }
+
+    fn origin_allowed(&self, _origin: &str) -> bool {
+        false
+    }
+
+    fn host_allowed(&self, _host: &str) -> bool {
+        true
+    }
+}

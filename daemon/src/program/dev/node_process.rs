@@ -1,0 +1,311 @@
+//! The nodes of `dev` as processes: started, watched, stopped by process id.
+
+use super::{DevError, POLL_INTERVAL, io_error};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::io::BufRead;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode, ExitStatus, Stdio};
+use std::task::Poll;
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{self, SignalKind};
+
+/// Timeout for a node to become ready.
+const READY_WAIT: Duration = Duration::from_secs(30);
+/// Timeout for a node to stop by itself.
+const STOP_WAIT: Duration = Duration::from_secs(10);
+
+/// A node that runs; stopped when it is dropped, so that an error leaves nothing behind.
+pub struct NodeProcess {
+    /// Its id.
+    pub id: u32,
+    /// Its process.
+    pub child: Child,
+    /// Its data folder.
+    pub data: PathBuf,
+    /// `host:port`.
+    pub address: String,
+    log: PathBuf,
+}
+
+impl Drop for NodeProcess {
+    fn drop(&mut self) {
+        stop_all(std::slice::from_mut(self));
+    }
+}
+
+/// This program.
+pub fn tiebeamd_command() -> Result<Command, DevError> {
+    std::env::current_exe().map(Command::new).map_err(io_error("find this program"))
+}
+
+/// The signals that stop `dev`: SIGTERM, SIGINT and SIGHUP. They are handled from before the first
+/// child starts, so that no node is left behind.
+pub struct StopSignals {
+    runtime: Runtime,
+    handlers: Vec<unix::Signal>,
+}
+
+impl StopSignals {
+    /// Follows them from now on.
+    pub fn install() -> Result<StopSignals, DevError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(io_error("start a runtime"))?;
+        let mut kinds = vec![SignalKind::terminate(), SignalKind::interrupt()];
+        if !is_sighup_ignored() {
+            kinds.push(SignalKind::hangup());
+        }
+        let followed = runtime.block_on(async {
+            kinds.into_iter().map(unix::signal).collect::<std::io::Result<Vec<_>>>()
+        });
+        let followed = followed.map_err(io_error("follow the signals that stop it"))?;
+        Ok(StopSignals { runtime, handlers: followed })
+    }
+
+    /// Does something to its end, unless this process is to stop first.
+    pub fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Result<T, DevError> {
+        let StopSignals { runtime, handlers: followed } = self;
+        runtime.block_on(async {
+            tokio::select! {
+                () = wait_for_signal(followed) => Err(DevError::Stopped),
+                done = work => Ok(done),
+            }
+        })
+    }
+
+    /// Waits for a moment, unless this process is to stop.
+    pub fn pause(&mut self, moment: Duration) -> Result<(), DevError> {
+        self.unless_stopped(async { tokio::time::sleep(moment).await })
+    }
+
+    /// Runs a command to its end: how it ended, and whether this process is to stop. Then the
+    /// command gets `signal`, if there is one, and has some time to end by itself.
+    pub fn run(
+        &mut self,
+        command: Command,
+        signal: Option<Signal>,
+    ) -> Result<(ExitStatus, bool), DevError> {
+        let StopSignals { runtime, handlers: followed } = self;
+        runtime.block_on(async {
+            let mut command = tokio::process::Command::from(command);
+            let mut child = command.spawn().map_err(io_error("run the command"))?;
+            let ended = tokio::select! {
+                ended = child.wait() => ended.map(|status| (status, false)),
+                () = wait_for_signal(followed) => {
+                    let ended = stop(&mut child, signal).await;
+                    ended.map(|status| (status, true))
+                }
+            };
+            ended.map_err(io_error("wait for the command"))
+        })
+    }
+}
+
+/// Whether this process was started to survive its terminal, as by `nohup`.
+fn is_sighup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
+    // SIGHUP is the first.
+    ignored.is_some_and(|signals| signals & 1 == 1)
+}
+
+/// Waits until one of them comes.
+async fn wait_for_signal(handlers: &mut [unix::Signal]) {
+    poll_fn(|context| {
+        let came = handlers.iter_mut().any(|signal| signal.poll_recv(context).is_ready());
+        if came { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await
+}
+
+/// The signal, if there is one, then SIGKILL if the command is still there after a while.
+async fn stop(
+    child: &mut tokio::process::Child,
+    signal: Option<Signal>,
+) -> std::io::Result<ExitStatus> {
+    if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
+        // The child may have ended just now.
+        let _ = kill(Pid::from_raw(pid), signal);
+    }
+    match tokio::time::timeout(STOP_WAIT, child.wait()).await {
+        Ok(ended) => ended,
+        Err(_) => {
+            child.start_kill()?;
+            child.wait().await
+        }
+    }
+}
+
+impl NodeProcess {
+    /// Starts a node whose folder is made.
+    pub fn start(
+        id: u32,
+        data: PathBuf,
+        address: String,
+        log: PathBuf,
+        console: Option<&std::path::Path>,
+    ) -> Result<NodeProcess, DevError> {
+        if UnixStream::connect(data.join(crate::program::run::SOCKET)).is_ok() {
+            // The running daemon would respond instead of the new one, and share its log.
+            return Err(DevError::AlreadyRunning(data));
+        }
+        let mut options = std::fs::File::options();
+        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&log);
+        let file = file.map_err(io_error(format!("write {}", log.display())))?;
+        let errors = file.try_clone().map_err(io_error("share the log file"))?;
+        let child = tiebeamd_command()?
+            .arg("run")
+            .arg("--data")
+            .arg(&data)
+            .env(crate::local::settings::load::DEV, "1")
+            .envs(console.map(|folder| (tiebeamd_front::console::FOLDER_VARIABLE, folder)))
+            .stdin(Stdio::null())
+            .stdout(file)
+            .stderr(errors)
+            .spawn()
+            .map_err(io_error("start tiebeamd run"))?;
+        Ok(NodeProcess { id, child, data, address, log })
+    }
+
+    /// Its address as clients write it.
+    pub fn url(&self) -> String {
+        format!("https://{}", self.address)
+    }
+
+    /// Asks the unix socket for `/health/ready` until it says yes.
+    pub fn wait_until_ready(&mut self, signals: &mut StopSignals) -> Result<(), DevError> {
+        let until = Instant::now() + READY_WAIT;
+        let socket = self.data.join(crate::program::run::SOCKET);
+        while Instant::now() < until {
+            if crate::program::run::is_ready(&socket) {
+                return Ok(());
+            }
+            // First: the Ctrl-C of a terminal ends the node, too, and that is no fault of it.
+            signals.pause(POLL_INTERVAL)?;
+            if self.exit_status()?.is_some() {
+                break;
+            }
+        }
+        Err(DevError::NotReady(self.log.clone()))
+    }
+
+    fn exit_status(&mut self) -> Result<Option<ExitStatus>, DevError> {
+        self.child.try_wait().map_err(io_error("watch a node"))
+    }
+
+    /// Whether somebody serves there, e.g. a node that was started again by hand.
+    fn is_served(&self) -> bool {
+        UnixStream::connect(self.data.join(crate::program::run::SOCKET)).is_ok()
+    }
+}
+
+/// Waits until this process is to stop, or all nodes have ended: a cluster outlives one of them,
+/// and whoever tries it out kills one, starts it again, and kills the next. The end of standard
+/// input is no end: the cluster may have been started in the background.
+pub fn wait_for_shutdown(
+    nodes: &mut [NodeProcess],
+    signals: &mut StopSignals,
+) -> Result<ExitCode, DevError> {
+    let mut ended = BTreeSet::new();
+    while !nodes.iter().all(|node| ended.contains(&node.id) && !node.is_served()) {
+        if signals.pause(Duration::from_millis(200)).is_err() {
+            return Ok(ExitCode::SUCCESS);
+        }
+        for node in nodes.iter_mut() {
+            if let Some(status) = node.exit_status()?
+                && ended.insert(node.id)
+            {
+                println!("node {} ended: {status}; its last words:", node.id);
+                print_log_tail(&node.log);
+                println!("start it again by: tiebeamd run --data {}", node.data.display());
+            }
+        }
+    }
+    Ok(ExitCode::FAILURE)
+}
+
+fn print_log_tail(log: &Path) {
+    let Ok(file) = std::fs::File::open(log) else { return };
+    let lines: Vec<String> = std::io::BufReader::new(file).lines().map_while(Result::ok).collect();
+    for line in lines.iter().rev().take(5).rev() {
+        println!("  {line}");
+    }
+}
+
+/// Stops nodes: SIGTERM to all, then SIGKILL to those that are still there after a while.
+pub fn stop_all(nodes: &mut [NodeProcess]) {
+    for node in nodes.iter_mut() {
+        let runs = !matches!(node.child.try_wait(), Ok(Some(_)));
+        if let (true, Ok(pid)) = (runs, i32::try_from(node.child.id())) {
+            // The child may have ended just now.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        }
+    }
+    let until = Instant::now() + STOP_WAIT;
+    for node in nodes {
+        while Instant::now() < until && !matches!(node.child.try_wait(), Ok(Some(_))) {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        // For one that has ended both do nothing.
+        let _ = node.child.kill();
+        let _ = node.child.wait();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::net::UnixListener;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    /// One test: a signal is heard by all tests of this process that follow it.
+    #[test]
+    fn stop_signal_stops_child_processes() {
+        let mut signals = StopSignals::install().expect("signals");
+        let mut run = |text: &str| {
+            let mut command = Command::new("/bin/sh");
+            command.args(["-c", text]);
+            signals.run(command, Some(Signal::SIGTERM)).expect("it ran")
+        };
+        let (status, is_stopped) = run("exit 7");
+        assert_eq!((status.code(), is_stopped), (Some(7), false));
+        let (status, is_stopped) = run("kill -TERM $PPID; exec sleep 600");
+        assert!(is_stopped && !status.success(), "{status}");
+
+        // A node that has ended, and serves again until it is stopped by hand.
+        let folder = tiebeamd_store::durable::scratch::ScratchFolder::new();
+        let data = folder.path().to_owned();
+        let by_hand = UnixListener::bind(data.join(crate::program::run::SOCKET)).expect("a socket");
+        let child = Command::new("true").spawn().expect("a process");
+        let log = data.join("log");
+        let node = NodeProcess { id: 11, child, data, address: String::new(), log };
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let stops = is_stopped.clone();
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_secs(1));
+            stops.store(true, Relaxed);
+            drop(by_hand);
+        });
+        wait_for_shutdown(&mut [node], &mut signals).expect("an end");
+        assert!(is_stopped.load(Relaxed), "it still served");
+
+        // A node that does not get ready, and a signal that comes while nobody waits for one.
+        let child = Command::new("sleep").arg("600").spawn().expect("a process");
+        let pid = Pid::from_raw(i32::try_from(child.id()).expect("a process id"));
+        let data = PathBuf::from("/nowhere");
+        let log = data.join("log");
+        let mut node = NodeProcess { id: 11, child, data, address: String::new(), log };
+        kill(Pid::this(), Signal::SIGTERM).expect("a signal");
+        let ended = node.wait_until_ready(&mut signals);
+        assert!(matches!(ended, Err(DevError::Stopped)), "{ended:?}");
+        drop(node);
+        assert!(kill(pid, None).is_err(), "it is stopped");
+    }
+}

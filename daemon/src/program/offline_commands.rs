@@ -1,0 +1,220 @@
+//! The command line of `check`, `recover`, `backup` and `restore`, which need no daemon.
+//!
+//! It owns their arguments and their words, and nothing of what they do. `main` calls it.
+
+use crate::local::hardening;
+use crate::program::backup::{self, BackupOptions};
+use crate::program::check;
+use crate::program::node_args::NewNode;
+use crate::program::recover::skip_entry::{self, SkipOptions, SkipOutcome};
+use crate::program::recover::{self, OnlyVoterOptions};
+use crate::program::restore::{self, RestoreOptions};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use tiebeam_proto::report;
+
+/// Verify log, snapshots, history and chain of a stopped node
+#[derive(clap::Args)]
+pub struct CheckArguments {
+    /// The data folder
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Print State hash, root hash and chain head instead: equal on all nodes at one index
+    #[arg(long)]
+    digest: bool,
+    /// The index; without it the newest that this node can prove to be committed
+    #[arg(long, value_name = "INDEX", requires = "digest")]
+    at: Option<u64>,
+}
+
+/// Get a cluster going again that cannot help itself; the node must be stopped
+#[derive(clap::Args)]
+pub struct RecoverArguments {
+    /// The data folder
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// The quorum is lost for good: this node becomes the only member
+    #[arg(long, required_unless_present = "skip_entry", conflicts_with = "skip_entry")]
+    only_voter: bool,
+    /// No member can apply this entry: pass over it; to be done on every member
+    #[arg(long, value_name = "INDEX")]
+    skip_entry: Option<u64>,
+    /// The cluster's name, for scripts; else it is asked for on the terminal
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Make a new CA: this node has not the key of the old one
+    #[arg(long, requires = "only_voter")]
+    new_ca: bool,
+}
+
+/// Copy State and history of a node, running or stopped, into one file
+#[derive(clap::Args)]
+pub struct BackupArguments {
+    /// The data folder
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// The file to make
+    #[arg(long, value_name = "FILE")]
+    to: PathBuf,
+    /// File whose first line is a passphrase: the keys come along under it
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+}
+
+/// Make a new one-node cluster from a backup; others join it afterwards
+#[derive(clap::Args)]
+pub struct RestoreArguments {
+    /// The backup
+    #[arg(long, value_name = "FILE")]
+    from: PathBuf,
+    #[command(flatten)]
+    node: NewNode,
+    /// File whose first line is the backup's passphrase
+    #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
+    passphrase_file: Option<PathBuf>,
+    /// Go on without the cluster's keys: sealed secrets are taken out, and there is a new CA
+    #[arg(long)]
+    without_secrets: bool,
+}
+
+type Error = Box<dyn std::error::Error>;
+
+/// The exit status: 0, or 1 with the reason on standard error.
+fn exit_code(result: Result<(), Error>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("tiebeamd: {}", report::chain(&*error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// A path that does not depend on where the caller stands.
+fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
+    Ok(std::path::absolute(path)?)
+}
+
+/// `tiebeamd check`.
+pub fn check(args: &CheckArguments) -> ExitCode {
+    if args.digest {
+        return exit_code(check::print_digest(&args.data, args.at).map_err(Error::from));
+    }
+    match check::check(&args.data) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => exit_code(Err(error.into())),
+    }
+}
+
+/// `tiebeamd recover`.
+pub fn recover(args: RecoverArguments) -> ExitCode {
+    exit_code(match args.skip_entry {
+        Some(index) => run_skip_entry(&args, index),
+        None => run_only_voter(&args),
+    })
+}
+
+fn run_only_voter(args: &RecoverArguments) -> Result<(), Error> {
+    hardening::harden_process()?;
+    let data = absolute_path(&args.data)?;
+    let options = OnlyVoterOptions { data, cluster: args.cluster.clone(), new_ca: args.new_ca };
+    let outcome = recover::become_only_voter(&options)?;
+    let (identity, state) = (&outcome.identity, &outcome.state);
+    println!(
+        "node {} is the only member of cluster {}, incarnation {}",
+        identity.node_id, state.cluster.name, state.cluster.incarnation
+    );
+    println!(
+        "applied {}; ids and revisions go on at {}; job {}.{} says what was done",
+        state.applied, state.revision, identity.node_id, state.last_job
+    );
+    println!("next: tiebeamd run --data {}", options.data.display());
+    Ok(())
+}
+
+fn run_skip_entry(args: &RecoverArguments, index: u64) -> Result<(), Error> {
+    hardening::harden_process()?;
+    let data = absolute_path(&args.data)?;
+    let options = SkipOptions { data, index, cluster: args.cluster.clone() };
+    match skip_entry::skip_entry(&options)? {
+        SkipOutcome::Replaced { digest, old_log: kept } => {
+            println!("entry {index} is passed over; it was sha256:{digest}");
+            println!("the log as it was: {}", options.data.join(kept).display());
+            println!("do the same on every other member, with the same digest, then start them");
+        }
+        SkipOutcome::AlreadyReplaced { digest } => {
+            println!("entry {index} was passed over before; it was sha256:{digest}");
+        }
+    }
+    Ok(())
+}
+
+/// `tiebeamd backup`.
+pub fn backup(args: BackupArguments) -> ExitCode {
+    exit_code(run_backup(args))
+}
+
+fn run_backup(args: BackupArguments) -> Result<(), Error> {
+    hardening::harden_process()?;
+    let BackupArguments { data, to, passphrase_file } = args;
+    let options = BackupOptions { data: absolute_path(&data)?, to, passphrase_file };
+    let created = backup::create_backup(&options)?;
+    let manifest = &created.manifest;
+    println!("cluster {} as of index {}, {}", manifest.cluster, manifest.index, manifest.made);
+    println!(
+        "revision {} {}, {} records {}",
+        manifest.revision, manifest.root, manifest.chain_index, manifest.chain_head
+    );
+    println!("{}: {} bytes, {}", options.to.display(), created.bytes, created.digest);
+    match manifest.keys {
+        true => println!("the keys are in it, under the passphrase: keep that elsewhere"),
+        false => println!("no key is in it: restore it with --without-secrets only"),
+    }
+    if created.left_out > 0 {
+        println!(
+            "left out: the last {} of this node's log, not known to be committed",
+            if created.left_out == 1 {
+                "entry".to_owned()
+            } else {
+                format!("{} entries", created.left_out)
+            }
+        );
+    }
+    Ok(())
+}
+
+/// `tiebeamd restore`.
+pub fn restore(args: RestoreArguments) -> ExitCode {
+    exit_code(run_restore(args))
+}
+
+fn run_restore(args: RestoreArguments) -> Result<(), Error> {
+    hardening::harden_process()?;
+    let NewNode { data, node_id, name, listen, advertise } = args.node;
+    let options = RestoreOptions {
+        from: args.from,
+        data: absolute_path(&data)?,
+        node_id,
+        name,
+        listen,
+        advertise,
+        passphrase_file: args.passphrase_file,
+        without_secrets: args.without_secrets,
+    };
+    let restored = restore::restore(&options)?;
+    let (manifest, state) = (&restored.manifest, &restored.state);
+    println!(
+        "cluster {}, incarnation {}, restored from the backup of {} ({})",
+        state.cluster.name, state.cluster.incarnation, manifest.made, restored.digest
+    );
+    println!(
+        "{} records, the chain is unbroken; ids and revisions go on at {}; job {}.{} says it",
+        state.chain.index, state.revision, options.node_id, state.last_job
+    );
+    let which =
+        if restored.new_ca { "new CA certificate, for all clients" } else { "CA certificate" };
+    println!("{which}: {}", restored.ca_file.display());
+    println!("next: tiebeamd run --data {}", options.data.display());
+    Ok(())
+}

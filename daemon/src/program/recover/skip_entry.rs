@@ -1,0 +1,214 @@
+//! `tiebeamd recover --skip-entry`: replaces a log entry that no node can apply.
+//!
+//! In its place stands another one, made from it alone, whose effect is a record that says so. So
+//! all members on which this is done hold the same log, and whoever catches up later gets it from
+//! them. The log is written again beside the old one and put in its place in one step; the old one
+//! is kept, for whoever looks into why the entry could not be applied.
+
+use super::confirm::{ConfirmError, confirm};
+use super::newest_record;
+use crate::local::hardening::{self, HardeningError};
+use crate::local::identity::{Identity, IdentityError};
+use crate::local::raft_disk::{DataDisk, SystemRng};
+use crate::program::offline_state::{OfflineState, OfflineStateError};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use std::path::{Path, PathBuf};
+use tiebeam_core::proposal::{Body, DecodeError, Proposal};
+use tiebeam_proto::canonical::hex;
+use tiebeam_replica::EntryKind;
+use tiebeam_replica::log::LogSettings;
+use tiebeam_replica::recovery::{self, LOG_FOLDER, RecoveryError};
+use tiebeamd_store::durable::{self, DurableError};
+
+#[derive(Clone, Debug)]
+pub struct SkipOptions {
+    /// The data folder.
+    pub data: PathBuf,
+    /// Log index of the entry.
+    pub index: u64,
+    /// The cluster's name; without it the terminal is asked.
+    pub cluster: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum SkipError {
+    /// A daemon runs on the folder, or it is not the caller's.
+    #[error("the folder cannot be used now")]
+    Folder(#[source] HardeningError),
+    /// It is no node's.
+    #[error("this is no node's data folder")]
+    Identity(#[source] IdentityError),
+    /// Snapshot or log cannot be read.
+    #[error("snapshot and log cannot be read")]
+    Read(#[source] OfflineStateError),
+    /// The entry was applied.
+    #[error("entry {index} is applied: the snapshot at index {snapshot} covers it")]
+    Applied {
+        /// The entry.
+        index: u64,
+        /// The snapshot.
+        snapshot: u64,
+    },
+    /// There is no such entry.
+    #[error("the log has no entry {index}: it ends at {last}")]
+    NoEntry {
+        /// The entry.
+        index: u64,
+        last: u64,
+    },
+    /// It stops nobody.
+    #[error(
+        "entry {0} was applied on this node, whose history goes on behind it: the last line of the \
+         node's log names the entry that cannot be; if it is this one, use the version that did it"
+    )]
+    InHistory(u64),
+    /// The entry is none of the cluster's users.
+    #[error("entry {0} changes the members or is empty: it cannot be skipped")]
+    NotSkippable(u64),
+    /// The operator did not agree.
+    #[error("nothing was changed")]
+    Confirm(#[source] ConfirmError),
+    /// The new log cannot be written.
+    #[error("the log cannot be written again")]
+    Write(#[source] RecoveryError),
+    /// A leftover cannot be removed.
+    #[error("{} cannot be removed", .0.display())]
+    Remove(PathBuf, #[source] std::io::Error),
+    /// The logs cannot be exchanged.
+    #[error("the new log cannot be put in the place of the old one")]
+    Exchange(#[source] std::io::Error),
+    /// The folder cannot be made durable.
+    #[error("the folder cannot be synced")]
+    Sync(#[source] DurableError),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum SkipOutcome {
+    /// It is skipped from now on.
+    Replaced {
+        /// SHA-256 of the entry that stood there, hex: equal on all members.
+        digest: String,
+        /// The log as it was, below the data folder.
+        old_log: String,
+    },
+    /// It was skipped by an earlier run.
+    AlreadyReplaced {
+        /// As above.
+        digest: String,
+    },
+}
+
+/// Lets the daemon pass over an entry.
+///
+/// # Errors
+/// See [`SkipError`].
+pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
+    let (data, index) = (&options.data, options.index);
+    let identity = Identity::read(data).map_err(SkipError::Identity)?;
+    let _lock = hardening::lock_data_dir(data).map_err(SkipError::Folder)?;
+    let offline = OfflineState::read(data).map_err(SkipError::Read)?;
+    let snapshot = offline.newest_snapshot();
+    if index <= snapshot {
+        return Err(SkipError::Applied { index, snapshot });
+    }
+    let mut log = offline.log().clone();
+    let last = log.last().index;
+    let entry = log.entries.iter_mut().find(|entry| entry.index == index);
+    let entry = entry.ok_or(SkipError::NoEntry { index, last })?;
+    if entry.kind != EntryKind::Normal {
+        return Err(SkipError::NotSkippable(index));
+    }
+    let decoded = Proposal::decode(&entry.payload);
+    if let Ok(Proposal { body: Body::Skipped(skipped), .. }) = &decoded {
+        return Ok(SkipOutcome::AlreadyReplaced { digest: skipped.digest.clone() });
+    }
+    if was_applied(data, &offline, index, identity.raft_id()) {
+        return Err(SkipError::InHistory(index));
+    }
+    let replacement = Proposal::skip_marker_for(&entry.payload);
+    let digest = hex(&{
+        use sha2::Digest;
+        sha2::Sha256::digest(&entry.payload)
+    });
+    let name = offline.cluster_name().map_err(SkipError::Read)?;
+    confirm(&name, options.cluster.as_deref(), || {
+        format!(
+            "node {} passes over entry {index} of term {}: {}\nsha256:{digest}\n\
+             Do the same on all members before one of them starts, or their States differ.\n",
+            identity.node_id,
+            entry.term,
+            describe(&decoded),
+        )
+    })
+    .map_err(SkipError::Confirm)?;
+    entry.payload = replacement.encode().into();
+    let old_log = format!("log-before-skip-{index}");
+    replace_log(data, &old_log, &log)?;
+    Ok(SkipOutcome::Replaced { digest, old_log })
+}
+
+/// Whether the history has records that the entries before this one do not lead to. Then others
+/// would take their places, and the node would never start again.
+fn was_applied(data: &Path, offline: &OfflineState, index: u64, own: u64) -> bool {
+    let before = offline.committed_at(index - 1, own).map(|replayed| replayed.head().index);
+    before.is_ok_and(|before| newest_record(data).is_ok_and(|newest| newest > before))
+}
+
+/// Describes the entry in a few words, without its parameters.
+fn describe(entry: &Result<Proposal, DecodeError>) -> String {
+    match entry {
+        Ok(Proposal { body: Body::Submit(submission), .. }) => {
+            format!("{} by {}, submitted", submission.name, submission.user)
+        }
+        Ok(Proposal { body: Body::RunOnce(run), .. }) => {
+            format!("{} by {}", run.submission.name, run.submission.user)
+        }
+        Ok(proposal) => format!("proposal number {}", proposal.body.number()),
+        Err(error) => error.to_string(),
+    }
+}
+
+/// Writes the log beside the old one, then exchanges the two names in one step.
+fn replace_log(
+    data: &Path,
+    sibling: &str,
+    content: &tiebeam_replica::log::Recovered,
+) -> Result<(), SkipError> {
+    let (log, new) = (data.join(LOG_FOLDER), data.join(sibling));
+    match std::fs::remove_dir_all(&new) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            return Err(SkipError::Remove(new, error));
+        }
+        Ok(()) | Err(_) => {}
+    }
+    let (disk, rng) = (DataDisk::new(data), Box::new(SystemRng));
+    let written = recovery::write_log(disk, sibling, LogSettings::default(), rng, content);
+    let exchanged = written.map_err(SkipError::Write).and_then(|()| {
+        tiebeamd_host::crash_point("skip.exchange.before");
+        renameat_with(CWD, &new, CWD, &log, RenameFlags::EXCHANGE)
+            .map_err(|error| SkipError::Exchange(error.into()))
+    });
+    if exchanged.is_err() {
+        // Delete the incomplete copy of the log, because the disk may be full.
+        let _ = std::fs::remove_dir_all(&new);
+    }
+    exchanged?;
+    durable::sync_folder(data).map_err(SkipError::Sync)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::program::recover::fixture::single_node_folder;
+
+    #[tokio::test]
+    async fn failed_exchange_removes_the_new_log() {
+        let folder = single_node_folder().await;
+        let data = folder.path();
+        let content = OfflineState::read(data).unwrap().log().clone();
+        std::fs::rename(data.join(LOG_FOLDER), data.join("elsewhere")).unwrap();
+        let refused = replace_log(data, "log-before-skip-2", &content);
+        assert!(matches!(refused, Err(SkipError::Exchange(_))), "{refused:?}");
+        assert!(!data.join("log-before-skip-2").exists());
+    }
+}

@@ -1,0 +1,24 @@
+//! Explains why raft has halted this node, and names the way out.
+
+use tiebeam_replica::node::Halt;
+
+const JOIN_AGAIN: &str = "remove this member with node_remove and join it anew (\"Use the same \
+                          machine again\" in operating.md)";
+
+/// The sentence for the log and for the other members.
+pub fn halt_message(halt: Halt) -> String {
+    match halt {
+        Halt::PersistFailed => "its log cannot be written".to_owned(),
+        Halt::LogLost { acknowledged, last } => format!(
+            "its log ends at entry {last}, but it had confirmed entry {acknowledged} to the \
+             master. Its data folder was put back to an earlier state, as by the snapshot of a \
+             virtual machine. To go on, {JOIN_AGAIN}"
+        ),
+        Halt::LogsDiffer { index } => format!(
+            "the logs differ: the master has another entry {index} than the one that is committed \
+             here. Another voter's data folder was put back to an earlier state, and the cluster \
+             went on without changes that this node has. Keep a copy of this data folder: \
+             config/cluster.yaml and jobs/ show those changes. Then {JOIN_AGAIN}"
+        ),
+    }
+}

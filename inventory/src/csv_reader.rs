@@ -1,0 +1,159 @@
+//! CSV as spreadsheets save it. The header row decides the separator, and rows above it are titles.
+
+use crate::builder::{InventoryBuilder, InventoryResult};
+use crate::columns::{self, DeviceField};
+use csv::{ReaderBuilder, StringRecord};
+use std::net::IpAddr;
+
+const SEPARATORS: [u8; 4] = *b",;\t|";
+/// Rows in which the header is looked for.
+const TITLE_ROWS_MAX: usize = 20;
+
+pub struct CsvHeader {
+    separator: u8,
+    /// The number of the row among the rows that the reader gives.
+    pub row: usize,
+    cells: Vec<String>,
+    name_column: usize,
+}
+
+fn rows(text: &str, separator: u8) -> impl Iterator<Item = StringRecord> {
+    let mut reader = ReaderBuilder::new();
+    reader.delimiter(separator).has_headers(false).flexible(true);
+    // Rows of any length are taken and the text is UTF-8, so no row is an error.
+    reader.from_reader(text.as_bytes()).into_records().flatten()
+}
+
+/// A cell without what people and spreadsheets put around its text: blanks, and `="007"`.
+fn clean_cell(cell: &str) -> &str {
+    let cell = cell.trim();
+    let unquoted = |mark: &str| cell.strip_prefix(mark)?.strip_suffix('"');
+    unquoted("=\"").or_else(|| unquoted("\"").filter(|inner| !inner.contains('"'))).unwrap_or(cell)
+}
+
+impl CsvHeader {
+    /// The row that has a column of names. Of several, the one with the most columns wins.
+    pub fn find(text: &str) -> Option<CsvHeader> {
+        let candidates = SEPARATORS.into_iter().flat_map(|separator| {
+            let rows = rows(text, separator).take(TITLE_ROWS_MAX).enumerate();
+            rows.filter_map(move |(row, record)| CsvHeader::from_record(separator, row, &record))
+        });
+        candidates.min_by_key(|header| (std::cmp::Reverse(header.width()), header.row))
+    }
+
+    fn from_record(separator: u8, row: usize, record: &StringRecord) -> Option<CsvHeader> {
+        let cells: Vec<String> = record.iter().map(|cell| clean_cell(cell).to_owned()).collect();
+        if cells.iter().any(|cell| cell.parse::<IpAddr>().is_ok()) {
+            return None;
+        }
+        let ranks = cells.iter().enumerate();
+        let (_, name_column) =
+            ranks.filter_map(|(at, c)| Some((columns::name_rank(c)?, at))).min()?;
+        Some(CsvHeader { separator, row, cells, name_column })
+    }
+
+    fn width(&self) -> usize {
+        self.cells.iter().filter(|cell| !cell.is_empty()).count()
+    }
+
+    /// Whether no list of hosts would have this line. `node,server` could be two hosts.
+    pub fn is_conclusive(&self, text: &str) -> bool {
+        let before = &self.cells[..self.name_column];
+        let is_of_list =
+            |cell: &String| cell.starts_with('#') && cell.len() > 1 || cell.contains('=');
+        if self.cells.iter().any(is_of_list) || before.iter().any(|cell| cell.contains(" #")) {
+            return false;
+        }
+        let below = rows(text, self.separator).skip(self.row + 1).take(TITLE_ROWS_MAX);
+        let widths = Vec::from_iter(below.map(|row| row.len()));
+        let is_only_row = self.row == 0 && widths.is_empty();
+        if !is_only_row && !widths.contains(&self.cells.len()) {
+            return false;
+        }
+        let rank = columns::name_rank(&self.cells[self.name_column]);
+        let is_known =
+            |cell: &String| !matches!(DeviceField::from_header(cell), DeviceField::Label(_));
+        let has_blanks = before.iter().any(|cell| cell.contains([' ', '\t']));
+        rank.is_some_and(columns::is_unambiguous) || !has_blanks && self.cells.iter().any(is_known)
+    }
+
+    /// The field of each column; `None` for the names, and for columns without a header.
+    fn fields(&self, builder: &InventoryBuilder) -> InventoryResult<Vec<Option<DeviceField>>> {
+        let mut fields: Vec<Option<DeviceField>> = Vec::new();
+        for (at, cell) in self.cells.iter().enumerate() {
+            let has_header = cell.contains(char::is_alphanumeric) && at != self.name_column;
+            let field = has_header.then(|| DeviceField::from_header(cell));
+            let is_single =
+                !matches!(field, None | Some(DeviceField::Groups | DeviceField::List(_)));
+            if let Some(other) = fields.iter().position(|other| is_single && *other == field) {
+                return Err(builder.error(format!(
+                    "the columns `{:.63}` and `{cell:.63}` mean the same; rename one",
+                    self.cells[other]
+                )));
+            }
+            fields.push(field);
+        }
+        Ok(fields)
+    }
+}
+
+/// The line on which a row begins. The reader's own position is before the empty lines above it.
+fn start_line(text: &str, record: &StringRecord) -> usize {
+    let Some(position) = record.position() else { return 1 };
+    let rest = text.get(position.byte() as usize..).unwrap_or_default();
+    position.line() as usize + rest.len() - rest.trim_start_matches('\n').len()
+}
+
+pub fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+    let form = "a table needs a header row with the column `name` or `hostname`, such as \
+                name,address,bmc,rack";
+    let header = CsvHeader::find(text).ok_or_else(|| builder.error(form))?;
+    let mut records = rows(text, header.separator).skip(header.row);
+    builder.line = records.next().map_or(1, |record| start_line(text, &record));
+    let fields = header.fields(builder)?;
+    for record in records {
+        builder.line = start_line(text, &record);
+        let cells: Vec<&str> = record.iter().map(clean_cell).collect();
+        let is_comment = cells.first().is_some_and(|cell| cell.starts_with('#'));
+        if !is_comment && cells != header.cells && cells.iter().any(|cell| !cell.is_empty()) {
+            read_row(&cells, &header, &fields, builder)?;
+        }
+    }
+    Ok(())
+}
+
+fn read_row(
+    cells: &[&str],
+    header: &CsvHeader,
+    fields: &[Option<DeviceField>],
+    builder: &mut InventoryBuilder,
+) -> InventoryResult {
+    if cells.iter().skip(fields.len()).any(|cell| !cell.is_empty()) {
+        let why = "the row has more cells than the header; quote a cell that holds the separator";
+        return Err(builder.error(why));
+    }
+    if cells.iter().any(|cell| cell.lines().skip(1).any(|line| looks_like_row(line, header))) {
+        return Err(builder.error("a quoted cell runs on into the next rows; close its quote"));
+    }
+    let list = cells.get(header.name_column).copied().unwrap_or_default();
+    if list.is_empty() {
+        let column = &header.cells[header.name_column];
+        return Err(builder.error(format!("`{column}` is empty; fill it in, or delete the row")));
+    }
+    for device in builder.expand(list)? {
+        builder.device(&device)?;
+        for (at, (cell, field)) in cells.iter().zip(fields).enumerate() {
+            match field {
+                _ if cell.is_empty() || at == header.name_column => {}
+                Some(field) => field.set(&device, cell, builder)?,
+                None => builder.warn(format!("column {} has no header and is left out", at + 1)),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether a line inside a cell has as many cells as the table's rows.
+fn looks_like_row(line: &str, header: &CsvHeader) -> bool {
+    header.cells.len() > 1 && line.split(char::from(header.separator)).count() == header.cells.len()
+}

@@ -1,0 +1,127 @@
+//! The formats with one plain line for each host or range: genders, pdsh and `/etc/hosts`.
+
+use crate::builder::{InventoryBuilder, InventoryResult};
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// Names that systems put into every hosts file begin with one of these.
+const STOCK_NAMES: [&str; 9] = [
+    "localhost",
+    "broadcasthost",
+    "ip6-",
+    "ipv6-allhosts",
+    "ipv6-allnodes",
+    "ipv6-allrouters",
+    "ipv6-local",
+    "ipv6-loopback",
+    "ipv6-mcastprefix",
+];
+
+/// The words of a line, without its comment.
+pub fn words(line: &str) -> Vec<&str> {
+    line.split('#').take(1).flat_map(str::split_whitespace).collect()
+}
+
+pub fn is_stock_name(name: &str) -> bool {
+    STOCK_NAMES.iter().any(|stock| name.starts_with(stock))
+}
+
+/// Calls `read_line` with the words of each line that has some.
+pub fn read(
+    text: &str,
+    builder: &mut InventoryBuilder,
+    mut read_line: impl FnMut(&[&str], &mut InventoryBuilder) -> InventoryResult,
+) -> InventoryResult {
+    for (at, line) in text.lines().enumerate() {
+        builder.line = at + 1;
+        if line.starts_with("#include ") {
+            return Err(
+                builder.error("#include is not followed; put that file's lines in its place")
+            );
+        }
+        let words = words(line);
+        if !words.is_empty() {
+            read_line(&words, builder)?;
+        }
+    }
+    Ok(())
+}
+
+pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> InventoryResult {
+    let (list, attributes) = match words {
+        [list] => (list, ""),
+        [list, attributes] => (list, *attributes),
+        _ => {
+            let form = "write hosts, a blank, then attributes with commas and no blanks";
+            return Err(builder.error(form));
+        }
+    };
+    let names = builder.expand(list)?;
+    // An attribute takes at least its quotes and a separator, and a label twice as many.
+    let quotes = 2 * attributes.split(',').count() + 2 * attributes.matches('=').count();
+    builder.check_size(names.len() * (attributes.len() + quotes))?;
+    for name in names {
+        builder.device(&name)?;
+        let mut labels = BTreeSet::new();
+        for attribute in attributes.split(',') {
+            match attribute.split_once('=') {
+                Some((label, _)) if !labels.insert(label) => {
+                    builder.warn(format!("`{label:.63}` is repeated; its first value counts"));
+                }
+                Some((label, value)) => {
+                    let parts: Vec<_> = value.split("%%").map(|p| p.replace("%n", &name)).collect();
+                    builder.set_label(&name, label, &parts.join("%"))?;
+                }
+                None => builder.add_to_group(&name, attribute)?,
+            }
+        }
+    }
+    Ok(())
+}
+
+pub fn read_pdsh_line(words: &[&str], builder: &mut InventoryBuilder) -> InventoryResult {
+    for name in builder.expand(&words.join(","))? {
+        builder.device(&name)?;
+    }
+    Ok(())
+}
+
+/// The device that a name of a hosts file belongs to, and that device's address.
+type HostNameOwners = BTreeMap<String, (String, IpAddr)>;
+
+/// If a name is on several lines, the first counts, as for the resolver.
+pub fn read_hosts(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
+    let mut owners = HostNameOwners::new();
+    read(text, builder, |words, builder| {
+        if words[1..].iter().any(|name| is_stock_name(name)) {
+            return Ok(());
+        }
+        match (words[0].parse(), &words[1..]) {
+            (Ok(ip), names @ [_, ..]) => add_host((words[0], ip), names, &mut owners, builder),
+            _ => Err(builder.error("write an IP address, then the names")),
+        }
+    })
+}
+
+fn add_host(
+    (address, ip): (&str, IpAddr),
+    names: &[&str],
+    owners: &mut HostNameOwners,
+    builder: &mut InventoryBuilder,
+) -> InventoryResult {
+    let owner_of = |name: &&str| owners.get(&name.to_ascii_lowercase());
+    let at_same_address = || names.iter().filter_map(owner_of).find(|(_, known)| *known == ip);
+    let owner = owner_of(&names[0]).or_else(at_same_address).cloned();
+    let (device, ip) = owner.unwrap_or_else(|| (names[0].to_owned(), ip));
+    builder.merge_fields(&device, &json!({"address": address}))?;
+    for name in names {
+        let (owner, _) = owners.entry(name.to_ascii_lowercase()).or_insert((device.clone(), ip));
+        if *owner != device {
+            builder.warn(format!("{name:.63} stays a name of {owner}, as an earlier line says"));
+        } else if !name.eq_ignore_ascii_case(&device) {
+            builder.merge_fields(&device, &json!({"also": [name]}))?;
+        }
+    }
+    Ok(())
+}
