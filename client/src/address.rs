@@ -1,14 +1,14 @@
 //! The address of a node: `https://host:port`, or a unix socket.
 //!
-//! Owns the reading of addresses from people and of `Location` from members. It must not let
-//! anything but TLS through.
+//! Parses the addresses that users type and the `Location` headers that nodes send. Every URL
+//! scheme other than `https` is rejected.
 
 use crate::error::Error;
 use http::uri::Authority;
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 
-/// The port of `listen:` if an address names none.
+/// The default port, used if an address has none. It matches the default of `listen:`.
 const DEFAULT_PORT: u16 = 20003;
 
 /// A member's address.
@@ -49,14 +49,15 @@ impl Address {
             .ok_or_else(|| invalid("it must be a host, and a port in numbers"))
     }
 
-    /// `number:port` of where it leads; nothing for a name that this machine does not know.
+    /// Resolves the address to `ip:port` strings. Returns none for a unix socket or an unknown
+    /// host.
     pub(crate) fn resolve(&self) -> Vec<String> {
         let Address::Https(member) = self else { return Vec::new() };
         let found = member.as_str().to_socket_addrs().into_iter().flatten();
         found.map(|address| address.to_string()).collect()
     }
 
-    /// The address that a `Location` header names, seen from here.
+    /// Resolves a `Location` header against this address, and returns the redirect's target.
     pub(crate) fn redirect_target(&self, location: &str) -> Result<Address, Error> {
         let refuse = |reason| Error::Redirect {
             address: self.to_string(),
@@ -69,7 +70,7 @@ impl Address {
         let place = match location.split_once("://") {
             Some(("https", rest)) => rest,
             Some(_) => return Err(refuse("it is not https:")),
-            // A path: at the same member.
+            // A path without a host refers to the same node.
             None if location.is_empty() || location.starts_with('/') => return Ok(self.clone()),
             None => return Err(refuse("it is no URL")),
         };
@@ -84,13 +85,14 @@ impl Address {
     }
 }
 
-/// `host:port`, if it is that.
+/// Parses `host:port`. Returns `None` unless both are present.
 fn parse_authority(text: &str) -> Option<Authority> {
     let authority = text.parse::<Authority>().ok()?;
     (!authority.host().is_empty() && authority.port_u16().is_some()).then_some(authority)
 }
 
-/// A host's name as DNS has it: `münchen.example` is `xn--mnchen-3ya.example` there (RFC 3492).
+/// Converts a host name to its ASCII form (RFC 3492): `münchen.example` becomes
+/// `xn--mnchen-3ya.example`.
 fn host_to_ascii(host: &str) -> String {
     let label = |label: &str| match label.is_ascii() {
         true => label.to_owned(),
@@ -123,7 +125,8 @@ fn punycode(label: &str) -> String {
     out
 }
 
-/// A number in digits whose worth depends on `bias`.
+/// Appends `number` as a punycode variable-length integer. `bias` sets the thresholds of its
+/// digits.
 fn push_varint(mut number: u32, bias: u32, out: &mut String) {
     let digit =
         |value: u32| char::from(b"abcdefghijklmnopqrstuvwxyz0123456789"[value as usize % 36]);
@@ -149,7 +152,8 @@ fn adapt_bias(delta: u32, count: u32, first: bool) -> u32 {
     bias + 36 * delta / (delta + 38)
 }
 
-/// Shortens foreign text for a message. It drops control characters, and any login before the host.
+/// Truncates untrusted input for an error message. Drops control characters and any credentials
+/// before the host.
 fn sanitize(text: &str) -> String {
     let text = text.rsplit_once('@').map_or(text, |(_, host)| host);
     text.chars().filter(|c| !c.is_control()).take(200).collect()

@@ -1,7 +1,7 @@
 //! The client without `async`: each call runs on a small runtime of the client's own.
 //!
-//! Must not be used inside an async runtime (it would block it, and panics there as tokio says);
-//! use [`crate::Client`] then.
+//! Do not use it inside an async runtime, because tokio panics when a runtime is blocked. Use
+//! [`crate::Client`] there.
 
 use crate::client::{Cancelled, Health, Login, OutputPiece};
 use crate::description::JobDescription;
@@ -17,22 +17,22 @@ use std::time::Duration;
 use tiebeam_proto::ResultObject;
 use tokio::runtime::Runtime;
 
-/// A blocking client of one cluster. Each method is the one of the same name of
-/// [`crate::Client`], with the same errors.
+/// A blocking client of one cluster. Each method wraps the method of the same name on
+/// [`crate::Client`] and returns the same errors.
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: crate::Client,
     runtime: Arc<Runtime>,
 }
 
-/// Events, one after the other: an iterator that never ends of itself.
+/// An endless, blocking iterator over events.
 #[derive(Debug)]
 pub struct Events {
     stream: EventStream,
     runtime: Arc<Runtime>,
 }
 
-/// Pages of the history.
+/// A blocking iterator over pages of the history.
 #[derive(Debug)]
 pub struct Pages {
     pages: HistoryPages,
@@ -49,7 +49,7 @@ impl Client {
         Ok(Client { inner, runtime: Arc::new(runtime) })
     }
 
-    /// The async client inside.
+    /// The wrapped async client.
     pub fn inner(&self) -> &crate::Client {
         &self.inner
     }

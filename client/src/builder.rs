@@ -46,15 +46,16 @@ impl SecretSource {
 }
 
 impl ClientBuilder {
-    /// Adds a member's address: `https://host[:port]`, or `host[:port]`; the port is 20003 unless
-    /// given. With several, any that answers will do.
+    /// Adds a node's address: `https://host[:port]` or `host[:port]`. The default port is 20003.
+    /// With several addresses, the client uses any node that responds.
     #[must_use]
     pub fn url(mut self, url: impl Into<String>) -> Self {
         self.urls.push(url.into());
         self
     }
 
-    /// Talks to the local node over its socket instead; no TLS, no login, never a redirect.
+    /// Connects to the local node's unix socket instead of a URL. The socket needs no TLS or login,
+    /// and never redirects.
     #[must_use]
     pub fn unix_socket(mut self, path: impl Into<PathBuf>) -> Self {
         self.socket = Some(path.into());
@@ -101,7 +102,7 @@ impl ClientBuilder {
         self
     }
 
-    /// A token of `user_login`; used instead of user and password.
+    /// A bearer token from `user_login`. It takes precedence over user and password.
     #[must_use]
     pub fn token(mut self, token: Secret) -> Self {
         self.token = Some(SecretSource::Given(token));
@@ -123,8 +124,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Calls `tell` once in a call that goes on without an answer after this time: a person who
-    /// waits wants to know for what.
+    /// Sets a callback that runs once per call if the call has been failing for `after`. It
+    /// receives the last error, so that a program can show the user why it is waiting.
     #[must_use]
     pub fn when_waiting(mut self, after: Duration, callback: fn(&Error)) -> Self {
         self.timeouts.on_waiting = Some((after, callback));
@@ -139,20 +140,20 @@ impl ClientBuilder {
         self
     }
 
-    /// Whether to ask the cluster for its other members (the default), after a call and once a
-    /// minute at most, and to go on with them when those that were given are gone. They are
-    /// verified by the same CA.
+    /// Whether to discover the cluster's other nodes (the default), and to fail over to them if the
+    /// configured ones are unreachable. Discovery runs after a call, at most once a minute.
+    /// Discovered nodes are verified against the same CA.
     #[must_use]
     pub fn learn_members(mut self, learn: bool) -> Self {
         self.no_discovery = !learn;
         self
     }
 
-    /// Reads the files and makes the client. Nothing is connected yet.
+    /// Reads the files and builds the client. No connection is opened yet.
     ///
     /// # Errors
-    /// No address, a bad one, a password without a user, an unreadable file, TLS settings that do
-    /// not fit together.
+    /// An address is missing or invalid, a password has no user, a file is unreadable, or the TLS
+    /// settings are inconsistent.
     pub fn build(self) -> Result<Client, Error> {
         let mut members = Vec::new();
         if let Some(path) = &self.socket {
@@ -160,7 +161,7 @@ impl ClientBuilder {
         } else {
             for url in &self.urls {
                 let address = Address::parse(url)?;
-                // The members may be known from several places.
+                // The same address may come from several sources.
                 if !members.contains(&address) {
                     members.push(address);
                 }
@@ -189,7 +190,7 @@ impl ClientBuilder {
             (None, _, None) => Credentials::None,
         };
         let transport = Transport::new(tls);
-        // Behind a local socket there is one node, and it finds the master itself.
+        // A unix socket needs no discovery, because the local node forwards calls to the master.
         let discovers = self.socket.is_none() && !self.no_discovery;
         let roster = NodeAddresses::new(members, discovers);
         Ok(Client::new(RpcCaller::new(roster, transport, credentials, self.timeouts)))

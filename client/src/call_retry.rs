@@ -1,9 +1,9 @@
 //! Delivers one RPC call to the master. It follows redirects, tries other nodes and retries, so
 //! that the methods in `client` need not.
 //!
-//! Owns the decision what may be sent again. The rule: a request that cannot have arrived, or was
-//! answered with 302 or 503 (nothing of it was proposed then), may always be sent again; one that
-//! may have arrived only if the call is *repeatable*: a read, or a start that carries a
+//! This module decides which requests may be resent. Resending is always safe if the request cannot
+//! have arrived, or if the response was 302 or 503, because nothing was proposed then. A request
+//! that may have arrived is resent only if the call is *repeatable*: a read, or a job start with a
 //! `request_id`. Called by `client`; sends through `transport`.
 
 use crate::address::Address;
@@ -20,23 +20,24 @@ use std::time::Duration;
 use tiebeam_proto::{ErrorCode, RpcError};
 use tokio::time::Instant;
 
-/// Redirects followed in a row: one leads to the master, a second one if it just changed.
+/// Limit on the hops of a redirect chain. One redirect leads to the master, and a second is needed
+/// if the master has just changed.
 const HOPS_MAX: usize = 4;
 /// First pause between two rounds over the members; doubled up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// Longest pause: about one election.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Time to ask for the members: it comes on top of a call that was answered already.
+/// Timeout for node discovery. It is short because it delays a call that has already succeeded.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The name of a batch where a method's name is shown.
+/// The method name that error messages show for a batch.
 const BATCH: &str = "batch";
 
 /// The client's login. A client certificate is in the TLS settings instead.
 #[derive(Clone, Debug)]
 pub(crate) enum Credentials {
-    /// By certificate or unix socket, or not at all.
+    /// No `Authorization` header: the client uses a certificate or a unix socket, or is anonymous.
     None,
     /// HTTP Basic.
     Password { user: String, password: Secret },
@@ -44,7 +45,7 @@ pub(crate) enum Credentials {
     Token(Secret),
 }
 
-/// Tells a user why a call still waits.
+/// Callback that reports why a call is still waiting.
 pub(crate) type WaitCallback = fn(&Error);
 
 /// The client's timeouts.
@@ -66,20 +67,20 @@ impl Default for CallTimeouts {
     }
 }
 
-/// One call.
+/// An RPC call and the options for delivering it.
 pub(crate) struct RpcCall<'a> {
     pub(crate) method: &'a str,
     pub(crate) params: Value,
-    /// Whether doing it twice is the same as doing it once.
+    /// Whether the call is idempotent.
     pub(crate) repeatable: bool,
-    /// Whether credentials are sent (`user_login` and `user_init` go without).
+    /// Whether credentials are sent. They are omitted for `user_login` and `user_init`.
     pub(crate) login: bool,
-    /// Time that the call itself waits at the daemon.
+    /// The time that the call may block in the daemon. It is added to the response timeout.
     pub(crate) server_wait: Duration,
 }
 
 impl RpcCall<'_> {
-    /// The idempotency key that a start carries.
+    /// The idempotency key, if this call starts a job.
     fn request_id(&self) -> Option<&str> {
         self.params[1]["request_id"].as_str()
     }
@@ -98,11 +99,11 @@ pub(crate) struct RpcCaller {
 /// The next step after a failed attempt.
 #[derive(Debug)]
 enum CallRetryAction {
-    /// Tell the caller.
+    /// Return this error to the caller.
     Final(Error),
-    /// Ask another member, after this pause if there is one.
+    /// Try another node. `pause` is the delay that the response asked for, if any.
     Next { error: Error, pause: Option<Duration> },
-    /// Send it again to this address.
+    /// Resend the request to this address.
     Redirect(Address),
 }
 
@@ -122,12 +123,12 @@ impl RpcCaller {
         }
     }
 
-    /// The members that this client was given.
+    /// The configured node addresses, without discovered ones.
     pub(crate) fn members(&self) -> &[Address] {
         self.roster.configured()
     }
 
-    /// Takes other credentials from now on.
+    /// Replaces the credentials for all later calls.
     pub(crate) fn set_credentials(&self, credentials: Credentials) {
         *self.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
     }
@@ -135,15 +136,16 @@ impl RpcCaller {
     /// Makes one call and returns its `result`.
     pub(crate) async fn call(&self, call: &RpcCall<'_>) -> Result<Value, Error> {
         let value = self.deliver(call, request_body(call.method, &call.params)).await?;
-        // With the login that has just ended, asking for the members would be a failed login.
+        // Skip discovery after a logout. The token is revoked, so the request would count as a
+        // failed login.
         if call.login && call.method != "user_logout" && self.roster.claim_discovery() {
             self.discover_nodes().await;
         }
         Ok(value)
     }
 
-    /// Asks the master who the members are, so that this client survives the loss of all that it
-    /// was given. The read leaves no record, and a failure is ignored.
+    /// Fetches the node list from the master, so that the client can fail over if all configured
+    /// nodes are lost. The read leaves no record, and a failure is ignored.
     async fn discover_nodes(&self) {
         let Some(master) = self.roster.master() else { return };
         let call = RpcCall {
@@ -162,7 +164,7 @@ impl RpcCaller {
         }
     }
 
-    /// Makes several calls in one batch; the answers come in the order of the calls.
+    /// Sends several calls as a batch. The results are in the order of the calls.
     pub(crate) async fn batch(
         &self,
         calls: &[(&str, Value)],
@@ -212,7 +214,8 @@ impl RpcCaller {
         Ok((answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
     }
 
-    /// Learns the cluster's time before the first key is made; a failure is left to the call.
+    /// Fetches the cluster's time, which the first request id needs. A failure is ignored, because
+    /// the call that follows reports it.
     pub(crate) async fn sync_clock(&self) {
         for member in self.roster.configured() {
             if self.clock.is_synced() || self.get(member, "/health/live").await.is_ok() {
@@ -222,15 +225,16 @@ impl RpcCaller {
     }
 
     async fn deliver(&self, call: &RpcCall<'_>, body: Vec<u8>) -> Result<Value, Error> {
-        // The first failure: before it the call may have waited at the master for long.
+        // The retry time counts from the first failure, because the call may have blocked on the
+        // master for a long time before it.
         let mut failing_since: Option<Instant> = None;
         let mut pause = PAUSE_MIN;
-        // The error after which the job may exist. Later attempts do not remove that doubt.
+        // The last error after which the job may exist. Later failed attempts do not rule that out.
         let mut in_doubt = None;
         let mut waiting = self.timeouts.on_waiting;
         loop {
             let (mut retry_after, mut last) = (None, Error::NoAddress);
-            // A certificate that is not of the CA file is none later either.
+            // Stays true if every node's certificate is rejected. A retry cannot fix that.
             let mut all_untrusted = true;
             for member in self.roster.try_order() {
                 match self.send_with_redirects(member, call, &body).await {
@@ -244,7 +248,8 @@ impl RpcCaller {
                         {
                             in_doubt = Some(error);
                         } else if last.code() != Some(ErrorCode::NoMaster) {
-                            // A member that is down does not hide that there is no master.
+                            // Keep a `NoMaster` error, because it is more useful than an
+                            // unreachable node's error.
                             last = error;
                         }
                     }
@@ -267,7 +272,7 @@ impl RpcCaller {
         }
     }
 
-    /// Sends to one member and on along its redirects.
+    /// Sends the call to one node and follows its redirects.
     async fn send_with_redirects(
         &self,
         first: Address,
@@ -299,7 +304,7 @@ impl RpcCaller {
                 }
             }
         }
-        // Members that point at each other are between two masters.
+        // A redirect loop means that the master is changing.
         let error = Error::NoMaster { address: address.to_string() };
         Err(CallRetryAction::Next { error, pause: None })
     }
@@ -334,7 +339,7 @@ fn request_body(method: &str, params: &Value) -> Vec<u8> {
     request_json(method, params, 1).to_string().into_bytes()
 }
 
-/// Classifies the end of an attempt, by the table at the top of this module.
+/// Classifies the result of an attempt, by the resend rule in the module documentation.
 fn classify_attempt(
     sent: Result<RawResponse, SendFailure>,
     address: &Address,
@@ -395,16 +400,16 @@ fn try_next_node(error: Error) -> CallRetryAction {
     CallRetryAction::Next { error, pause: None }
 }
 
-/// Whether a refusal tells what became of earlier attempts, too. A login that holds no more, a
-/// right that the job itself may have taken away, a busy master and a key that is too old do not:
-/// the job may be there.
+/// Whether this error also decides the outcome of earlier attempts. An expired login, a missing
+/// right (which the job itself may have revoked), a busy master and an expired request id do not.
+/// After those, the job may still exist.
 fn is_conclusive(error: &Error) -> bool {
     let Error::Rpc(known) = error else { return false };
     let inconclusive = [ErrorCode::Forbidden, ErrorCode::TooBusy, ErrorCode::Internal];
     !inconclusive.contains(&known.code) && !error.is_expired_key()
 }
 
-/// Error replies after which the same call is worth another round.
+/// Whether the call should be retried after this error response.
 fn is_transient(error: &Error, call: &RpcCall<'_>) -> bool {
     match error {
         Error::Rpc(error) => match error.code {

@@ -1,7 +1,7 @@
 //! The calls of the protocol, one method each.
 //!
-//! Owns what each call means for safety: whether it is repeatable, how long it waits at the
-//! daemon. How a call reaches the master is `call`'s.
+//! Each method decides whether its call is repeatable and how long it may block in the daemon.
+//! `call` delivers it to the master.
 
 use crate::builder::ClientBuilder;
 use crate::call_retry::{Credentials, RpcCall, RpcCaller};
@@ -21,10 +21,10 @@ use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
-/// Longest time that one `job_wait` or `job_exec` stays open: a loop of them notices a lost
-/// master, one long call does not.
+/// The longest wait of a single `job_wait` or `job_exec`. A loop of short calls detects a lost
+/// master, which one long call would not.
 const LONG_POLL_MAX: Duration = Duration::from_secs(30);
-/// Pause after a wait that ended long before its time.
+/// Pause after a long poll that returned much too early, to avoid a busy loop.
 const EARLY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A client of one cluster. Cloning is cheap, clones share connections and login.
@@ -36,11 +36,11 @@ pub struct Client {
 /// The response of `job_cancel`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cancelled {
-    /// It had done nothing, and will not.
+    /// The job was cancelled before it had any effect.
     Cancelled,
-    /// It runs, and is being stopped.
+    /// The job is running and is being stopped.
     Stopping,
-    /// It took effect before.
+    /// The job had already taken effect.
     TooLate,
 }
 
@@ -49,32 +49,32 @@ pub enum Cancelled {
 pub struct Health {
     /// The node has applied everything that was committed when it started, and knows a master.
     pub ready: bool,
-    /// The rest of its answer; null if there is none.
+    /// The JSON body of the response, or null if there is none.
     pub detail: Value,
 }
 
-/// A part of what a command printed.
+/// A chunk of a command's output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutputPiece {
     /// The bytes.
     pub bytes: Vec<u8>,
     /// The offset of the next chunk; `None` after the last one.
     pub next: Option<u64>,
-    /// Bytes that the command printed, kept or not.
+    /// The total number of bytes that the command printed, including any that were not stored.
     pub printed: u64,
 }
 
 /// The response of `user_login`.
 #[derive(Clone, Debug)]
 pub struct Login {
-    /// For [`ClientBuilder::token`].
+    /// The bearer token, for [`ClientBuilder::token`].
     pub token: Secret,
-    /// RFC 3339 time of its end.
+    /// The token's expiry time, in RFC 3339.
     pub expires: String,
 }
 
 impl Client {
-    /// Begins to put a client together.
+    /// Returns a builder for a client.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
@@ -83,8 +83,8 @@ impl Client {
         Client { caller: Arc::new(caller) }
     }
 
-    /// Any method, repeated over members as long as it cannot have arrived. Set `repeatable` only
-    /// if doing it twice is the same as doing it once.
+    /// Calls any RPC method. A request that cannot have arrived is retried on other nodes. Set
+    /// `repeatable` only if the call is idempotent.
     ///
     /// # Errors
     /// Every variant of [`Error`] but `Job` and `EventGap`.
@@ -100,8 +100,8 @@ impl Client {
             .await
     }
 
-    /// Several calls in one request; all of them must be repeatable. The outer error is of the
-    /// request, the inner ones of each call.
+    /// Sends several calls in one request. All of them must be repeatable. The outer error is for
+    /// the whole request, and the inner errors are for single calls.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -117,7 +117,7 @@ impl Client {
         self.call(method, params, true).await
     }
 
-    /// A call that the cluster answers after at most `waits`.
+    /// Makes a call that may block in the daemon for up to `waits`.
     pub(crate) async fn call_waiting(
         &self,
         method: &str,
@@ -166,12 +166,12 @@ impl Client {
         names.iter().zip(replies).map(|(name, reply)| parse_job_desc(name, reply?)).collect()
     }
 
-    /// Starts a job and returns its id. Safe to be called when the network is not: the start
-    /// carries a `request_id`, so that sending it again does not run it again.
+    /// Starts a job and returns its id. The request carries a `request_id`, so resending it after a
+    /// network failure does not run the job twice.
     ///
     /// # Errors
-    /// As [`call`](Self::call). After `AnswerLost` or `outcome_unknown` the same start may be
-    /// repeated with the same `request_id` only.
+    /// As [`call`](Self::call). After `AnswerLost` or `outcome_unknown`, retry only with the same
+    /// `request_id`.
     pub async fn start(
         &self,
         name: &str,
@@ -181,9 +181,8 @@ impl Client {
         parse_reply("job_start", self.submit("job_start", name, params, options, None).await?)
     }
 
-    /// Starts a job, waits for its last stage and returns its result, whatever its outcome. If
-    /// nobody can be asked for it any more, the result has code 5, the job's id, and the reason
-    /// among its warnings.
+    /// Starts a job, waits for its last stage and returns its result, whatever the outcome. If the
+    /// wait fails, the result has code 5 and the job's id, and a warning gives the reason.
     ///
     /// # Errors
     /// As [`start`](Self::start).
@@ -197,7 +196,7 @@ impl Client {
         if result.result_code == UNFINISHED {
             match self.wait_for_result(&result.result_jobid).await {
                 Ok(ended) => return Ok(ended),
-                // As an error it would look like a call that made no job.
+                // Report a warning, because an error would suggest that no job was started.
                 Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
             }
         }
@@ -209,8 +208,8 @@ impl Client {
         self.result(job).await
     }
 
-    /// As [`exec`](Self::exec), but returns after `wait` (whole seconds) at the latest, then with
-    /// code 5 and the id.
+    /// Like [`exec`](Self::exec), but waits at most `wait` (whole seconds). The result of an
+    /// unfinished job has code 5 and the job's id.
     ///
     /// # Errors
     /// As [`start`](Self::start).
@@ -239,8 +238,8 @@ impl Client {
             let call = json!([name, kwargs]);
             match self.call_waiting(method, call, true, wait.unwrap_or_default()).await {
                 Err(error) if is_generated && error.is_expired_key() => {
-                    // Its time is that of a member whose clock is behind. Nothing has begun, and a
-                    // key without a time in it is never too old.
+                    // The id's timestamp came from a node whose clock is behind. No job has
+                    // started, so retry with an id without a timestamp, which cannot expire.
                     is_generated = false;
                     key = format!("n-{key}");
                 }
@@ -263,8 +262,8 @@ impl Client {
         if result.result_code == 0 { Ok(result) } else { Err(Error::Job(Box::new(result))) }
     }
 
-    /// Waits for a job's last stage: `true` once it is reached, `false` after `within`; without
-    /// `within` for as long as it takes.
+    /// Waits for a job's last stage. Returns `true` once it is reached, or `false` after `within`.
+    /// With `None`, waits indefinitely.
     ///
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).
@@ -281,7 +280,8 @@ impl Client {
                 return Ok(done);
             }
             if began.elapsed() < wait / 2 {
-                // A node that drains says `false` at once; the next master will say it later.
+                // A node that is shutting down returns `false` immediately. Pause before polling
+                // the next master.
                 tokio::time::sleep(left(EARLY_PAUSE)).await;
             }
         }
@@ -295,7 +295,7 @@ impl Client {
         parse_reply("job_finished", self.call_repeatable("job_finished", json!([job])).await?)
     }
 
-    /// A job's result; while it runs, with code 5.
+    /// A job's result. It has code 5 while the job is running.
     ///
     /// # Errors
     /// `unknown_job_id`; else as [`call`](Self::call).
@@ -319,20 +319,20 @@ impl Client {
         parse_reply("job_file", self.call_repeatable("job_file", json!([job])).await?)
     }
 
-    /// All that a command of a job printed; `command` is its name in the job's record.
+    /// The full output of one of a job's commands. `command` is its name in the job's record.
     ///
     /// # Errors
-    /// `unknown_job_id`; `invalid_arguments` if the job has no such command; `too_busy` if no
-    /// member that has it answers; else as [`call`](Self::call).
+    /// `unknown_job_id`; `invalid_arguments` if the job has no such command; `too_busy` if no node
+    /// that stores the output responds; otherwise as [`call`](Self::call).
     pub async fn command_output(&self, job: &str, command: &str) -> Result<String, Error> {
         parse_reply("job_file", self.call_repeatable("job_file", json!([job, command])).await?)
     }
 
-    /// The bytes that a command of a job printed, from one on: a mebibyte at most, and where the
-    /// next piece begins.
+    /// Fetches up to 1 MiB of a command's output, starting at offset `from`, with the offset of the
+    /// next chunk.
     ///
     /// # Errors
-    /// As [`command_output`](Self::command_output); `unknown_method` from a master that is older.
+    /// As [`command_output`](Self::command_output); `unknown_method` from an older master.
     pub async fn output_piece(
         &self,
         job: &str,
@@ -353,11 +353,11 @@ impl Client {
         }
     }
 
-    /// Cancels a job. Doing it twice is the same as once.
+    /// Cancels a job. The call is idempotent.
     ///
     /// # Errors
-    /// `unknown_job_id`; that the answer was lost, if the job has ended since: it may have been
-    /// cancelled; else as [`call`](Self::call).
+    /// `unknown_job_id`; a lost-response error if the job has ended since that attempt, which may
+    /// have cancelled it; otherwise as [`call`](Self::call).
     pub async fn cancel(&self, job: &str) -> Result<Cancelled, Error> {
         let params = json!([job]);
         let (reply, lost) = match self.call("job_cancel", params.clone(), false).await {
@@ -370,7 +370,7 @@ impl Client {
             (Some("cancelled"), _) => Ok(Cancelled::Cancelled),
             (Some("stopping"), _) => Ok(Cancelled::Stopping),
             (Some("too_late"), None) => Ok(Cancelled::TooLate),
-            // Too late for the second call, and perhaps by the first.
+            // The retry was too late, but the first attempt may have cancelled the job.
             (Some("too_late"), Some(lost)) => Err(lost),
             _ => Err(malformed_reply("job_cancel", "none of its three words")),
         }
@@ -427,7 +427,7 @@ impl Client {
         Ok(Login { token, expires })
     }
 
-    /// Ends a token.
+    /// Revokes a token.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -443,8 +443,8 @@ impl Client {
         self.call_repeatable("user_state", json!([])).await
     }
 
-    /// `GET /health/ready` of every member given to the builder: its address, and what it says or
-    /// why it does not. Needs no login.
+    /// Sends `GET /health/ready` to every node given to the builder. Returns each address with its
+    /// report or error. Needs no login.
     pub async fn health(&self) -> Vec<(String, Result<Health, Error>)> {
         let mut found = Vec::new();
         for member in self.caller.members() {

@@ -1,15 +1,15 @@
 //! Estimates the cluster's wall clock, for the timestamps in request ids.
 //!
-//! A `request_id` is a UUIDv7, and the cluster refuses one that looks too old. So its time is taken
-//! from the `Date` header of the answers, not from this machine's clock, which may be days off.
-//! This module owns that offset; the transport's answers feed it.
+//! A `request_id` is a UUIDv7, and the cluster rejects one that looks too old. Its timestamp
+//! therefore comes from the `Date` header of responses, because the local clock may be days off.
+//! This module stores the offset between the two clocks.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// No answer with a date has come yet.
+/// The offset's value until a response with a `Date` header has arrived.
 const UNKNOWN: i64 = i64::MIN;
-/// `Date` has whole seconds, so a smaller difference says nothing; in milliseconds.
+/// Offsets up to this many milliseconds are ignored, because `Date` has whole seconds only.
 const NOISE_MS: i64 = 2_000;
 
 /// Offset of the cluster's clock from the local one.
@@ -19,17 +19,17 @@ pub(crate) struct ServerClock {
 }
 
 impl ServerClock {
-    /// A clock that knows nothing yet.
+    /// Creates a clock with an unknown offset.
     pub(crate) const fn new() -> ServerClock {
         ServerClock { offset_ms: AtomicI64::new(UNKNOWN) }
     }
 
-    /// Whether a date was seen.
+    /// Whether a `Date` header has been received.
     pub(crate) fn is_synced(&self) -> bool {
         self.offset_ms.load(Ordering::Relaxed) != UNKNOWN
     }
 
-    /// Takes note of an answer's `Date` header.
+    /// Updates the offset from a response's `Date` header.
     pub(crate) fn observe_date(&self, date: &str) {
         if let Ok(server_time) = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date) {
             let offset = server_time.as_millisecond().saturating_sub(local_ms());
@@ -38,7 +38,8 @@ impl ServerClock {
         }
     }
 
-    /// Milliseconds since 1970 by the cluster's clock; by the local one while it is not known.
+    /// Unix time in milliseconds by the cluster's clock, or by the local clock while the offset is
+    /// unknown.
     pub(crate) fn now_ms(&self) -> u64 {
         let offset = match self.offset_ms.load(Ordering::Relaxed) {
             UNKNOWN => 0,

@@ -1,7 +1,7 @@
-//! A connection to a member: TCP to whichever of its addresses answers first, then TLS.
+//! Connects to a node: TCP to whichever of its IP addresses accepts first, then TLS.
 //!
-//! Owns the time that this may take, but for the look-up of names. `transport` hands it to hyper,
-//! which keeps connections.
+//! The connect timeout does not cover the DNS lookup. `transport` passes the connector to hyper,
+//! which pools the connections.
 
 use crate::error::Source;
 use crate::resolver::FallbackResolver;
@@ -23,9 +23,10 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Time for a connection and its TLS handshake: members are near.
+/// Timeout for the TCP connection and the TLS handshake. It is short because nodes are on a nearby
+/// network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Head start of a name's first address before the next one is tried beside it.
+/// Delay before the next IP address of a host is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Makes connections with one TLS configuration.
@@ -70,7 +71,8 @@ async fn connect(
     Ok((NodeStream(TokioIo::new(secured)), peer))
 }
 
-/// The stream to the address that answers first; each has a head start before the next.
+/// Races connections to `addresses`, staggered by `HEAD_START`, and returns the first that
+/// succeeds.
 async fn connect_first(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
     let mut tries = JoinSet::new();
     for (at, address) in (0..).zip(addresses) {
@@ -89,7 +91,7 @@ async fn connect_first(addresses: impl Iterator<Item = SocketAddr>) -> io::Resul
     Err(failed)
 }
 
-/// A connection with TLS on.
+/// A TLS connection, adapted for hyper.
 #[derive(Debug)]
 pub(crate) struct NodeStream(TokioIo<TlsStream<TcpStream>>);
 

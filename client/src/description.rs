@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 pub struct Parameter {
     /// The parameter's help text.
     pub description: String,
-    /// Types that are taken, by the JSON Schema (`string integer …`) if there is one, else by
-    /// ConfD's names (`str int …`); empty means any.
+    /// The accepted types, in JSON Schema's names (`string integer …`) if there is a schema, and
+    /// otherwise in ConfD's (`str int …`). Empty means any type.
     pub types: Vec<String>,
-    /// Whether a start without it (and without a substitute) is refused.
+    /// Whether the job requires this parameter or one of its substitutes.
     pub mandatory: bool,
     /// Whether its value is a secret.
     pub secret: bool,
-    /// Whether it is a list or map of texts.
+    /// Whether the value is a list or map of strings.
     pub texts: bool,
 }
 
 /// A job's declaration.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobDescription {
-    /// Its name.
+    /// The job's name.
     pub name: String,
-    /// One line.
+    /// A one-line description.
     pub summary: String,
     /// Its parameters, mandatory and optional.
     pub parameters: BTreeMap<String, Parameter>,
@@ -34,12 +34,12 @@ pub struct JobDescription {
     pub kind: String,
     /// The group it is listed under.
     pub group: String,
-    /// The whole reply, for whatever else it says.
+    /// The raw elements of the response, including those without a field here.
     pub details: Vec<Value>,
 }
 
 impl JobDescription {
-    /// Reads the second element of `[true, details]`; what is missing stays empty.
+    /// Parses the second element of the response `[true, details]`. Missing fields stay empty.
     pub fn from_details(name: &str, details: &Value) -> JobDescription {
         let details = details.as_array().cloned().unwrap_or_default();
         let at = |index: usize| details.get(index).cloned().unwrap_or_default();
@@ -69,7 +69,7 @@ impl JobDescription {
 
 fn parse_parameter(described: &Value, schema: &Value, mandatory: bool) -> Parameter {
     let types = match schema {
-        // A schema without a type takes anything.
+        // A schema without `type` accepts any type.
         Value::Object(_) => parse_names(&schema["type"]),
         _ => parse_names(&described["type"]),
     };
@@ -83,7 +83,8 @@ fn parse_parameter(described: &Value, schema: &Value, mandatory: bool) -> Parame
     }
 }
 
-/// `"str"`, `"str, int"`, `"str|int"`, `["str", "int"]`: all say the same kind of thing.
+/// Parses a list of names from any of the forms `"str"`, `"str, int"`, `"str|int"` and `["str",
+/// "int"]`.
 fn parse_names(value: &Value) -> Vec<String> {
     match value {
         Value::String(text) => text

@@ -1,8 +1,8 @@
 //! The errors of a call.
 //!
-//! One variant per operation that failed; `Display` never prints its source (the command line
-//! prints the chain once, at its edge). The methods answer the questions every caller has: which
-//! code and name, which field, what is the way out, may I try again.
+//! There is one variant per failed operation. `Display` omits the source, because the command line
+//! prints the chain of sources itself. The methods return an error's code, name, field and hint,
+//! and whether a retry may succeed.
 
 use std::path::PathBuf;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
@@ -17,15 +17,15 @@ pub enum Error {
     /// The builder got neither an URL nor a socket.
     #[error("no address of a cluster member is given")]
     NoAddress,
-    /// The builder got a password, but not whose.
+    /// The builder got a password but no user.
     #[error("a password is given, but no user")]
     NoUser,
-    /// An URL cannot be used.
+    /// A URL is invalid.
     #[error("the address {text:?} cannot be used: {reason}")]
     Address {
-        /// As it was given.
+        /// The address as it was given.
         text: String,
-        /// The fault.
+        /// The reason why it is invalid.
         reason: String,
     },
     /// A file that the builder names cannot be read.
@@ -33,21 +33,21 @@ pub enum Error {
     File {
         /// `CA file`, `password file`, `token file`, `client certificate`, `client key`.
         what: &'static str,
-        /// Its path.
+        /// The file's path.
         path: PathBuf,
         /// The cause.
         #[source]
         source: Source,
     },
-    /// The builder's TLS settings do not fit together.
+    /// The builder's TLS settings are inconsistent.
     #[error("cannot set up TLS")]
     Tls {
         /// The cause.
         #[source]
         source: Source,
     },
-    /// No member gave an answer, or none finished a TLS handshake that we accept. A start that may
-    /// have arrived is an [`AnswerLost`](Self::AnswerLost) instead.
+    /// No node responded or completed an acceptable TLS handshake. A job start that may have
+    /// arrived is an [`AnswerLost`](Self::AnswerLost) instead.
     #[error("cannot reach {address}")]
     Unreachable {
         /// The address tried last.
@@ -62,14 +62,15 @@ pub enum Error {
         /// The address asked last.
         address: String,
     },
-    /// The call was sent, and no answer came: whether it took effect is not known.
+    /// The call was sent but got no response, so it may or may not have taken effect.
     #[error("`{method}` was sent to {address}, but its answer was lost")]
     AnswerLost {
         /// The RPC method.
         method: String,
         /// The address that the request went to.
         address: String,
-        /// Its idempotency key, if it had one: the same call with it never runs twice.
+        /// The call's idempotency key, if it had one. A retry with the same key never runs the job
+        /// twice.
         request_id: Option<String>,
         /// The cause.
         #[source]
@@ -89,7 +90,7 @@ pub enum Error {
         /// The answer's text.
         reason: String,
     },
-    /// A redirect to something that is not a member over TLS.
+    /// A redirect whose target is not a valid HTTPS address.
     #[error("{address} redirects to {location:?}, which is not followed: {reason}")]
     Redirect {
         /// The node that redirected.
@@ -99,7 +100,7 @@ pub enum Error {
         /// The reason for not following it.
         reason: &'static str,
     },
-    /// An HTTP status that the protocol does not have.
+    /// An HTTP status that the protocol does not define.
     #[error("{address} answers with HTTP status {status}: {text}")]
     Status {
         /// The node that answered.
@@ -109,17 +110,17 @@ pub enum Error {
         /// The start of the body.
         text: String,
     },
-    /// The answer is not what the protocol says.
+    /// The response does not follow the protocol.
     #[error("the answer of {address} to `{method}` is not understood: {reason}")]
     Answer {
         /// The node that answered.
         address: String,
         /// The RPC method.
         method: String,
-        /// The fault.
+        /// The defect in the response.
         reason: String,
     },
-    /// The daemon made no job and says why.
+    /// The daemon rejected the call with this error, and started no job.
     #[error("{0}")]
     Rpc(#[from] RpcError),
     /// An error reply with a code that this client does not know.
@@ -127,17 +128,17 @@ pub enum Error {
     RpcUnknown {
         /// The code.
         code: i64,
-        /// The daemon's sentence.
+        /// The daemon's error message.
         message: String,
     },
-    /// The job ended otherwise than `OK` (raised by `run` only).
+    /// The job's outcome is not `OK`. Only `run` returns this error.
     #[error("job {} ended {}: {}", .0.result_jobid, .0.result_name, .0.result_desc)]
     Job(Box<ResultObject>),
-    /// Events are missing: the cluster no longer has them, or the connection was lost before there
-    /// was a cursor to go on from.
+    /// Events were missed. Either the cluster has dropped them, or the connection was lost before
+    /// the stream had a cursor to resume from.
     #[error("events are missing: the cluster has them from {from} on")]
     EventGap {
-        /// The first cursor that is still there; `now` if there was none to go on from.
+        /// The oldest cursor that is still available, or `now` if the stream had no cursor.
         from: String,
     },
 }
@@ -155,7 +156,8 @@ impl Error {
         }
     }
 
-    /// A stable name: the wire's for error replies, a word of this crate else.
+    /// A stable name for the error: the protocol's name for an error response, and otherwise one
+    /// that this crate defines.
     pub fn name(&self) -> &str {
         match self {
             Error::NoAddress | Error::Address { .. } => "bad_address",
@@ -176,7 +178,7 @@ impl Error {
         }
     }
 
-    /// The argument, parameter or key that is meant.
+    /// The argument, parameter or key that the error refers to.
     pub fn field(&self) -> Option<&str> {
         match self {
             Error::Rpc(error) => error.field.as_deref(),
@@ -184,7 +186,7 @@ impl Error {
         }
     }
 
-    /// The way out.
+    /// A suggestion for fixing the error.
     pub fn hint(&self) -> Option<&str> {
         match self {
             Error::Rpc(error) => error.hint.as_deref(),
@@ -218,8 +220,8 @@ impl Error {
         }
     }
 
-    /// Whether the member showed a certificate that is not of the CA file, or is for another
-    /// address, or has expired.
+    /// Whether the node's certificate was rejected: it does not chain to the CA file, is for
+    /// another address, or has expired.
     pub(crate) fn is_wrong_certificate(&self) -> bool {
         let Error::Unreachable { source, .. } = self else { return false };
         let mut next: Option<&(dyn std::error::Error + 'static)> = Some(source.as_ref());
@@ -227,14 +229,15 @@ impl Error {
             if let Some(rustls::Error::InvalidCertificate(_)) = error.downcast_ref() {
                 return true;
             }
-            // The source of an I/O error is that of the error within it, not that one.
+            // `io::Error::source` skips the wrapped error and returns that error's source, so use
+            // `get_ref`.
             let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
             next = inner.map(|inner| inner as _).or_else(|| error.source());
         }
         false
     }
 
-    /// Whether the cluster refused the call because the time in its key is too far back.
+    /// Whether the cluster rejected the call because the timestamp in its request id is too old.
     pub(crate) fn is_expired_key(&self) -> bool {
         matches!(self, Error::Rpc(error)
             if error.code == ErrorCode::Conflict && error.message.contains("expired"))

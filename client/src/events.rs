@@ -1,8 +1,8 @@
 //! Events of the cluster, by long polls.
 //!
-//! Owns the bookkeeping of one subscription: the cursor of the last event seen, so that a
-//! subscription that dies with its node or master is made again and misses nothing within the
-//! window that the cluster keeps.
+//! A stream remembers the cursor of its last event. If the subscription is lost with its node or
+//! master, the stream resubscribes from that cursor. It misses no event that the cluster still
+//! retains.
 
 use crate::client::Client;
 use crate::error::Error;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use tiebeam_proto::ErrorCode;
 use tokio::task::JoinSet;
 
-/// Time of one long poll: short enough to notice a lost master.
+/// Duration of one long poll. It is short enough to detect a lost master.
 const POLL: Duration = Duration::from_secs(20);
-/// Subscriptions made again in a row without one event list between them.
+/// Limit on consecutive resubscriptions without a successful poll.
 const RENEWALS_MAX: u32 = 3;
 
 /// Selects the jobs whose events are delivered.
@@ -22,10 +22,10 @@ const RENEWALS_MAX: u32 = 3;
 pub enum JobsFilter {
     /// Every job that the caller may see.
     All,
-    /// The caller's own.
+    /// The caller's own jobs.
     #[default]
     Mine,
-    /// These ids.
+    /// The jobs with these ids.
     Ids(Vec<String>),
 }
 
@@ -34,10 +34,11 @@ pub enum JobsFilter {
 pub struct EventFilter {
     /// The jobs whose events are delivered.
     pub jobs: JobsFilter,
-    /// `stage`, `command`, `progress`, `config`, `node`, `cluster`, `master`; empty means the first
-    /// four: events that are about no job come only if their kind is named.
+    /// The kinds to deliver: `stage`, `command`, `progress`, `config`, `node`, `cluster`, `master`.
+    /// Empty means the first four. Events that belong to no job are delivered only if their kind is
+    /// listed.
     pub kinds: Vec<String>,
-    /// Only what follows this cursor.
+    /// Delivers only the events after this cursor.
     pub since: Option<String>,
 }
 
@@ -62,18 +63,19 @@ impl EventFilter {
 /// One event.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// Its place; absent for progress and output, which are best effort.
+    /// The event's position in the stream. Progress and output events have none, because they are
+    /// best effort.
     pub cursor: Option<String>,
     /// The event's type.
     pub kind: String,
     /// The job it belongs to.
     pub job: Option<String>,
-    /// The whole event.
+    /// The raw event, with all its fields.
     pub value: Value,
 }
 
 impl Event {
-    /// Reads one member of `events`' list.
+    /// Parses one element of the list that the `events` call returns.
     pub fn from_value(value: Value) -> Event {
         let text = |key: &str| value[key].as_str().map(str::to_owned);
         Event {
@@ -85,14 +87,14 @@ impl Event {
     }
 }
 
-/// A subscription. Ask [`next`](Self::next) in a loop.
+/// A subscription to events. Call [`next`](Self::next) in a loop.
 #[derive(Debug)]
 pub struct EventStream {
     client: Client,
     filter: EventFilter,
     subscription: Option<Value>,
-    /// The poll under way. It outlives a [`next`](Self::next) that is given up, and so do the
-    /// events that it brings.
+    /// The long poll in flight. It runs as a task, so that its events survive a cancelled
+    /// [`next`](Self::next).
     polling: JoinSet<Result<Value, Error>>,
     pending: VecDeque<Event>,
     renewals: u32,
@@ -104,18 +106,18 @@ impl EventStream {
         EventStream { client, filter, subscription: None, polling, pending, renewals: 0 }
     }
 
-    /// The cursor to go on from, after the last event that was returned.
+    /// The cursor to resume from, after the last returned event.
     pub fn cursor(&self) -> Option<&str> {
         self.filter.since.as_deref()
     }
 
-    /// Waits for the next event, across lost connections and master changes. May be given up, by a
-    /// timeout say: no event is lost by that.
+    /// Waits for the next event, across lost connections and master changes. This method is cancel
+    /// safe: dropping the future, as a timeout does, loses no event.
     ///
     /// # Errors
-    /// [`Error::EventGap`] once, if the cluster no longer has what follows the cursor, or if the
-    /// connection was lost before there was one; the stream goes on behind the gap when asked
-    /// again. Else as every call.
+    /// [`Error::EventGap`] once, if the cluster has dropped the events after the cursor, or if the
+    /// connection was lost before there was a cursor. The next call continues after the gap.
+    /// Otherwise the errors of any call.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             if let Some(event) = self.pending.pop_front() {
@@ -132,8 +134,8 @@ impl EventStream {
         }
     }
 
-    /// Gives the subscription back. A user may have 64 at a time, and one that is not given back
-    /// counts for some minutes more.
+    /// Unsubscribes. A user may have 64 subscriptions at a time, and an unclosed one counts for a
+    /// few more minutes.
     pub async fn close(self) {
         if let Some(subscription) = self.subscription {
             // A node that no longer knows the subscription has already ended it.
@@ -176,7 +178,7 @@ impl EventStream {
         }
     }
 
-    /// The node or master that knew the subscription is gone: the next poll makes another one, from
+    /// Drops a subscription that was lost with its node or master. The next poll resubscribes from
     /// the cursor.
     fn reset_subscription(&mut self, error: Error) -> Result<(), Error> {
         self.subscription = None;
@@ -193,8 +195,8 @@ impl EventStream {
     }
 }
 
-/// Whether to subscribe again from the cursor: nobody knows the subscription, or an answer with
-/// events in it was lost.
+/// Whether to resubscribe from the cursor, because the subscription is unknown or a response with
+/// events may have been lost.
 fn needs_resubscribe(error: &Error) -> bool {
     matches!(
         error.code(),

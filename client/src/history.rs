@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 /// One page of records.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HistoryPage {
-    /// The records, newest first, as the job file has them.
+    /// The records, newest first, in the format of job files.
     pub records: Vec<Value>,
     /// The cursor of the next page; `None` on the last one.
     pub cursor: Option<String>,
@@ -23,7 +23,7 @@ impl HistoryPage {
     }
 }
 
-/// Pages of one filter, each asked for when it is wanted.
+/// The pages that match one filter, fetched on demand.
 #[derive(Debug)]
 pub struct HistoryPages {
     client: Client,
@@ -39,7 +39,7 @@ impl HistoryPages {
     /// The next page; `None` after the last one.
     ///
     /// # Errors
-    /// As every call.
+    /// The call to the cluster fails.
     pub async fn next(&mut self) -> Result<Option<HistoryPage>, Error> {
         if self.ended {
             return Ok(None);

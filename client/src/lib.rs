@@ -1,5 +1,5 @@
-//! Rust client of Tiebeam: asks any member of a cluster, follows the master, never runs a job
-//! twice.
+//! The Rust client for Tiebeam. It connects to any node of a cluster, follows redirects to the
+//! master, and never runs a job twice.
 //!
 //! ```no_run
 //! # async fn demo() -> Result<(), tiebeam::Error> {
@@ -20,7 +20,7 @@
 //! # }
 //! ```
 //!
-//! What a caller can rely on:
+//! The client guarantees the following:
 //!
 //! * **TLS.** Only certificates that chain to the given CA file are accepted; the system's roots
 //!   are never consulted. That holds for the target of a redirect too, so credentials are never
@@ -33,8 +33,8 @@
 //! * **Errors** are typed ([`Error`]); [`Error::retryable`] says whether the same call may succeed
 //!   later, [`Error::hint`] the way out.
 //!
-//! [`blocking::Client`] is the same without `async`. The command line `tiebeam` is built from the
-//! module [`cli`], which is public for its tests only.
+//! [`blocking::Client`] offers the same API without `async`. The command line `tiebeam` is built
+//! from the module [`cli`], which is public only for its tests.
 
 #![warn(missing_docs)]
 

@@ -1,8 +1,8 @@
 //! The nodes that a client knows, configured or discovered, and the last one that answered as
 //! master.
 //!
-//! It asks nobody and decides nothing about retries; `call` does. What is learned replaces what was
-//! learned before, never what was given.
+//! This module makes no calls and no retry decisions; `call` does both. Each discovery replaces the
+//! previously discovered nodes, but never the configured ones.
 
 use crate::address::Address;
 use serde_json::Value;
@@ -10,12 +10,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Interval for refreshing the list of nodes. It is long, because membership changes by hand.
+/// Interval for refreshing the node list. It can be long, because membership changes are manual and
+/// rare.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
-/// Learned members that are kept: 7 voters and 64 learners are all that a cluster can have.
+/// The most discovered nodes to store. A cluster has at most 7 voters and 64 learners.
 const DISCOVERED_MAX: usize = 71;
 
-/// The members of a cluster, as far as a client knows them.
+/// The node addresses that a client knows, and the last known master.
 #[derive(Debug)]
 pub(crate) struct NodeAddresses {
     configured: Vec<Address>,
@@ -31,7 +32,7 @@ struct DiscoveryState {
 }
 
 impl NodeAddresses {
-    /// With the members that the client was given; `learns` if it is to ask for the others.
+    /// Starts with the configured nodes. `discovers` enables the discovery of the others.
     pub(crate) fn new(configured: Vec<Address>, discovers: bool) -> NodeAddresses {
         NodeAddresses { configured, discovers, state: Mutex::default() }
     }
@@ -40,12 +41,13 @@ impl NodeAddresses {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The members that the client was given.
+    /// The configured node addresses.
     pub(crate) fn configured(&self) -> &[Address] {
         &self.configured
     }
 
-    /// The master as far as known, then the members given, then those learned, each once.
+    /// The order in which to try nodes: the last known master, the configured nodes, then the
+    /// discovered ones, without duplicates.
     pub(crate) fn try_order(&self) -> Vec<Address> {
         let state = self.state();
         let mut order: Vec<Address> = Vec::new();
@@ -57,7 +59,7 @@ impl NodeAddresses {
         order
     }
 
-    /// This member answered as the master; `None` if the one that did is none any more.
+    /// Records the node that responded as master. `None` clears it.
     pub(crate) fn set_master(&self, master: Option<Address>) {
         self.state().master = master;
     }
@@ -67,7 +69,8 @@ impl NodeAddresses {
         self.state().master.clone()
     }
 
-    /// Whether the members are to be asked for now; true once in [`DISCOVERY_INTERVAL`].
+    /// Whether a discovery is due. If so, restarts the timer, so this returns true once per
+    /// [`DISCOVERY_INTERVAL`].
     pub(crate) fn claim_discovery(&self) -> bool {
         let mut state = self.state();
         let due = state.refreshed_at.is_none_or(|at| at.elapsed() >= DISCOVERY_INTERVAL);

@@ -2,7 +2,7 @@
 
 use crate::cluster_clock::ServerClock;
 
-/// A fresh key, 36 characters.
+/// Generates a request id of 36 characters.
 pub(crate) fn generate(clock: &ServerClock) -> String {
     let now_ms = clock.now_ms();
     let nanoseconds = u32::try_from(now_ms % 1000).unwrap_or(0) * 1_000_000;

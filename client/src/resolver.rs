@@ -1,8 +1,8 @@
 //! Resolves host names. A lookup has its own timeout, because a dead nameserver takes five seconds
 //! before the next one is asked.
 //!
-//! The number that a name led to when a connection was made last is kept, and used where the
-//! look-up takes longer or fails.
+//! The IP address of the last successful connection to a host is cached. It is used if a later
+//! lookup is slow or fails.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,15 +12,15 @@ use std::time::Duration;
 
 /// The timeout of a lookup. It allows for one dead nameserver and one slow one.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(11);
-/// The shorter timeout of a lookup, when an earlier result can serve instead.
+/// The shorter timeout of a lookup when a cached address is available as a fallback.
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The numbers to which names led, by name and port.
+/// A resolver that caches the last working IP address of each host and port.
 #[derive(Debug, Default)]
 pub(crate) struct FallbackResolver(Mutex<HashMap<(String, u16), SocketAddr>>);
 
 impl FallbackResolver {
-    /// The numbers that a host leads to.
+    /// Resolves a host to socket addresses, and falls back to the cached address.
     pub(crate) async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(ip, port)]);
@@ -42,7 +42,7 @@ impl FallbackResolver {
         }
     }
 
-    /// The host led to this number, and somebody was there.
+    /// Caches the address at which a connection to `host` succeeded.
     pub(crate) fn record_success(&self, host: &str, address: SocketAddr) {
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         cache.insert((host.to_owned(), address.port()), address);

@@ -1,7 +1,7 @@
 //! Text that must not be printed: passwords and tokens.
 //!
-//! Owns the one type that holds them in this crate. It must not offer a way to print or serialize
-//! its content; it is wiped when dropped. Called by the builder and by the login command.
+//! `Secret` is the only type in this crate that holds them. It must not offer a way to print or
+//! serialize its content, and it is wiped on drop. The builder and the login command use it.
 
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -11,12 +11,12 @@ use zeroize::Zeroizing;
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
-    /// Takes the text over.
+    /// Wraps a string as a secret.
     pub fn new(text: impl Into<String>) -> Secret {
         Secret(Zeroizing::new(text.into()))
     }
 
-    /// Reads a file that holds nothing but the secret; line ends at its end are dropped.
+    /// Reads a file that contains only the secret. Trailing newlines are removed.
     ///
     /// # Errors
     /// The file cannot be read, or is not UTF-8.
@@ -26,7 +26,7 @@ impl Secret {
         Ok(Secret::new(text.trim_end_matches(['\r', '\n'])))
     }
 
-    /// The text, for the one place that sends or stores it.
+    /// The plain value. Use it only to send or store the secret.
     pub fn expose(&self) -> &str {
         &self.0
     }

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// Options of a start. The default runs the job at once and keeps a record.
+/// Options for starting a job. By default the job runs immediately and leaves a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StartOptions {
     /// The reason, which the record stores.
@@ -14,15 +14,15 @@ pub struct StartOptions {
     pub dry_run: bool,
     /// Read jobs only: keep no record.
     pub volatile: bool,
-    /// Idempotency key, at most 64 characters. Without one the client makes one for each start,
-    /// so give one only if the same start may be sent by another process too.
+    /// The idempotency key, at most 64 characters. By default the client generates one per start.
+    /// Set it only if another process may send the same start.
     pub request_id: Option<String>,
     /// The job begins at this RFC 3339 time, or within an hour after it. An ISO 8601 interval in
     /// seconds replaces that hour: `2026-11-22T01:00:00Z/PT600S`.
     pub not_before: Option<String>,
     /// The change is undone unless confirmed in this time (whole seconds).
     pub confirm_within: Option<Duration>,
-    /// The plan token of a dry run: do exactly that.
+    /// The plan token from a dry run. The job applies exactly that plan.
     pub plan: Option<String>,
 }
 
@@ -55,7 +55,8 @@ impl StartOptions {
         put("start_within_s", interval.map(|(_, seconds)| json!(seconds)));
         put("plan", self.plan.as_ref().map(|text| json!(text)));
         put("wait_s", wait_s.map(|seconds| json!(seconds)));
-        // A volatile read keeps nothing, its key neither; and doing it twice does no harm.
+        // A volatile read sends no request id, because the cluster stores nothing for it and
+        // repeating it is harmless.
         put("request_id", (!self.volatile).then(|| json!(request_id)));
         Value::Object(kwargs)
     }

@@ -1,7 +1,7 @@
-//! The TLS settings of a client: roots from one CA file, nothing else.
+//! The TLS settings of a client. The only trusted roots are those in one CA file.
 //!
-//! Owns the pinned root store. Every connection of a client, the first as well as the target of a
-//! redirect, is made with it; that is how credentials stay within the cluster.
+//! Every connection uses these pinned roots, including the connection to a redirect's target. This
+//! keeps credentials within the cluster.
 
 use crate::error::{Error, Source};
 use rustls::client::WebPkiServerVerifier;
@@ -52,10 +52,12 @@ pub(crate) fn client_config(
     Ok(config)
 }
 
-/// Takes a server's certificate that leads to one of the CA file, or is one of them.
+/// Accepts a server certificate that chains to a certificate in the CA file, or is itself in that
+/// file.
 ///
-/// The latter is what `openssl req -x509` makes for a server: it says that it is an authority, for
-/// which the verifier below refuses it as a server's, while OpenSSL, Java and Go take it.
+/// The second case covers self-signed certificates from `openssl req -x509`, which are marked as CA
+/// certificates. The inner verifier rejects those as server certificates, although OpenSSL, Java
+/// and Go accept them.
 #[derive(Debug)]
 struct CaFileVerifier {
     verifier: Arc<WebPkiServerVerifier>,
@@ -78,8 +80,8 @@ impl CaFileVerifier {
         Ok(CaFileVerifier { verifier, certificates })
     }
 
-    /// Whether a certificate was refused only for being an authority's, and is pinned itself. The
-    /// verifier looks at its time before that.
+    /// Whether the certificate was rejected only for being a CA certificate, and is itself in the
+    /// CA file. The inner verifier has already checked its validity period at that point.
     fn is_pinned(&self, certificate: &CertificateDer<'_>, error: &rustls::Error) -> bool {
         let rustls::Error::InvalidCertificate(CertificateError::Other(reason)) = error else {
             return false;

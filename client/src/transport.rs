@@ -1,7 +1,7 @@
 //! One request to one address: over TLS, or over a unix socket.
 //!
-//! Owns connections and the limits of an answer. It must not retry, follow a redirect or look
-//! into a body: that is `call`'s. What it does tell is whether a failed request may have arrived.
+//! Manages connections and limits the size of responses. Retries, redirects and the parsing of
+//! bodies belong to `call`. A failure reports whether the request may have arrived.
 
 use crate::address::Address;
 use crate::connect::Connector;
@@ -16,12 +16,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Largest answer in bytes: a whole configuration is 4 MiB, a page of records a few times that.
+/// Size limit of a response. A full configuration is up to 4 MiB, and a page of records a few times
+/// that.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
-/// What the daemon records as user agent.
+/// The `User-Agent` header, which the daemon records.
 const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
 
-/// What came back.
+/// An HTTP response, reduced to the fields that the client uses.
 #[derive(Debug, Default)]
 pub(crate) struct RawResponse {
     pub(crate) status: u16,
@@ -31,16 +32,16 @@ pub(crate) struct RawResponse {
     pub(crate) body: Vec<u8>,
 }
 
-/// Why nothing came back.
+/// The reason why a request got no response.
 #[derive(Debug)]
 pub(crate) enum SendFailure {
-    /// The request did not leave: sending it elsewhere is safe.
+    /// The request was not sent, so it is safe to send it elsewhere.
     NotSent(Source),
-    /// It may have arrived.
+    /// The request may have arrived.
     Unanswered(Source),
 }
 
-/// What is sent.
+/// An HTTP request to one node.
 pub(crate) struct RawRequest<'a> {
     /// The path; `/` for RPC.
     pub(crate) path: &'a str,
@@ -106,7 +107,7 @@ impl Transport {
 }
 
 impl RawRequest<'_> {
-    /// The request as hyper takes it.
+    /// Converts the request to hyper's type.
     fn to_http(&self, uri: &str) -> Result<http::Request<Full<Bytes>>, SendFailure> {
         let method = if self.body.is_some() { http::Method::POST } else { http::Method::GET };
         let mut call = http::Request::builder()

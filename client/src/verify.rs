@@ -1,18 +1,17 @@
 //! Checks a folder of job files offline: without the daemon, its index, or any key.
 //!
-//! The folder holds, per day, job files (`yyyy/mm/dd/<id>.yaml`) and a `chain.jsonl` with one line
-//! for every record that was archived that day. The lines of all days together must be one
-//! unbroken sequence of hashes; every job file that is there must have the hash that its line
-//! says; so must every addendum in it. A job without a file was pruned and is counted, unless the
-//! folder's `bounds.json` demands that file.
+//! For each day, the directory holds job files (`yyyy/mm/dd/<id>.yaml`) and a `chain.jsonl` with
+//! one line per record archived that day. The lines of all days must form one unbroken hash chain.
+//! Every job file, and every addendum in it, must have the hash that its line lists. A job without
+//! a file is counted as pruned, unless `bounds.json` requires that file.
 //!
-//! Where a job's file is gone, the line's hash is only believed. `proof.jsonl` has the second chain
-//! ([`tiebeam_proto::proof`]), of which every link is computed. What neither shows is an end that
-//! was cut off, or a chain that was made anew from some record on: compare the heads with those
-//! noted elsewhere.
+//! If a job's file is gone, the hash in its line cannot be recomputed. `proof.jsonl` holds the
+//! second chain ([`tiebeam_proto::proof`]), in which every link can be. Neither chain reveals a
+//! truncated end, or a chain that was rebuilt from some record on. To detect those, compare the
+//! heads with copies stored elsewhere.
 //!
-//! It needs the standard library and `tiebeam-proto` alone, so that whoever keeps copies of job
-//! files can check them without a cluster. `tiebeam verify` calls it.
+//! This module needs only the standard library and `tiebeam-proto`, so that copies of job files can
+//! be checked without a cluster. `tiebeam verify` calls it.
 
 mod chain_runs;
 
@@ -27,25 +26,25 @@ use tiebeam_proto::jobfile;
 use tiebeam_proto::jobfile::bounds::{self, Bounds};
 use tiebeam_proto::proof::{self, ProofLine};
 
-/// The depth of the directories of days.
+/// The maximum depth of the search for day directories.
 const DEPTH_MAX: usize = 4;
 
-/// Problems that a report lists; it counts them all.
+/// The most problems that a report lists. All are counted.
 const PROBLEMS_MAX: usize = 100;
 
-/// Ids of jobs without a file that a report lists.
+/// The most ids of jobs without a file that a report lists.
 const MISSING_MAX: usize = 20;
 
-/// Something that is not what was archived.
+/// A mismatch between the files and the hash chains.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FolderProblem {
-    /// The record, where it is known; problems are sorted by it.
+    /// The record's index, if known. Problems are sorted by it.
     pub index: Option<u64>,
     /// The file.
     pub path: PathBuf,
-    /// The line in it, from 1; 0 for the file as a whole.
+    /// The line number, starting at 1, or 0 for the whole file.
     pub line: u64,
-    /// The fault.
+    /// A description of the problem.
     pub what: String,
 }
 
@@ -68,15 +67,17 @@ pub struct FolderReport {
     pub files: u64,
     /// Jobs in the chain that have no file any more.
     pub pruned: u64,
-    /// The first of them, by their ids: files go by age, so one among younger ones was deleted.
+    /// The ids of the first pruned jobs. Pruning goes by age, so a gap among newer files means that
+    /// a file was deleted.
     pub missing: Vec<String>,
-    /// The first record; older ones were cut if it is not 1.
+    /// The index of the first record. If it is not 1, older records were removed.
     pub from: u64,
     /// The last record.
     pub to: u64,
-    /// Its hash, in text form.
+    /// The hash of the last record, in text form.
     pub head: String,
-    /// The record from which on every link is computed; 0 if there is no second chain.
+    /// The first record of the second chain, from which every link is recomputed. It is 0 if there
+    /// is no second chain.
     pub computed_from: u64,
     /// The last link of the second chain, in text form; empty if there is none.
     pub computed_head: String,
@@ -84,11 +85,11 @@ pub struct FolderReport {
     pub erased: u64,
     /// The number of problems.
     pub problem_count: u64,
-    /// The first of them, in the order of the chain.
+    /// The first problems, in chain order.
     pub problems: Vec<FolderProblem>,
 }
 
-/// A job file whose own link holds.
+/// A job file whose record matches the hash in its own link.
 struct CheckedJobFile {
     path: PathBuf,
     job: String,
@@ -96,7 +97,7 @@ struct CheckedJobFile {
     matched: bool,
     /// `None` if the whole record was erased.
     digest: Option<Hash>,
-    /// Whether the second chain has it: as far as the record tells, and by a line.
+    /// Whether the record should be in the second chain, and whether a line for it was found there.
     proven: (bool, bool),
 }
 
@@ -104,23 +105,24 @@ struct CheckedJobFile {
 struct FileAddendum {
     canonical: Vec<u8>,
     is_erased: bool,
-    /// Whether a line has confirmed it.
+    /// Whether a chain line matches this addendum.
     matched: bool,
 }
 
 #[derive(Default)]
 struct FolderVerifier {
     report: FolderReport,
-    /// By record number.
+    /// The valid job files, by record index.
     files: BTreeMap<u64, CheckedJobFile>,
-    /// Records whose file is there and does not hold.
+    /// Records whose file exists but does not match its hash.
     edited: BTreeSet<u64>,
     /// Per job: the addenda in its file.
     addenda: BTreeMap<String, Vec<FileAddendum>>,
-    /// Per record of an addendum: its job, and its digest if the first chain has confirmed it.
+    /// For each addendum's record index: its job, and its digest if the first chain has confirmed
+    /// it.
     addendum_jobs: BTreeMap<u64, (String, Option<Hash>)>,
     bounds: Bounds,
-    /// The first line of the second chain: its record, and the hash that it follows.
+    /// The start of the second chain: its first record index, and the hash that precedes it.
     proof_start: Option<(u64, Hash)>,
     chain: ChainRuns,
     second: ChainRuns,
@@ -130,9 +132,10 @@ struct FolderVerifier {
 /// Checks a folder.
 ///
 /// # Errors
-/// What the operating system said when a file or folder could not be read.
+/// A file or directory cannot be read.
 pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
-    // In a folder that is in use, files come before a bound moves and go after one has moved.
+    // A running daemon writes files before it raises `files_to`, and deletes files after it moves
+    // the other bounds. So read `files_to` before the listing, and the others after it.
     let files_to = read_bounds(folder).unwrap_or_default().files_to;
     let mut paths = Vec::new();
     collect_files(folder, DEPTH_MAX, &mut paths)?;
@@ -197,7 +200,7 @@ impl FolderVerifier {
     /// Reads a job file and checks it against its own link.
     fn check_job_file(&mut self, path: &Path) -> io::Result<()> {
         let bytes = match fs::read(path) {
-            // The daemon of a folder that is in use prunes meanwhile.
+            // A running daemon may have pruned the file since the listing.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             read => read?,
         };
@@ -300,14 +303,16 @@ impl FolderVerifier {
         })
     }
 
-    /// Computes the links of the second chain, and compares its digests with what is there.
+    /// Recomputes the links in one file of the second chain, and compares its digests with the job
+    /// files.
     fn check_proof_file(&mut self, path: &Path) -> io::Result<()> {
         self.second.begin_file();
         for_each_line(path, |number, bytes| {
             let Some((index, previous, digest)) = ProofLine::parse(bytes) else {
                 return self.add_problem(None, path, number, "it is no line of the second chain");
             };
-            // A running node writes these lines first. The head must not cover what is not there.
+            // A running node writes these lines before those of the first chain. Skip them, so that
+            // the head covers only records that exist.
             if index > self.report.to {
                 return;
             }
@@ -326,7 +331,8 @@ impl FolderVerifier {
         })
     }
 
-    /// The job file that has something else at this place than the second chain.
+    /// Returns the job file whose record or addendum at `index` differs from the second chain's
+    /// digest.
     fn find_mismatch(&mut self, index: u64, digest: &Hash) -> Option<PathBuf> {
         if let Some(file) = self.files.get_mut(&index) {
             file.proven.1 = true;
@@ -341,7 +347,7 @@ impl FolderVerifier {
         file.map(|filed| filed.path.clone())
     }
 
-    /// Compares a line with the job file that it speaks of.
+    /// Compares a chain line with the job file that it refers to.
     fn check_line(
         &mut self,
         path: &Path,
@@ -416,7 +422,7 @@ impl FolderVerifier {
         }
     }
 
-    /// Reports files and addenda that no line speaks of.
+    /// Reports job files and addenda that no chain line refers to.
     fn report_unmatched(&mut self) {
         for (index, file) in std::mem::take(&mut self.files) {
             if !file.matched {
@@ -446,7 +452,7 @@ fn for_each_line(path: &Path, mut take: impl FnMut(u64, &[u8])) -> io::Result<()
     let (mut bytes, mut number) = (Vec::new(), 0);
     while reader.read_until(b'\n', &mut bytes)? > 0 {
         number += 1;
-        // A line without its end is none.
+        // A line without a newline is incomplete, so it is passed on as empty.
         take(number, bytes.strip_suffix(b"\n").unwrap_or_default());
         bytes.clear();
     }
@@ -461,7 +467,7 @@ mod tests {
     use tiebeam_proto::chain::Head;
     use tiebeam_proto::record::ChainLink;
 
-    /// A folder of its own below the system's temporary folder, removed at the end.
+    /// A temporary directory that is removed on drop.
     struct VerifyTempDir(PathBuf);
 
     impl VerifyTempDir {
@@ -485,7 +491,7 @@ mod tests {
         }
     }
 
-    /// A record with its place in the chain.
+    /// A record with its link in the chain.
     struct LinkedRecord {
         record: Value,
         link: ChainLink,
@@ -519,7 +525,7 @@ mod tests {
             LinkedRecord { record, link, kind, job }
         }
 
-        /// The job `11.<index>`, all by the same user.
+        /// Appends the job `11.<index>`. All jobs have the same user.
         fn job(&mut self) -> LinkedRecord {
             let job = format!("11.{}", self.0.index + 1);
             let record = json!({
@@ -540,8 +546,8 @@ mod tests {
         }
     }
 
-    /// 20 jobs, an audit record, an addendum to job 11.3, and job 11.23, over two days; midnight
-    /// was not sharp. Job 11.5 was pruned.
+    /// Writes 20 jobs, an audit record, an addendum to job 11.3, and job 11.23. They span two days
+    /// and overlap around midnight. Job 11.5 is pruned.
     fn write_history() -> (VerifyTempDir, PathBuf, PathBuf) {
         let (folder, mut maker) = (VerifyTempDir::new(), TestChainBuilder(Head::EMPTY));
         let mut records: Vec<LinkedRecord> = (0..20).map(|_| maker.job()).collect();
@@ -611,26 +617,26 @@ mod tests {
             assert!(first_problem(&folder).contains("11.4.yaml"), "{from}");
             let is_there = from.starts_with("user") || from.starts_with("bytes");
             let pruned = verify_folder(folder.path()).unwrap().pruned;
-            // One was pruned before.
+            // The fixture already has one pruned job.
             assert!(pruned == 1 || !is_there, "{from}: {pruned}");
         }
-        // Consistent in itself, but another record than the chain has.
+        // A file that is self-consistent, but holds a different record than the chain.
         let (folder, first, _) = write_history();
         let mut forger = TestChainBuilder(Head::EMPTY);
         forger.audit();
         (0..2).for_each(|_| drop(forger.job()));
         fs::write(first.join("11.4.yaml"), forger.job().text(&[])).unwrap();
         assert!(first_problem(&folder).starts_with("2026/11/20/chain.jsonl:4:"));
-        // A file under another job's name; a file that nobody archived.
+        // A file stored under another job's name.
         fs::copy(first.join("11.6.yaml"), first.join("11.4.yaml")).unwrap();
         assert!(first_problem(&folder).contains("11.4.yaml"));
     }
 
-    /// What others build on is a folder that holds.
+    /// The manual's example must verify, because third parties implement the format from it.
     #[test]
     fn the_manual_example_verifies() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../daemon/docs/evidence.md");
-        // A crate that was packed has no manual beside it.
+        // A packaged crate does not include the manual.
         let Ok(text) = fs::read_to_string(page) else { return };
         let block = |kind: &str, nth: usize| {
             let rest = text.split(kind).nth(nth).expect("the page has an example");
@@ -700,7 +706,7 @@ mod tests {
         fs::write(&path, text.replacen("\"kind\":", "\"king\":", 1)).unwrap();
         assert!(first_problem(&folder).starts_with("2026/11/20/chain.jsonl:1: it is no line"));
 
-        // A whole day.
+        // Remove the chain file of an entire day.
         let (folder, first, _) = write_history();
         fs::remove_file(first.join(LINES_NAME)).unwrap();
         let report = verify_folder(folder.path()).unwrap();

@@ -1,5 +1,5 @@
-//! The client crate's one tests binary: golden files of the rendering, calls against a small TLS
-//! server that misbehaves on demand, and the program itself.
+//! The client crate's only test binary. It covers rendering (golden files), calls to a small TLS
+//! server that misbehaves on demand, and the CLI as a process.
 
 #[path = "client/calls.rs"]
 mod calls;

@@ -1,7 +1,7 @@
 //! Tiebeam's daemon: the I/O layer around the pure crates. Everything that touches the outside is
 //! here.
 //!
-//! `docs/architecture.md` beside this crate is the map: one request, file by file.
+//! For an overview, `docs/architecture.md` follows one request through the code, file by file.
 
 pub mod auth;
 pub mod background;

@@ -1,7 +1,7 @@
 //! The program `tiebeamd`: reads its arguments and calls the library.
 //!
-//! The exec-shim and the probe for devices are the same program. Both are recognised before
-//! anything else: they read no settings, and the shim must start no thread.
+//! The exec shim and the device probe run from the same executable. Both are detected first,
+//! because they read no settings and the shim must not start threads.
 
 use clap::{CommandFactory, Parser, Subcommand};
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use tiebeamd::program::join::enroll::{self, JoinOptions};
 use tiebeamd::program::node_args::NewNode;
 use tiebeamd::program::{dev, init, offline_commands, run};
 
-/// Under load a third of the daemon's time was the system's allocator; this one halves that.
+/// Under load, the system allocator takes a third of the daemon's CPU time. mimalloc halves that.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -229,7 +229,7 @@ fn run_join(args: JoinArguments) -> ExitCode {
     }
 }
 
-/// The token's text, from wherever it is to come.
+/// Reads the join token from the file, the argument or standard input.
 fn read_token(given: Option<String>, file: Option<PathBuf>) -> std::io::Result<Secret<String>> {
     let text = match (given.as_deref(), file) {
         (_, Some(file)) => std::fs::read_to_string(&file).map_err(|error| {
@@ -264,7 +264,8 @@ fn report_failure(error: &dyn std::error::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Nothing is started here: scripts make nodes where there is no systemd.
+/// Prints how to start the node. It is not started here, because scripts also create nodes on
+/// machines without systemd.
 fn print_next_step(data: &std::path::Path) {
     println!("next: tiebeamd run --data {}", data.display());
     if data == std::path::Path::new("/var/lib/tiebeam") {

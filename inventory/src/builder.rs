@@ -1,5 +1,5 @@
-//! Collects devices while a reader goes through a file. The rules that all formats share are here:
-//! which names are valid, what is left out with a warning, and how large the result may become.
+//! Collects devices while a parser reads a file. It enforces the rules that all formats share:
+//! valid names, input that is skipped with a warning, and the size of the result.
 
 use crate::fields::merge_missing;
 use crate::{DeviceLines, Inventory, InventoryFormat, hostlist, name};
@@ -9,11 +9,12 @@ use tiebeam_proto::limits::CONFIG_LIMITS;
 
 /// `device_trust` reads these from the BMC, and selectors use their names.
 const BMC_FACTS: [&str; 4] = ["maker", "model", "serial", "uuid"];
-/// Names and fields that a file may mention, repeated ones too. This bounds the time for a file.
+/// Maximum number of names and fields that a file may mention, including repeats. This bounds the
+/// parsing time.
 const MENTIONS_MAX: usize = 32 * hostlist::NAMES_MAX;
 const WARNINGS_MAX: usize = 20;
 
-/// The result of a reader's step. The error names its line.
+/// The result of a parsing step. The error message includes the line number.
 pub type InventoryResult<T = ()> = Result<T, String>;
 
 pub struct InventoryBuilder {
@@ -39,7 +40,7 @@ impl InventoryBuilder {
         format!("line {}: {why}", self.line)
     }
 
-    /// Adds a warning, once however often it applies.
+    /// Adds a warning. Repeats of the same warning are ignored.
     pub fn warn(&mut self, text: String) {
         if self.warnings.len() <= WARNINGS_MAX {
             self.warnings.entry(text).or_insert(self.line);
@@ -63,7 +64,8 @@ impl InventoryBuilder {
         Ok(names)
     }
 
-    /// Refuses entries that cannot fit into the configuration, before they are made.
+    /// Fails if `bytes` exceeds the configuration's size limit. Call it before allocating the
+    /// entries.
     pub fn check_size(&self, bytes: usize) -> InventoryResult {
         if bytes > CONFIG_LIMITS.1 {
             return Err(self.error(
@@ -90,12 +92,13 @@ impl InventoryBuilder {
         Ok(self.inventory.devices.entry(device.to_owned()).or_insert_with(|| json!({})))
     }
 
-    /// Adds fields to a device. Returns those for which an earlier line gave another value.
+    /// Merges fields into a device. Returns the fields for which an earlier line gave a different
+    /// value.
     pub fn merge_fields(&mut self, device: &str, fields: &Value) -> InventoryResult<Vec<String>> {
         Ok(merge_missing(self.device(device)?, fields))
     }
 
-    /// As [`InventoryBuilder::merge_fields`], where two values are a mistake.
+    /// Like `merge_fields`, but conflicting values are an error.
     pub fn set_fields(&mut self, device: &str, fields: &Value) -> InventoryResult {
         match self.merge_fields(device, fields)?.first() {
             Some(field) => {
@@ -105,7 +108,8 @@ impl InventoryBuilder {
         }
     }
 
-    /// Puts a device into a group. `all` is a selector anyway, and many files have that group.
+    /// Adds a device to a group. The group `all`, which many files have, is skipped because it is a
+    /// built-in selector.
     pub fn add_to_group(&mut self, device: &str, group: &str) -> InventoryResult {
         if group.is_empty() || group == "all" {
             return Ok(());
@@ -124,7 +128,7 @@ impl InventoryBuilder {
         self.set_fields(device, &json!({"groups": [group]}))
     }
 
-    /// Gives a device a label, unless the name cannot be a label's.
+    /// Sets a label on a device. An invalid or reserved label name is skipped with a warning.
     pub fn set_label(&mut self, device: &str, label: &str, value: &str) -> InventoryResult {
         let refusal = if BMC_FACTS.contains(&label) {
             Err("device_trust reads it from the BMC")

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use tiebeam_proto::yaml::{self, Content, Node};
 
-/// Groups that refer to each other more deeply than this are taken for a loop.
+/// References nested deeper than this are treated as a cycle.
 const DEPTH_MAX: usize = 32;
 
 /// Source and name of a group. A flat file has the empty source.
@@ -144,7 +144,7 @@ fn toggle(members: &mut BTreeSet<String>, name: &str) {
     }
 }
 
-/// The terms of an expression, each with the operator before it. A blank is a union.
+/// Splits an expression into terms, each with the preceding operator. A space means union.
 fn split_terms(expression: &str) -> Vec<(char, &str)> {
     let mut terms = Vec::new();
     let mut operator = ',';

@@ -1,9 +1,9 @@
-//! The meaning of a column's header, or of a variable's name, as people spell them.
+//! Maps common spellings of column headers and variable names to device fields.
 
 use crate::builder::{InventoryBuilder, InventoryResult};
 use serde_json::{Value, json};
 
-/// Headers of the column with the device's name, the best first.
+/// Headers of the device name column, in order of preference.
 const NAME_HEADERS: [&str; 12] = [
     "name",
     "hostname",
@@ -18,9 +18,9 @@ const NAME_HEADERS: [&str; 12] = [
     "machine",
     "fqdn",
 ];
-/// So many of [`NAME_HEADERS`] are no plausible name of a host or group.
+/// The number of leading [`NAME_HEADERS`] that cannot plausibly be a host or group name.
 const UNAMBIGUOUS_HEADERS: usize = 6;
-/// Makers' words for a BMC, with which headers such as `iDRAC IP` begin.
+/// Vendor names for a BMC, which prefix headers such as `iDRAC IP`.
 const BMC_WORDS: [&str; 6] = ["bmc", "ipmi", "idrac", "ilo", "xcc", "oob"];
 const ADDRESS_WORDS: [&str; 9] =
     ["address", "addr", "adresse", "ip", "ipaddress", "ipaddr", "ipadresse", "ipv4", "primaryip"];
@@ -46,7 +46,8 @@ pub enum DeviceField {
     /// A list of words other than groups.
     List(&'static str),
     Label(String),
-    /// Never stored: every user who may look at a device sees its labels.
+    /// A secret. It is never stored, because labels are visible to every user who may view the
+    /// device.
     Secret(String),
 }
 
@@ -55,7 +56,7 @@ fn normalize_header(header: &str) -> String {
     header.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
-/// A header's rank among those of the column of names; 0 is the best.
+/// The rank of a header as the name column, where 0 is the best.
 pub fn name_rank(header: &str) -> Option<usize> {
     let header = normalize_header(header);
     NAME_HEADERS.iter().position(|known| *known == header)
@@ -65,7 +66,8 @@ pub fn is_unambiguous(name_rank: usize) -> bool {
     name_rank < UNAMBIGUOUS_HEADERS
 }
 
-/// Whether a text has a word that names a secret, such as `ansible_password` or `BMC pass`.
+/// Whether a string contains a word that suggests a secret, such as `ansible_password` or `BMC
+/// pass`.
 pub fn may_hold_secret(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     let joined = text.replace(['_', '-', ' '], "");
@@ -98,7 +100,7 @@ impl DeviceField {
         }
     }
 
-    /// The field of `bmc` that a name such as `idrac_ip` or `BMC system` stands for.
+    /// Maps a name such as `idrac_ip` or `BMC system` to its field under `bmc`.
     pub fn from_bmc_name(name: &str) -> Option<DeviceField> {
         let simple = normalize_header(name);
         match BMC_WORDS.iter().find_map(|word| simple.strip_prefix(word))? {
@@ -119,7 +121,7 @@ impl DeviceField {
         }
     }
 
-    /// Gives a device the value of this field.
+    /// Sets this field of `device` to `value`.
     pub fn set(
         &self,
         device: &str,
@@ -156,7 +158,7 @@ impl DeviceField {
     }
 }
 
-/// `10.0.0.1` of `10.0.0.1/24`, as address managers export it.
+/// Strips a CIDR suffix, as IPAM tools export it, so that `10.0.0.1/24` becomes `10.0.0.1`.
 fn without_prefix_length(address: &str) -> &str {
     match address.split_once('/') {
         Some((ip, bits))

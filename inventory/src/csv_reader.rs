@@ -6,12 +6,12 @@ use csv::{ReaderBuilder, StringRecord};
 use std::net::IpAddr;
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
-/// Rows in which the header is looked for.
+/// Maximum number of rows that are searched for the header.
 const TITLE_ROWS_MAX: usize = 20;
 
 pub struct CsvHeader {
     separator: u8,
-    /// The number of the row among the rows that the reader gives.
+    /// The header's index among the rows that the CSV reader yields.
     pub row: usize,
     cells: Vec<String>,
     name_column: usize,
@@ -20,11 +20,11 @@ pub struct CsvHeader {
 fn rows(text: &str, separator: u8) -> impl Iterator<Item = StringRecord> {
     let mut reader = ReaderBuilder::new();
     reader.delimiter(separator).has_headers(false).flexible(true);
-    // Rows of any length are taken and the text is UTF-8, so no row is an error.
+    // No row can fail, because the reader accepts any row length and the input is UTF-8.
     reader.from_reader(text.as_bytes()).into_records().flatten()
 }
 
-/// A cell without what people and spreadsheets put around its text: blanks, and `="007"`.
+/// Strips whitespace and spreadsheet quoting such as `="007"` from a cell.
 fn clean_cell(cell: &str) -> &str {
     let cell = cell.trim();
     let unquoted = |mark: &str| cell.strip_prefix(mark)?.strip_suffix('"');
@@ -32,7 +32,8 @@ fn clean_cell(cell: &str) -> &str {
 }
 
 impl CsvHeader {
-    /// The row that has a column of names. Of several, the one with the most columns wins.
+    /// Finds the row that has a name column. If there are several, the one with the most columns
+    /// wins.
     pub fn find(text: &str) -> Option<CsvHeader> {
         let candidates = SEPARATORS.into_iter().flat_map(|separator| {
             let rows = rows(text, separator).take(TITLE_ROWS_MAX).enumerate();
@@ -56,7 +57,8 @@ impl CsvHeader {
         self.cells.iter().filter(|cell| !cell.is_empty()).count()
     }
 
-    /// Whether no list of hosts would have this line. `node,server` could be two hosts.
+    /// Whether this header proves that the file is CSV rather than a host list. For example,
+    /// `node,server` could be two hosts.
     pub fn is_conclusive(&self, text: &str) -> bool {
         let before = &self.cells[..self.name_column];
         let is_of_list =
@@ -77,7 +79,7 @@ impl CsvHeader {
         rank.is_some_and(columns::is_unambiguous) || !has_blanks && self.cells.iter().any(is_known)
     }
 
-    /// The field of each column; `None` for the names, and for columns without a header.
+    /// The field of each column. It is `None` for the name column and for columns without a header.
     fn fields(&self, builder: &InventoryBuilder) -> InventoryResult<Vec<Option<DeviceField>>> {
         let mut fields: Vec<Option<DeviceField>> = Vec::new();
         for (at, cell) in self.cells.iter().enumerate() {
@@ -97,7 +99,8 @@ impl CsvHeader {
     }
 }
 
-/// The line on which a row begins. The reader's own position is before the empty lines above it.
+/// The line on which a row starts. The CSV reader's position points before any empty lines above
+/// the row.
 fn start_line(text: &str, record: &StringRecord) -> usize {
     let Some(position) = record.position() else { return 1 };
     let rest = text.get(position.byte() as usize..).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Recognises a file's format. A wrong guess would register nonsense, so a file without clear signs
-//! stays unknown, and only a certain finding overrules the format that the caller named.
+//! Detects the format of an inventory file. A wrong guess would register bogus devices, so an
+//! ambiguous file stays unknown. Only a certain result overrides the format that the caller named.
 
 use crate::csv_reader::CsvHeader;
 use crate::{InventoryFormat, ansible, clustershell, host_lines, slurm};
@@ -9,7 +9,7 @@ use tiebeam_proto::yaml::{self, Content, Node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DetectedFormat {
-    /// No other format could make sense of the file.
+    /// The file is valid in no other format.
     Certain(InventoryFormat),
     Likely(InventoryFormat),
     Unknown,
@@ -62,7 +62,7 @@ pub fn detect(text: &str) -> DetectedFormat {
     }
 }
 
-/// The formats whose lines are `name: value`.
+/// Detects the formats whose lines are `name: value`.
 fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedFormat> {
     let flat: Option<Vec<_>> =
         lines.iter().map(|line| clustershell::parse_flat_line(line)).collect();
@@ -93,7 +93,7 @@ fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedFormat> {
         Ok(Some(Node { content: Content::Map(_), .. })) => {
             Some(DetectedFormat::Likely(InventoryFormat::Yaml))
         }
-        // A table's title may have a colon, too.
+        // The colon may also belong to the title row of a table.
         _ => {
             CsvHeader::find(text).is_none().then_some(DetectedFormat::Likely(InventoryFormat::Yaml))
         }
@@ -101,11 +101,12 @@ fn detect_map_format(text: &str, lines: &[&str]) -> Option<DetectedFormat> {
 }
 
 fn is_address_line(line: &str) -> bool {
-    // A link-local address has its zone behind a `%`.
+    // A link-local address has its zone after a `%`.
     line.split([' ', '\t', '%']).find(|word| !word.is_empty()).is_some_and(is_ip)
 }
 
-/// Genders and pdsh may have IP addresses as hosts, so one address and one word are no proof.
+/// Detects a hosts file. Genders and pdsh may use IP addresses as hosts, so an address followed by
+/// one word is not conclusive.
 fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedFormat> {
     let is_host_line = |words: &Vec<&str>| match &words[..] {
         [address, names @ ..] if !names.is_empty() => {
@@ -127,7 +128,7 @@ fn detect_hosts_file(lines: &[Vec<&str>]) -> Option<DetectedFormat> {
     })
 }
 
-/// The cells of several lines that all have the same number of columns.
+/// Splits the lines into cells, if some separator gives all lines the same number of columns.
 fn split_columns<'a>(lines: &[&'a str]) -> Option<Vec<Vec<&'a str>>> {
     if lines.len() < 2 || lines.iter().any(|line| line.contains('[')) {
         return None;

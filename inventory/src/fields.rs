@@ -1,5 +1,5 @@
-//! A device's own fields: which of them are strings, how two sets are merged, and the format
-//! `yaml`, which spells them out.
+//! Defines a device's fields and which of them are strings, merges sets of fields, and reads the
+//! `yaml` format, which lists the fields explicitly.
 
 use crate::builder::{InventoryBuilder, InventoryResult};
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ pub const NAMES: [&str; 24] = [
     "want",
 ];
 
-/// JSON pointers to the strings in a device, profile, program or rule of advice.
+/// JSON pointers to the string fields of a device, profile, program or advice rule.
 pub const STRING_FIELDS: [&str; 20] = [
     "/address",
     "/also",
@@ -76,7 +76,8 @@ pub(crate) fn read(text: &str, builder: &mut InventoryBuilder) -> InventoryResul
     Ok(())
 }
 
-/// Adds to `stored` what only `new` has. Returns the fields in which the two differ; those stay.
+/// Merges the fields that only `new` has into `stored`. Returns the conflicting fields, which keep
+/// their stored value.
 pub fn merge_missing(stored: &mut Value, new: &Value) -> Vec<String> {
     if stored.is_null() {
         *stored = json!({});

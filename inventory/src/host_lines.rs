@@ -5,7 +5,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Names that systems put into every hosts file begin with one of these.
+/// Prefixes of the default names that operating systems put into every hosts file.
 const STOCK_NAMES: [&str; 9] = [
     "localhost",
     "broadcasthost",
@@ -27,7 +27,7 @@ pub fn is_stock_name(name: &str) -> bool {
     STOCK_NAMES.iter().any(|stock| name.starts_with(stock))
 }
 
-/// Calls `read_line` with the words of each line that has some.
+/// Calls `read_line` with the words of each non-empty line.
 pub fn read(
     text: &str,
     builder: &mut InventoryBuilder,
@@ -58,7 +58,7 @@ pub fn read_genders_line(words: &[&str], builder: &mut InventoryBuilder) -> Inve
         }
     };
     let names = builder.expand(list)?;
-    // An attribute takes at least its quotes and a separator, and a label twice as many.
+    // In JSON, an attribute needs at least two extra bytes for its quotes, and a label needs four.
     let quotes = 2 * attributes.split(',').count() + 2 * attributes.matches('=').count();
     builder.check_size(names.len() * (attributes.len() + quotes))?;
     for name in names {
@@ -87,10 +87,10 @@ pub fn read_pdsh_line(words: &[&str], builder: &mut InventoryBuilder) -> Invento
     Ok(())
 }
 
-/// The device that a name of a hosts file belongs to, and that device's address.
+/// Maps each name in a hosts file to its device and that device's address.
 type HostNameOwners = BTreeMap<String, (String, IpAddr)>;
 
-/// If a name is on several lines, the first counts, as for the resolver.
+/// Reads a hosts file. If a name appears on several lines, the first line wins, as in the resolver.
 pub fn read_hosts(text: &str, builder: &mut InventoryBuilder) -> InventoryResult {
     let mut owners = HostNameOwners::new();
     read(text, builder, |words, builder| {

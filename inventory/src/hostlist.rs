@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names that one list may stand for: more than a configuration has room for.
+/// Maximum number of names that one list may expand to. This exceeds the capacity of a
+/// configuration.
 pub const NAMES_MAX: usize = 32_768;
-/// Bytes of one name, as in DNS.
+/// Maximum length of a name in bytes, as in DNS.
 const NAME_BYTES_MAX: usize = 253;
 
-/// The items of a list: commas inside brackets do not separate.
+/// Splits a list at the commas outside brackets.
 pub fn split_items(list: &str) -> impl Iterator<Item = &str> {
     let mut inside = false;
     let separates = move |c: char| {
@@ -17,7 +18,7 @@ pub fn split_items(list: &str) -> impl Iterator<Item = &str> {
     list.split(separates).map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// The names that a list stands for, in its order.
+/// Expands a list into its names, preserving their order.
 ///
 /// # Errors
 /// A range is malformed, or the list is too long.
@@ -52,7 +53,7 @@ fn expand_item(mut rest: &str, names_max: usize) -> Result<Vec<String>, String> 
         if count > names_max || bytes > NAME_BYTES_MAX {
             return Err(limit_error());
         }
-        // Each group copies all names once, so constant parts join the group before them.
+        // Merge adjacent constant parts, because each group costs one copy of all names.
         match (groups.last_mut(), &parts[..]) {
             (Some(last), [only]) if last.len() == 1 => last[0].push_str(only),
             _ => groups.push(parts),
@@ -65,7 +66,8 @@ fn expand_item(mut rest: &str, names_max: usize) -> Result<Vec<String>, String> 
     Ok(groups.iter().fold(vec![String::new()], extend))
 }
 
-/// The numbers of `01-03,7,10-20/5`, each as wide as the first of its range.
+/// Expands ranges such as `01-03,7,10-20/5`. Each number is padded to the width of its range's
+/// first number.
 fn expand_ranges(ranges: &str) -> Result<Vec<String>, String> {
     let mut all = Vec::new();
     for range in ranges.split(',').map(str::trim) {
@@ -90,7 +92,7 @@ fn parse_number(digits: &str) -> Option<u32> {
     digits.parse().ok().filter(|_| fits)
 }
 
-/// A name cut around each of its numbers: text before, digits, text behind.
+/// Yields `(prefix, digits, suffix)` for each number in a name.
 fn split_at_numbers(name: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     let runs = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
     let cut = runs.scan(0, move |end, run| {
@@ -101,7 +103,7 @@ fn split_at_numbers(name: &str) -> impl Iterator<Item = (&str, &str, &str)> {
     cut.filter(move |(_, digits, _)| parse_number(digits).is_some() && !name.contains('['))
 }
 
-/// A short list that stands for these names.
+/// Compresses names into a short host list with ranges.
 pub fn fold<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let names: BTreeSet<&str> = names.into_iter().collect();
     let mut pattern_counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Reads the files in which sites list their machines, and gives each machine's fields.
+//! Parses the inventory files in which sites list their machines, and returns each machine's
+//! fields.
 //!
 //! This is a crate of its own because two programs need it: the daemon reads the text of a
 //! `device_import`, and the command line reads a file that is too large for one request. It does no
@@ -84,7 +85,7 @@ pub struct Inventory {
     pub devices: BTreeMap<String, Value>,
     /// The line that first names each device.
     pub lines: DeviceLines,
-    /// One sentence for each thing that was left out.
+    /// One warning for each part of the input that was skipped.
     pub warnings: Vec<String>,
 }
 
@@ -93,11 +94,12 @@ pub struct Inventory {
 pub struct DeviceLines(BTreeMap<String, usize>);
 
 impl DeviceLines {
-    /// Puts the line before a message that begins with a device's name, in place of another line.
+    /// Prefixes a message that starts with a device's name with that device's line number,
+    /// replacing any existing line number.
     pub fn add_line_number(&self, message: &str) -> String {
         let numbered = message.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
         let bare = numbered.map_or(message, |(_, rest)| rest);
-        // The name may follow that of a field, which stands in backticks.
+        // The device's name may follow a field name in backticks.
         let mut words = bare.split([':', ' ']).filter(|w| !w.is_empty() && !w.starts_with('`'));
         match words.next().and_then(|name| self.0.get(name)) {
             Some(line) => format!("line {line}: {bare}"),
@@ -106,10 +108,10 @@ impl DeviceLines {
     }
 }
 
-/// The characters of a file: UTF-8, UTF-16 with its mark, or else Windows-1252, as Excel saves CSV.
+/// Decodes a file as UTF-8 or UTF-16, and otherwise as Windows-1252, which Excel uses for CSV.
 ///
 /// # Errors
-/// The file is no text.
+/// Fails if the file is binary.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         return Err("it is a workbook or an archive; save the sheet as CSV".to_owned());
@@ -122,7 +124,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     };
     // A byte order mark wins over the guess.
     let (text, _, _) = guess.decode(bytes);
-    // Programs of DOS end a file with Ctrl-Z.
+    // DOS programs end a file with Ctrl-Z.
     let text = text.trim_end_matches('\u{1a}');
     if let Some(at) = text.find(|c: char| c.is_control() && !"\t\r\n".contains(c)) {
         let line = text[..at].matches('\n').count() + 1;
@@ -133,10 +135,10 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Reads a file. Without `format`, the format is recognised.
+/// Parses an inventory file. If `format` is `None`, the format is detected.
 ///
 /// # Errors
-/// Names the line that cannot be read, or the format that the file really has.
+/// The error names the invalid line, or the file's actual format.
 pub fn read(format: Option<&str>, text: &str) -> Result<Inventory, RpcError> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let found = detect::detect(&text);

@@ -1,6 +1,7 @@
 //! The rule for names of devices, groups, labels, profiles, programs and credentials.
 
-/// Whether a text has only letters, digits, `-`, `_` and `.`, and begins with neither `-` nor `.`.
+/// Whether a string has 1 to `bytes_max` letters, digits, `-`, `_` and `.`, and starts with neither
+/// `-` nor `.`.
 pub fn is_word(text: &str, bytes_max: usize) -> bool {
     (1..=bytes_max).contains(&text.len())
         && !text.starts_with(['-', '.'])

@@ -13,7 +13,8 @@ struct SlurmConfReader {
     partition_defaults: Pairs,
     nodes: Vec<String>,
     features: BTreeMap<String, Vec<String>>,
-    /// Line, name and pairs of each node set and partition. They may stand before their nodes.
+    /// The line, name and pairs of each node set and partition. These may be defined before their
+    /// nodes.
     sets: Vec<(usize, String, Pairs)>,
     partitions: Vec<(usize, String, Pairs)>,
 }

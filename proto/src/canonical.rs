@@ -1,9 +1,9 @@
-//! Canonical JSON: one value, one sequence of bytes, on every node and in every version.
+//! Canonical JSON, which encodes a value as the same bytes on every node and in every version.
 //!
-//! This module owns the byte form that hashes are taken over (RFC 8785) and the hex form in which
-//! hashes are shown. The chain, the State hash and the plan tokens use it, apply among them, so it
-//! must not allocate more than its output and must never depend on the order of insertion into a
-//! map. Its recursion is as deep as the value, which the parsers of this crate bound.
+//! This module defines the encoding that is hashed (RFC 8785) and the hex form of hashes. The
+//! chain, the State hash and plan tokens use it, partly during apply. It must therefore allocate no
+//! more than its output, and never depend on a map's insertion order. It recurses as deep as the
+//! value, and this crate's parsers limit that depth.
 //!
 //! One deviation from RFC 8785, on purpose: integers are written with all their digits. The RFC
 //! sends every number through an IEEE double, which would make revisions and byte counts above
@@ -24,8 +24,9 @@ pub fn to_vec(value: &Value) -> Vec<u8> {
     out
 }
 
-/// The canonical bytes of a value whose structs name their fields in alphabetical order, as the
-/// records' do: without a tree of values in between, which apply would make for every job.
+/// The canonical bytes of a value whose structs declare their fields in alphabetical order, as
+/// records do. This avoids an intermediate `Value` tree, which apply would otherwise build for
+/// every job.
 ///
 /// # Panics
 /// The value cannot be written as JSON.
@@ -33,14 +34,14 @@ pub fn of_sorted<T: Serialize>(value: &T) -> Vec<u8> {
     let mut out = Vec::with_capacity(2048);
     let mut writer = serde_json::Serializer::with_formatter(&mut out, CanonicalFormatter);
     value.serialize(&mut writer).expect("records have only types that JSON can hold");
-    // Keys that a user chose are sorted by code point, which is UTF-16's order but beyond U+FFFF.
+    // User-defined keys are sorted by code point, which differs from UTF-16 order above U+FFFF.
     if !out.is_ascii() && out.iter().any(|byte| *byte >= 0xf0) {
         return to_vec(&serde_json::to_value(value).expect("it was just written"));
     }
     out
 }
 
-/// Writes floats as the RFC says; everything else is compact JSON already.
+/// Formats floats according to RFC 8785. Compact JSON is already canonical in all other respects.
 struct CanonicalFormatter;
 
 impl serde_json::ser::Formatter for CanonicalFormatter {
@@ -96,8 +97,8 @@ fn write_array(items: &[Value], out: &mut Vec<u8>) {
     out.push(b']');
 }
 
-/// A map that iterates in the right order already (nearly all do: `serde_json`'s sorts by code
-/// point, which differs from UTF-16 only beyond U+FFFF) is written without a sorted copy.
+/// Writes an object with its keys in UTF-16 order. A sorted copy is rarely needed, because
+/// `serde_json` sorts by code point, which differs only above U+FFFF.
 fn write_object(members: &Map<String, Value>, out: &mut Vec<u8>) {
     let sorted = members.keys().is_sorted_by(|a, b| utf16_order(a, b).is_lt());
     if sorted {
@@ -144,7 +145,7 @@ fn write_number(number: &Number, out: &mut Vec<u8>) {
         out.push(b'-');
         write_u64(integer.unsigned_abs(), out);
     } else {
-        // A `Number` is finite; the default is only what the types ask for.
+        // A `Number` is always finite, so the default is never used.
         let float = number.as_f64().unwrap_or_default();
         out.extend_from_slice(ryu_js::Buffer::new().format(float).as_bytes());
     }

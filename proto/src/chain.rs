@@ -2,8 +2,8 @@
 //!
 //! `this = SHA-256("tiebeam record 1\0" ‖ previous ‖ canonical)`, with `previous` as 32 raw bytes
 //! and `canonical` as RFC 8785 JSON of the record without its link. The first record's `previous`
-//! is [`GENESIS`]. This module computes and compares; it reads no file. Apply makes links with
-//! it, the history and the offline check test them with it.
+//! is [`GENESIS`]. This module does no I/O. Apply uses it to create links, and the history and
+//! offline verification use it to check them.
 
 use crate::record::ChainLink;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub type Hash = [u8; 32];
 /// The hash before the first record.
 pub const GENESIS: Hash = [0; 32];
 
-/// Keeps a record's hash apart from every other use of SHA-256; the number is the chain's format.
+/// Domain separator for record hashes. The number is the version of the chain's format.
 const DOMAIN: &[u8] = b"tiebeam record 1\0";
 
 /// The prefix of a hash's text form.
@@ -37,7 +37,7 @@ pub fn to_text(hash: &Hash) -> String {
     [PREFIX, std::str::from_utf8(digits.as_flattened()).unwrap_or_default()].concat()
 }
 
-/// Reads the text form; `None` if it is not exactly that.
+/// Parses the string form of a hash. Returns `None` unless the input is in exactly that form.
 pub fn from_text(text: &str) -> Option<Hash> {
     let digits = text.strip_prefix(PREFIX)?.as_bytes();
     if digits.len() != 64 {
@@ -63,7 +63,7 @@ fn nibble(digit: u8) -> Option<u8> {
 pub struct Head {
     /// The newest record's number; 0 while there is none.
     pub index: u64,
-    /// Its hash; [`GENESIS`] while there is none.
+    /// The newest record's hash, or [`GENESIS`] if there is no record.
     pub hash: Hash,
 }
 
@@ -71,7 +71,7 @@ impl Head {
     /// The head of a chain without records.
     pub const EMPTY: Head = Head { index: 0, hash: GENESIS };
 
-    /// Binds the next record to this head and makes it the new one.
+    /// Links the next record to this head, and advances the head to that record.
     pub fn extend(&mut self, canonical: &[u8]) -> ChainLink {
         let this = hash(&self.hash, canonical);
         let link = ChainLink {
@@ -84,13 +84,13 @@ impl Head {
     }
 }
 
-/// Whether `link` binds exactly these bytes to what its `previous` names.
+/// Whether `link.this` is the hash of `canonical` chained to `link.previous`.
 pub fn holds(link: &ChainLink, canonical: &[u8]) -> bool {
     let claimed = from_text(&link.previous).zip(from_text(&link.this));
     claimed.is_some_and(|(previous, this)| hash(&previous, canonical) == this)
 }
 
-/// The name of the file, beside a day's job files, that holds the day's lines.
+/// The name of the file that holds a day's chain lines, next to its job files.
 pub const LINES_NAME: &str = "chain.jsonl";
 
 /// One line of a day's [`LINES_NAME`]: a record that was archived, whether or not it has a file.
@@ -101,24 +101,24 @@ pub struct ChainLine {
     pub index: u64,
     /// `read`, `modify` or `act` for a job, `addendum`, or `audit`.
     pub kind: String,
-    /// The job that the record is of or about.
+    /// The job id, for a job record or an addendum.
     pub job: Option<String>,
     /// The hash of the record before it.
     pub previous: String,
-    /// Its own hash.
+    /// The hash of this record.
     pub this: String,
 }
 
 impl ChainLine {
     /// The line with its newline, the same bytes on every node.
     pub fn to_line(&self) -> String {
-        // A line of plain strings and a number always has a JSON form.
+        // Serializing strings and a number cannot fail.
         let mut line = serde_json::to_string(self).unwrap_or_default();
         line.push('\n');
         line
     }
 
-    /// Reads a line without its newline; `None` if it is no such line.
+    /// Parses a line without its newline. Returns `None` if the line is malformed.
     pub fn parse(line: &[u8]) -> Option<ChainLine> {
         serde_json::from_slice(line).ok()
     }

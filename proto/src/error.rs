@@ -1,7 +1,7 @@
 //! Errors as a client sees them: a stable integer code, a stable name, a sentence, and data.
 //!
 //! A JSON-RPC error and an XML-RPC fault carry the same code.
-//! This module never holds a parameter's value: an error names the field and the way out.
+//! An error never contains a parameter's value. It names the field and gives a hint.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ pub enum ErrorCode {
     UnknownMethod = -32601,
     /// The method's own arguments are wrong.
     InvalidArguments = -32602,
-    /// A fault of the daemon.
+    /// An internal error of the daemon.
     Internal = -32603,
     /// No job of that name.
     UnknownJob = -32001,
@@ -32,13 +32,13 @@ pub enum ErrorCode {
     NoMaster = -32005,
     /// A limit of the daemon is reached; try again later.
     TooBusy = -32006,
-    /// An idempotency key or plan does not fit.
+    /// The call conflicts with an idempotency key or a plan.
     Conflict = -32007,
     /// The login expired (inside `/ws` only; else HTTP 401).
     LoginRequired = -32008,
     /// A batch, body or value is over its limit.
     TooLarge = -32009,
-    /// The call was proposed, and whether it took effect is not known here.
+    /// The call was proposed, but this node does not know whether it took effect.
     OutcomeUnknown = -32010,
 }
 
@@ -101,26 +101,27 @@ impl ErrorCode {
 
 /// The prefix of the error for an unknown name.
 const NO_SUCH: &str = "there is no ";
-/// Names that a hint lists.
+/// Maximum number of names that a hint lists.
 const OFFERED_MAX: usize = 24;
 
-/// A name from a request as an error may show it: short, one line.
+/// Sanitizes a name from a request for an error message, by removing control characters and
+/// truncating it.
 pub fn shown(name: &str) -> String {
     name.chars().filter(|c| !c.is_control()).take(64).collect()
 }
 
-/// An error reply: what a request that made no job gets.
+/// The error response to a request that created no job.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{message}")]
 pub struct RpcError {
     /// The stable code.
     #[serde(with = "code_as_number")]
     pub code: ErrorCode,
-    /// One sentence for a person.
+    /// A human-readable sentence.
     pub message: String,
-    /// The argument, parameter or key that is meant, by name.
+    /// The name of the offending argument, parameter or key.
     pub field: Option<String>,
-    /// The way out.
+    /// A suggestion for fixing the error.
     pub hint: Option<String>,
     /// Whether the same call may succeed later.
     pub retryable: bool,
@@ -129,7 +130,7 @@ pub struct RpcError {
 }
 
 impl RpcError {
-    /// An error with the code's own answer to "may I retry?".
+    /// Creates an error that is retryable if its code is.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> RpcError {
         RpcError {
             code,
@@ -141,29 +142,30 @@ impl RpcError {
         }
     }
 
-    /// Names the field that is meant.
+    /// Sets the name of the offending field.
     #[must_use]
     pub fn field(mut self, field: impl Into<String>) -> RpcError {
         self.field = Some(field.into());
         self
     }
 
-    /// Names the way out.
+    /// Sets a suggestion for fixing the error.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> RpcError {
         self.hint = Some(hint.into());
         self
     }
 
-    /// A refusal of a parameter, with the parameter's name before the reason.
+    /// An error for an invalid parameter. The message is the parameter's name, followed by the
+    /// reason.
     pub fn invalid(field: &str, why: impl std::fmt::Display) -> RpcError {
         let field = shown(field);
-        // A reader of JSON or YAML quotes the key that it does not know.
+        // Sanitize the reason, because JSON and YAML parsers quote unknown keys from the input.
         let why: String = why.to_string().chars().filter(|c| !c.is_control()).take(400).collect();
         RpcError::new(ErrorCode::InvalidParameter, format!("`{field}`: {why}")).field(field)
     }
 
-    /// A refusal of a name that no thing of this kind has; the hint offers known names.
+    /// An error for an unknown name of the given kind. The hint suggests known names.
     pub fn no_such<'a>(
         field: &str,
         kind: &str,
@@ -181,12 +183,12 @@ impl RpcError {
         RpcError::new(ErrorCode::InvalidParameter, message).field(field).hint(hint)
     }
 
-    /// Whether [`RpcError::no_such`] made this error, on whichever member.
+    /// Whether [`RpcError::no_such`] created this error, on this or another node.
     pub fn is_no_such(&self) -> bool {
         self.code == ErrorCode::InvalidParameter && self.message.starts_with(NO_SUCH)
     }
 
-    /// A refusal of something that a later version brings.
+    /// An error for a feature that this version does not implement.
     pub fn not_in_this_version(field: impl Into<String>) -> RpcError {
         let field = field.into();
         RpcError::new(ErrorCode::InvalidParameter, format!("`{field}` is not built yet"))
@@ -194,7 +196,8 @@ impl RpcError {
             .hint("not in this version")
     }
 
-    /// The one answer for a job id that does not exist and for one that is hidden.
+    /// The error for a job id that does not exist or is hidden from the caller. Both cases look the
+    /// same.
     pub fn unknown_job_id(id: &str) -> RpcError {
         let shown = shown(id);
         RpcError::new(ErrorCode::UnknownJobId, format!("there is no job with the id {shown:?}"))
@@ -202,7 +205,7 @@ impl RpcError {
             .hint("job_history lists your jobs")
     }
 
-    /// The sentence and the way out as one text.
+    /// The message followed by the hint, as one string.
     pub fn with_hint(&self) -> String {
         self.hint.iter().fold(self.message.clone(), |text, hint| format!("{text}; {hint}"))
     }
@@ -225,7 +228,7 @@ impl RpcError {
         json!({"code": self.code.number(), "message": self.message, "data": self.data()})
     }
 
-    /// Reads a JSON-RPC `error` member; `None` if it is not one of ours.
+    /// Parses a JSON-RPC `error` member. Returns `None` if it is not a Tiebeam error.
     pub fn from_json(error: &Value) -> Option<RpcError> {
         let text = |key: &str| error["data"][key].as_str().map(str::to_owned);
         Some(RpcError {

@@ -1,9 +1,9 @@
-//! The job file: a record as YAML text that a person opens, greps and mails.
+//! The job file format: a record as human-readable YAML.
 //!
-//! [`render`] and [`parse`] are each other's inverse as far as the chain cares: the record that
-//! [`parse`] gives back has the same canonical form, so the same hash. The same record has the
-//! same text on every node. The text itself is not hashed. This module reads and writes no file:
-//! the daemon's projection and the offline check do.
+//! The record that [`parse`] returns for the output of [`render`] has the same canonical form, and
+//! therefore the same hash, as the original. A record renders identically on every node. The YAML
+//! itself is not hashed. This module does no I/O, which is left to the daemon's projection and to
+//! offline verification.
 
 pub mod bounds;
 mod emit;
@@ -12,31 +12,31 @@ use crate::record::ChainLink;
 use emit::{COLUMNS, Emitter};
 use serde_json::{Map, Number, Value};
 
-/// The parts that are written over several lines, however short they are.
+/// The top-level keys whose values are always written in block style, however short they are.
 const SECTIONS: [&str; 7] =
     ["parameters", "request", "scheduling", "stages", "commands", "result", "change"];
 
 /// The contents of a job file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobFile {
-    /// The record, without its link and addenda: what the chain hashed.
+    /// The record without its link and addenda, as the chain hashed it.
     pub record: Value,
     /// Facts that were added later. Each is a record of its own in the chain.
     pub addenda: Vec<Value>,
-    /// The record's place; absent in the file of a job that is not archived yet.
+    /// The record's chain link. It is absent if the job is not archived yet.
     pub link: Option<ChainLink>,
 }
 
-/// Why a text is no job file.
+/// An error from parsing a job file.
 #[derive(Debug, thiserror::Error)]
 pub enum JobFileError {
-    /// It is not YAML, or a map in it has a key twice.
+    /// The file is not valid YAML, or has a duplicate key.
     #[error("the file is not YAML that a job file may hold")]
     Yaml(#[source] serde_yaml::Error),
-    /// It is YAML with something that JSON does not have.
+    /// The file uses a YAML feature that JSON lacks.
     #[error("the file holds {0}, which a record cannot hold")]
     Foreign(&'static str),
-    /// Its `chain` or `addenda` has not the right form.
+    /// The document, its `chain` or its `addenda` has the wrong structure.
     #[error("the file's `{0}` has not the form that it must have")]
     Shape(&'static str),
 }
@@ -132,8 +132,8 @@ impl RecordSection {
     }
 }
 
-/// The text of a record (a JSON object): `format` first, then the other fields in a fixed order,
-/// `addenda` where there are any, and `chain` last where the place is known.
+/// Renders a record, which must be a JSON object. `format` comes first, then the other fields in a
+/// fixed order, then any `addenda`, and finally `chain` if `link` is given.
 pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> String {
     let mut emitter = Emitter { out: String::with_capacity(4096), columns: COLUMNS };
     if let Value::Object(map) = record {
@@ -152,8 +152,8 @@ pub fn render(record: &Value, addenda: &[Value], link: Option<&ChainLink>) -> St
     emitter.out
 }
 
-/// Any value as YAML for people and programs: every reader, of YAML 1.1 or 1.2, takes each text for
-/// that text, also `no`, `0644` and `1_000`. Each map and list is written over several lines.
+/// Renders any value as block-style YAML. Strings such as `no`, `0644` and `1_000` are quoted, so
+/// that both YAML 1.1 and 1.2 parsers read them as strings.
 pub fn yaml(value: &Value) -> String {
     let mut emitter = Emitter::default();
     emitter.document(value);
@@ -164,11 +164,11 @@ fn link_value(link: &ChainLink) -> Value {
     serde_json::json!({"index": link.index, "previous": link.previous, "this": link.this})
 }
 
-/// Reads a job file back. A key that occurs twice, a tag, or a key that is no string is refused:
-/// such a text can show a reader something else than what is hashed.
+/// Parses a job file. Duplicate keys, tags and non-string keys are rejected, because they could
+/// show a reader something other than the hashed record.
 ///
 /// # Errors
-/// [`JobFileError`], when the text is no job file.
+/// [`JobFileError`] if the input is not a valid job file.
 pub fn parse(text: &str) -> Result<JobFile, JobFileError> {
     let yaml: serde_yaml::Value = serde_yaml::from_str(text).map_err(JobFileError::Yaml)?;
     let Value::Object(mut record) = to_json(yaml)? else {
@@ -412,7 +412,7 @@ mod tests {
                 ["parameters", "result", "request", "commands", "change", "reason", "x", "nodes"];
             let key = keys[part];
             let record = json!({"format": 1, "job": "11.1", key: value});
-            // What the chain hashes are canonical bytes; the renderer starts from those.
+            // The renderer starts from the canonical bytes, which the chain hashes.
             let sealed = canonical::to_vec(&record);
             round_trip(&serde_json::from_slice(&sealed).unwrap());
             let text = yaml(&record);

@@ -1,12 +1,12 @@
 //! Parses untrusted JSON, with limits on depth and size.
 //!
-//! This module owns the one way in which a request body becomes a `serde_json::Value`. The request
-//! path calls it with bytes that nobody has looked at, so it never panics, needs stack and memory
-//! in proportion to what it accepts only, and its errors name a place and never repeat the input.
+//! This is the only way in which a request body becomes a `serde_json::Value`. The input is
+//! unvalidated, so the parser never panics, and uses stack and memory only in proportion to the
+//! input that it accepts. Its errors give an offset and never echo the input.
 //!
-//! A whole number beyond 64 bits is refused: it would become a float, and lose its last digits. Of
-//! members with the same key the last one counts, as in every JSON parser ConfD's clients were
-//! written against. A byte order mark in front is passed over (RFC 8259, section 8.1).
+//! An integer beyond 64 bits is rejected, because it would become a float and lose digits. Of
+//! duplicate keys the last one wins, as in every JSON parser that ConfD's clients were written
+//! against. A leading byte order mark is skipped (RFC 8259, section 8.1).
 
 use crate::limits::VALUES_MAX;
 use crate::{ErrorCode, RpcError};
@@ -17,7 +17,7 @@ use std::fmt;
 /// An object counts as this many values.
 const OBJECT_WEIGHT: usize = 4;
 
-/// About the bytes that a value takes in memory. A short text can hold many values.
+/// Estimates the bytes that a value takes in memory. This can far exceed the length of its JSON.
 pub fn weight(value: &Value) -> usize {
     const VALUE_BYTES: usize = size_of::<Value>();
     match value {
@@ -34,35 +34,35 @@ pub fn weight_of_members(members: &Map<String, Value>) -> usize {
     OBJECT_BYTES + members.iter().map(|(name, value)| name.len() + weight(value)).sum::<usize>()
 }
 
-/// Why a body is not a JSON value.
+/// An error from parsing a JSON body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason} at byte {at}")]
 pub struct ParseError {
     /// Offset of the first wrong byte, from the start of the body.
     pub at: usize,
-    /// The fault.
+    /// The cause of the error.
     pub reason: Reason,
 }
 
-/// What is wrong with a body.
+/// The cause of a JSON parse error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Reason {
-    /// Arrays and objects within each other beyond the limit.
+    /// Arrays and objects are nested deeper than the limit.
     #[error("the JSON is nested deeper than {0} levels")]
     TooDeep(usize),
-    /// More values than a body may unfold to in memory.
+    /// The body has more values than the memory limit allows.
     #[error("the JSON holds too many values")]
     TooMany,
-    /// A whole number that would lose digits.
+    /// An integer does not fit into 64 bits.
     #[error("a whole number does not fit into 64 bits")]
     TooLong,
-    /// Bytes that are no UTF-8.
+    /// The body is not valid UTF-8.
     #[error("the JSON is not valid UTF-8")]
     NotUtf8,
     /// The body ends within a value.
     #[error("the JSON ends too early")]
     Incomplete,
-    /// Something else; the parser's own words, which are fixed texts.
+    /// Any other syntax error, with the parser's message, which never contains input.
     #[error("the JSON is malformed: {0}")]
     Malformed(String),
 }
@@ -83,15 +83,15 @@ impl From<ParseError> for RpcError {
     }
 }
 
-/// Reads exactly one JSON value, of at most `depth` containers within each other.
+/// Parses exactly one JSON value, nested at most `depth` containers deep.
 ///
 /// The outermost container counts as level 1. `depth` is [`crate::limits::NESTING_MAX`] for
-/// requests; above 127 the parser's own limit comes first. How many values there may be is
-/// [`VALUES_MAX`].
+/// requests. Above 127, the parser's own limit applies first. [`VALUES_MAX`] limits the number of
+/// values.
 ///
 /// # Errors
 ///
-/// [`ParseError`] with the place and the reason.
+/// [`ParseError`] with the offset and the reason.
 pub fn parse(body: &[u8], depth: usize) -> Result<Value, ParseError> {
     let text = std::str::from_utf8(body)
         .map_err(|error| ParseError { at: error.valid_up_to(), reason: Reason::NotUtf8 })?;
@@ -114,7 +114,8 @@ pub fn parse(body: &[u8], depth: usize) -> Result<Value, ParseError> {
     })
 }
 
-/// Reads a value as it stands there: `serde_json`'s own way unfolds JSON in the text of one name.
+/// Deserializes a value literally. `serde_json`'s own visitor parses the string under its private
+/// `RawValue` key as JSON.
 struct LiteralValueVisitor;
 
 impl<'de> DeserializeSeed<'de> for LiteralValueVisitor {
@@ -173,10 +174,11 @@ impl<'de> Visitor<'de> for LiteralValueVisitor {
     }
 }
 
-/// The position at which the text exceeds `depth` or [`VALUES_MAX`], and the limit.
+/// The first position at which the input exceeds `depth`, [`VALUES_MAX`] or the integer range, and
+/// the reason.
 ///
-/// One pass, before anything recurses or is kept. Up to the first error of a malformed text this
-/// sees the same brackets as the parser, and the parser does not go beyond it.
+/// This is a single pass that runs before any recursion or allocation. It sees the same brackets as
+/// the parser up to the first syntax error, where the parser stops.
 fn find_limit_violation(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
     let (mut level, mut in_string, mut escaped) = (0_usize, false, false);
     let (mut weight, mut digits) = (0, 0);
@@ -210,10 +212,10 @@ fn find_limit_violation(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
     None
 }
 
-/// Digits that every 64 bits hold, and one more.
+/// The smallest number of digits at which an integer may overflow 64 bits.
 const DIGITS_MIN: usize = 19;
 
-/// Whether the number around `at` is a whole one beyond 64 bits.
+/// Whether the number around `at` is an integer that does not fit into 64 bits.
 fn is_integer_overflow(text: &[u8], at: usize) -> bool {
     let is_part =
         |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'+' | b'-' | b'.' | b'e' | b'E');
@@ -233,7 +235,7 @@ fn byte_offset(text: &str, line: usize, column: usize) -> usize {
     (before + column.saturating_sub(1)).min(text.len())
 }
 
-/// The parser's message without its place.
+/// The parser's error message without the line and column.
 fn bare_message(error: &serde_json::Error) -> String {
     let text = error.to_string();
     text.split(" at line ").next().unwrap_or_default().to_owned()
@@ -267,7 +269,7 @@ mod tests {
         let objects = VALUES_MAX / (OBJECT_WEIGHT + 1);
         assert!(parse(list(objects, "{\"a\":1}").as_bytes(), 64).is_ok());
         assert_eq!(reason(list(objects + 1, "{\"a\":1}").as_bytes()).1, Reason::TooMany);
-        // Text is text, whatever is in it.
+        // Brackets and commas inside a string do not count.
         assert!(parse(format!("{:?}", ",{[".repeat(300_000)).as_bytes(), 64).is_ok());
     }
 
@@ -277,7 +279,7 @@ mod tests {
             let body = one.repeat(1_000_000);
             assert!(matches!(parse(body.as_bytes(), 64).unwrap_err().reason, Reason::TooDeep(64)));
         }
-        // The parser's own limit holds where ours is set beyond it.
+        // The parser's own depth limit applies if the caller's is higher.
         assert!(parse("[".repeat(1_000_000).as_bytes(), usize::MAX).is_err());
     }
 

@@ -1,8 +1,8 @@
-//! Every type that crosses a wire or a file of Tiebeam, and the codecs for them.
+//! The types and codecs of Tiebeam's wire protocols and file formats.
 //!
-//! This crate owns words and shapes: error codes, the result object, the job record, canonical
-//! JSON, the XML-RPC codec, limits. It does no I/O, reads no clock and never panics on input.
-//! Everything else in the workspace imports it; it imports nothing of the workspace.
+//! This crate defines error codes, the result object, the job record, canonical JSON, the XML-RPC
+//! codec and limits. It does no I/O, reads no clock and never panics on input. All other crates in
+//! the workspace depend on it, and it depends on none of them.
 
 #![warn(missing_docs)]
 

@@ -1,6 +1,6 @@
-//! The order in which people expect names: `n9` before `n10`.
+//! Natural sort order for names, in which `n9` comes before `n10`.
 
-/// Digits that numbers are filled up to: those of 64 bits.
+/// The width to which numbers are zero-padded. It fits any 64-bit number.
 const DIGITS: usize = 20;
 
 /// The sort key of a name.

@@ -1,10 +1,10 @@
 //! Suggests the nearest name for a mistyped one, in the client and in the daemon.
 
-/// Characters of a name that are compared; nothing here is longer.
+/// Maximum number of characters that are compared. No valid name is longer.
 const CHARS_MAX: usize = 64;
 
-/// The candidate that the word most likely stands for: one or two letters off, without its
-/// underscores, or with letters left out (`grp` for `group`).
+/// The candidate that `word` most likely means. The word may differ by one or two letters, lack
+/// underscores, or be an abbreviation (`grp` for `group`).
 pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let typed = normalize(word);
     let distance_max = (typed.len() / 3).min(2);
@@ -29,7 +29,7 @@ fn is_subsequence(short: &[char], long: &[char]) -> bool {
     short.iter().all(|c| rest.any(|other| other == c))
 }
 
-/// Letters to put in, take out or change (Levenshtein).
+/// The Levenshtein distance between two words.
 fn edit_distance(one: &[char], other: &[char]) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (at, c) in one.iter().enumerate() {

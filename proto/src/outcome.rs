@@ -1,6 +1,6 @@
 //! A job's kind, the stages it moves through, and how it ends.
 //!
-//! `Stage::next` is the one total function of the life cycle.
+//! `Stage::next` defines all transitions of the life cycle.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The word on the wire.
+    /// The kind's name on the wire.
     pub const fn name(self) -> &'static str {
         match self {
             Kind::Read => "read",
@@ -31,15 +31,15 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// It did what it was asked.
+    /// The job succeeded.
     Ok,
-    /// It did not, and says why.
+    /// The job failed and reports the reason.
     Failed,
-    /// The scheduler or apply refused it.
+    /// The scheduler or apply rejected the job.
     Declined,
-    /// Somebody cancelled it.
+    /// The job was cancelled.
     Cancelled,
-    /// Its deadline passed and nothing of it runs any more.
+    /// The job's deadline passed, and none of its commands is still running.
     Timeout,
     /// A value that the job read was changed meanwhile.
     Conflict,
@@ -59,7 +59,7 @@ impl Outcome {
         Outcome::Indeterminate,
     ];
 
-    /// `result_code` (5 is UNFINISHED and no outcome).
+    /// The `result_code` of this outcome. Code 5 is `UNFINISHED`, which is not an outcome.
     pub const fn code(self) -> i64 {
         match self {
             Outcome::Ok => 0,
@@ -72,7 +72,7 @@ impl Outcome {
         }
     }
 
-    /// The word in records.
+    /// The outcome's name in records.
     pub const fn name(self) -> &'static str {
         match self {
             Outcome::Ok => "ok",
@@ -85,7 +85,7 @@ impl Outcome {
         }
     }
 
-    /// `result_name`.
+    /// The `result_name` of this outcome, which is its name in upper case.
     pub fn result_name(self) -> String {
         self.name().to_uppercase()
     }
@@ -98,43 +98,43 @@ pub const UNFINISHED: i64 = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Stage {
-    /// It has an id and is in the replicated queue.
+    /// The job has an id and is in the replicated queue.
     Submitted,
-    /// The scheduler accepted or declined it.
+    /// The scheduler has accepted or declined the job.
     Scheduled,
-    /// Its plan or its first command began.
+    /// The job's plan or first command has started.
     Executed,
-    /// All its commands are done and stored.
+    /// All of the job's commands are finished and stored.
     Finished,
-    /// Its change has a revision and the awaited members have applied it.
+    /// The job's change has a revision, and the awaited members have applied it.
     Committed,
 }
 
-/// What moves a job on.
+/// An event that advances a job to another stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Move {
-    /// The scheduler took its locks.
+    /// The scheduler acquired the job's locks.
     Accept,
-    /// The scheduler or apply refused it, or it was cancelled before it began.
+    /// The scheduler or apply rejected the job, or the job was cancelled before it started.
     Refuse,
-    /// Its plan or first command began.
+    /// The job's plan or first command started.
     Begin,
-    /// It ended; `revision` tells whether it made one.
+    /// The job ended.
     End {
         /// Whether the job made a revision.
         revision: bool,
     },
-    /// The awaited members have applied its revision.
+    /// The awaited members have applied the job's revision.
     Commit,
 }
 
-/// A move that the life cycle does not have.
+/// A transition that the job life cycle does not allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a job in stage {stage:?} cannot {by:?}")]
 pub struct IllegalMove {
     /// The job's stage.
     pub stage: Stage,
-    /// What was asked.
+    /// The attempted transition.
     pub by: Move,
 }
 
@@ -143,7 +143,7 @@ impl Stage {
     pub const ALL: [Stage; 5] =
         [Stage::Submitted, Stage::Scheduled, Stage::Executed, Stage::Finished, Stage::Committed];
 
-    /// The word in records and events.
+    /// The stage's name in records and events.
     pub const fn name(self) -> &'static str {
         match self {
             Stage::Submitted => "submitted",
@@ -154,7 +154,7 @@ impl Stage {
         }
     }
 
-    /// The stage after this one, by this move. Total: every pair has an answer or an error.
+    /// The stage that transition `by` leads to, or an error if this stage does not allow it.
     pub const fn next(self, by: Move) -> Result<Stage, IllegalMove> {
         match (self, by) {
             (Stage::Submitted, Move::Accept) => Ok(Stage::Scheduled),

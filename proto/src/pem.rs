@@ -1,12 +1,12 @@
-//! PEM files as people have them, made fit for the parser.
+//! Normalizes real-world PEM files for the parser.
 //!
-//! Windows' programs put a byte order mark in front of the first certificate, or write UTF-16;
-//! `cat` joins two files of which the first has no line end. The parser passes over such a
-//! certificate silently; OpenSSL reads it, so other clients do.
+//! Windows programs put a byte order mark before the first certificate, or write UTF-16. `cat` may
+//! join two files of which the first has no final newline. The parser silently skips such a
+//! certificate, whereas OpenSSL and the clients based on it accept it.
 
 /// The text of a PEM file with every `-----BEGIN` at the start of a line.
 pub fn text(bytes: &[u8]) -> String {
-    // Only what stands between the marks counts; around it there may be anything.
+    // Lossy decoding is safe, because only the data between the BEGIN and END lines matters.
     let text = crate::yaml::decode(bytes);
     let text = text.unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ")

@@ -1,11 +1,12 @@
-//! The second chain of the history, of which every link can be computed.
+//! The second hash chain of the history, whose links can all be recomputed even after pruning.
 //!
-//! The first chain ([`crate::chain`]) hashes whole records. Where a record was pruned, only its
-//! hash is left, and nobody can tell whether that hash belongs to the record before. The second
-//! chain hashes digests, and a pruned record leaves its digest. `daemon/docs/evidence.md` describes
-//! it for everybody who writes a verifier; whatever is hashed here stays as it is for ever.
+//! The first chain ([`crate::chain`]) hashes complete records. A pruned record leaves only its
+//! hash, which cannot be verified against the preceding record. The second chain hashes digests,
+//! and a pruned record leaves its digest. `daemon/docs/evidence.md` specifies it for authors of
+//! verifiers, so the hashed form must never change.
 //!
-//! This module computes; it reads no file. Apply makes the links, the check of a folder tests them.
+//! This module does no I/O. Apply creates the links, and the verification of a directory checks
+//! them.
 
 use crate::canonical;
 use crate::chain::{self, Hash};
@@ -15,16 +16,16 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 
-/// Keeps a link apart from every other use of SHA-256.
+/// Domain separator for the links of the second chain.
 const DOMAIN: &[u8] = b"tiebeam record 2\0";
 
 /// The fields of a salted command or result that can be erased without breaking the chain.
 const ERASABLE: [&str; 6] =
     ["output", "output_sha256", "result_desc", "result_output", "result_warnings", "salt"];
-/// The members of a record that hold such parts, beside the list `commands`.
+/// The keys of a record, besides the list `commands`, whose values have erasable fields.
 const ERASABLE_SECTIONS: [&str; 2] = ["command", "result"];
 
-/// The member that stands for what can be erased.
+/// The key of the digest that replaces the erasable fields.
 const SEAL: &str = "erasable";
 
 /// The digest of a record: SHA-256 of its hashed form. `canonical` is the record's RFC 8785 JSON.
@@ -33,14 +34,15 @@ pub fn digest(canonical: &[u8]) -> Hash {
     Sha256::digest(form.as_deref().unwrap_or(canonical)).into()
 }
 
-/// Whether there may be a salt. Few records have one, and the others need not be read.
+/// Whether the record may contain a salt. This cheap check avoids parsing the many records without
+/// one.
 fn has_salt(canonical: &[u8]) -> bool {
     const KEY: &[u8] = br#""salt":"#;
     static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(KEY));
     FINDER.find(canonical).is_some()
 }
 
-/// The record with the digest of what can be erased in the place of that.
+/// The record with each group of erasable fields replaced by its digest.
 fn hashed_form(canonical: &[u8]) -> Option<Vec<u8>> {
     let mut record: Value = serde_json::from_slice(canonical).ok()?;
     let fields = record.as_object_mut()?;
@@ -53,12 +55,13 @@ fn hashed_form(canonical: &[u8]) -> Option<Vec<u8>> {
     Some(canonical::to_vec(&record))
 }
 
-/// Whether this is what a record leaves in its file when it is erased whole.
+/// Whether this is the tombstone that a fully erased record leaves in its file.
 pub fn is_tombstone(record: &Value) -> bool {
     record.as_object().is_some_and(|members| members.keys().eq(["erased_by", "job"]))
 }
 
-/// Whether something of a record was erased: then its hash in the first chain cannot be computed.
+/// Whether any part of a record was erased. If so, its hash in the first chain cannot be
+/// recomputed.
 pub fn is_erased(record: &Value) -> bool {
     let commands = record["commands"].as_array().into_iter().flatten();
     is_tombstone(record)
@@ -67,8 +70,8 @@ pub fn is_erased(record: &Value) -> bool {
             .any(|part| part.get(SEAL).is_some())
 }
 
-/// Puts the digest of a command's erasable members in their place. One whose members were erased
-/// looks like that already, so it keeps its digest.
+/// Replaces a command's erasable fields with their digest. An erased command is already in that
+/// form and keeps its digest.
 fn seal_erasable(command: &mut Value) {
     let is_sealed = |fields: &Map<String, Value>| fields.contains_key(SEAL);
     let fields = command.as_object_mut().filter(|fields| fields.contains_key("salt"));
@@ -81,7 +84,7 @@ fn seal_erasable(command: &mut Value) {
     fields.insert(SEAL.to_owned(), Value::String(chain::to_text(&digest)));
 }
 
-/// The link of a record with this digest to everything before it.
+/// Computes the link of a record from its digest and the previous link.
 pub fn link(previous: &Hash, digest: &Hash) -> Hash {
     let mut hash = Sha256::new();
     hash.update(DOMAIN);
@@ -90,7 +93,7 @@ pub fn link(previous: &Hash, digest: &Hash) -> Hash {
     hash.finalize().into()
 }
 
-/// The name of the file, beside a day's job files, that holds the day's lines.
+/// The name of the file that holds a day's lines of the second chain, next to its job files.
 pub const LINES_NAME: &str = "proof.jsonl";
 
 /// One line of a day's [`LINES_NAME`].
@@ -107,13 +110,14 @@ pub struct ProofLine {
 impl ProofLine {
     /// The line with its newline, the same bytes on every node.
     pub fn to_line(&self) -> String {
-        // A line of plain strings and a number always has a JSON form.
+        // Serializing strings and a number cannot fail.
         let mut line = serde_json::to_string(self).unwrap_or_default();
         line.push('\n');
         line
     }
 
-    /// Reads a line without its newline: number, previous link and digest; `None` if it is none.
+    /// Parses a line without its newline into index, previous link and digest. Returns `None` if
+    /// the line is malformed.
     pub fn parse(line: &[u8]) -> Option<(u64, Hash, Hash)> {
         let line: ProofLine = serde_json::from_slice(line).ok()?;
         Some((line.index, chain::from_text(&line.previous)?, chain::from_text(&line.digest)?))
@@ -129,11 +133,11 @@ mod tests {
         digest(&canonical::to_vec(record))
     }
 
-    /// The table in `evidence.md` is what others build on.
+    /// External verifiers rely on the test vectors in `evidence.md`.
     #[test]
     fn the_vectors_of_the_manual_hold() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../daemon/docs/evidence.md");
-        // A crate that was packed has no manual beside it.
+        // A packaged crate does not include the manual.
         let Ok(text) = std::fs::read_to_string(page) else { return };
         let vectors = text.split("```json\n").nth(1).and_then(|rest| rest.split("```").next());
         let vectors: Value = serde_json::from_str(vectors.expect("vectors")).unwrap();
@@ -164,7 +168,7 @@ mod tests {
             other["commands"][0][field] = value;
             assert_ne!(record_digest(&other), original, "{field}");
         }
-        // Nobody may add a seal to what is there.
+        // Adding a seal next to the unerased fields must change the digest.
         let mut other = record.clone();
         other["commands"][0][SEAL] = erased["commands"][0][SEAL].clone();
         assert_ne!(record_digest(&other), original);

@@ -1,11 +1,11 @@
-//! The records of the history: what is kept of a job, of an audit fact, of late evidence.
+//! The record types of the history, such as jobs, audit entries and addenda.
 //!
-//! A record's canonical form (RFC 8785 JSON, [`crate::canonical`]) is what the chain hashes; the
-//! job file is a rendering of it. So every value here has the form that the file shows: times are
-//! RFC 3339 text, sizes are integers, nothing is a float unless a user put it into a parameter or
-//! output. What does not change any more while a job goes from stage to stage is shared: State
-//! keeps several versions of a record for a while. Fields stand in alphabetical order, which is
-//! their canonical one ([`crate::canonical::of_sorted`]).
+//! The chain hashes a record's canonical form (RFC 8785 JSON, [`crate::canonical`]), and the job
+//! file is a rendering of that form. Every value is therefore stored as the file shows it: times
+//! are RFC 3339 strings, sizes are integers, and floats occur only in user-supplied parameters or
+//! output. Fields that stay constant across a job's stages are shared, because State holds several
+//! versions of a record for a while. Fields are declared in alphabetical order, which is their
+//! canonical order ([`crate::canonical::of_sorted`]).
 
 use crate::{Kind, Outcome, time::Time};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// The `format` that this version writes.
 pub const FORMAT: u32 = 1;
 
-/// One link of the history.
+/// One record of the history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Record {
@@ -24,11 +24,12 @@ pub enum Record {
     Job(Box<JobRecord>),
     /// A login, a denial, a change of rights, a read by an auditor.
     Audit(AuditRecord),
-    /// What happened without a job.
+    /// An event that happened outside any job.
     Event(EventRecord),
     /// A fact that was added after a job's record was final.
     Addendum(AddendumRecord),
-    /// The whole configuration at a revision, so that looking back needs few diffs.
+    /// The full configuration at a revision, so that reconstructing an old revision needs few
+    /// diffs.
     Tree(TreeRecord),
 }
 
@@ -69,7 +70,7 @@ pub struct TlsFacts {
     pub version: String,
 }
 
-/// How the job was to run.
+/// The execution mode of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
@@ -82,14 +83,14 @@ pub enum Mode {
     DryRun,
 }
 
-/// The scheduler's notes.
+/// The details of how a job was scheduled.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scheduling {
     /// The revision the plan was made against.
     pub base_revision: u64,
     /// The locks, as `read path` or `write path`.
     pub locks: Arc<[String]>,
-    /// Node id of the master that took the job.
+    /// The node id of the master that accepted the job.
     pub master: u32,
     /// The time before which the job was not to begin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,22 +101,22 @@ pub struct Scheduling {
     pub waited_us: u64,
 }
 
-/// When each stage was reached; a stage that was not is absent.
+/// The time at which the job reached each stage. Stages that it did not reach are absent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stages {
-    /// Its revision was applied by the awaited members.
+    /// The awaited members had applied the job's revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub committed: Option<Time>,
     /// The plan or the first command began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executed: Option<Time>,
-    /// It ended.
+    /// The job ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub finished: Option<Time>,
-    /// The scheduler accepted or declined it.
+    /// The scheduler accepted or declined the job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled: Option<Time>,
-    /// The job had an id.
+    /// The job was assigned its id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitted: Option<Time>,
 }
@@ -123,7 +124,7 @@ pub struct Stages {
 /// One command of a job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CommandRecord {
-    /// Node clock minus master clock when its end was reported, in microseconds.
+    /// Node clock minus master clock when the command's end was reported, in microseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_us: Option<i64>,
     /// End, by the node's clock.
@@ -132,18 +133,18 @@ pub struct CommandRecord {
     /// The evidence for an `indeterminate` or `refused` result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evidence: Option<String>,
-    /// Nodes that had the whole output as a blob when the command ended; empty if the record has it
-    /// all.
+    /// The nodes that stored the full output as a blob when the command ended. Empty if the record
+    /// contains the full output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub holders: Vec<u32>,
-    /// The entries of the raft log that hold its intent and its end.
+    /// The raft log entries that hold the command's intent and its result.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log: Vec<u64>,
-    /// The key that the job gave, unique within the job.
+    /// The command's key, which is unique within the job.
     pub name: String,
-    /// The node that ran it.
+    /// The node that ran the command.
     pub node: u32,
-    /// First and last 32 KiB of what it printed.
+    /// The first and last 32 KiB of the command's output.
     #[serde(default)]
     pub output: String,
     /// Size of the whole output.
@@ -154,8 +155,8 @@ pub struct CommandRecord {
     pub output_sha256: Option<String>,
     /// `ok`, `failed`, `timeout`, `cancelled`, `refused`, `indeterminate`, or `open`.
     pub result: String,
-    /// Random bytes, hex. Where there are some, the digest of a record covers the output apart from
-    /// the rest ([`crate::proof`]), so that an output can be erased.
+    /// Random bytes in hex. If present, the record's digest covers the output separately
+    /// ([`crate::proof`]), so that the output can be erased.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
     /// Start, by the node's clock.
@@ -170,13 +171,13 @@ pub struct CommandRecord {
 }
 
 impl CommandRecord {
-    /// Whether this says how the command ended: `open` and `indeterminate` do not.
+    /// Whether the command's result is known, that is, neither `open` nor `indeterminate`.
     pub fn is_definite(&self) -> bool {
         !matches!(self.result.as_str(), "open" | "indeterminate")
     }
 }
 
-/// The part of the result object that is kept.
+/// The fields of the result object that are stored in the record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ResultRecord {
     /// As in the result object.
@@ -184,13 +185,13 @@ pub struct ResultRecord {
     /// The error text of every outcome but ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_desc: Option<String>,
-    /// What the job returned.
+    /// The job's return value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_output: Option<Arc<Value>>,
     /// The plan of a dry run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_plan: Option<Value>,
-    /// The revision it made.
+    /// The revision that the job created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_revision: Option<u64>,
     /// Warnings.
@@ -207,7 +208,7 @@ pub struct Change {
     /// The value before; absent for `add`.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub old: Option<Value>,
-    /// What happened at `path`.
+    /// The operation at `path`.
     pub op: ChangeOp,
     /// An RFC 6901 pointer without its first slash.
     pub path: String,
@@ -216,59 +217,60 @@ pub struct Change {
     pub value: Option<Value>,
 }
 
-/// A value that is there, be it null: read as none it would give the record another hash.
+/// Deserializes a present value as `Some`, even if it is null. Reading null as `None` would change
+/// the record's hash.
 fn present<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(input).map(Some)
 }
 
-/// What a line of a diff says.
+/// The operation of one line in a diff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ChangeOp {
-    /// There was nothing here.
+    /// A value was added.
     Add,
-    /// There is nothing here any more.
+    /// The value was removed.
     Remove,
-    /// Another value is here.
+    /// The value was replaced.
     Replace,
 }
 
-/// Which members had applied a change when it was committed.
+/// The members that had and had not applied a change when it was committed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodesApplied {
-    /// Members that had.
+    /// The members that had applied the change.
     pub applied: Vec<u32>,
-    /// Members that had not, with the reason (`offline` or `lagging`) per node id.
+    /// The members that had not applied the change, because they were `offline` or `lagging`.
     pub pending: Vec<u32>,
     /// The reason for each pending member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reasons: BTreeMap<String, String>,
 }
 
-/// Everything that is kept of a job.
+/// The complete record of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobRecord {
     /// The changes, with secrets as commitments.
     #[serde(default, skip_serializing_if = "<[Change]>::is_empty")]
     pub change: Arc<[Change]>,
-    /// Its commands, in the order of their start.
+    /// The job's commands, in the order in which they started.
     #[serde(default)]
     pub commands: Vec<Arc<CommandRecord>>,
     /// The format number, [`FORMAT`] in new records.
     pub format: u32,
     /// The id, `<node id>.<sequence>`.
     pub job: Arc<str>,
-    /// What such a job may do.
+    /// The job's kind, which limits its effects.
     pub kind: Kind,
-    /// The entries of the raft log that hold its submission and its end; one number if both are in
-    /// one entry.
+    /// The raft log entries that hold the job's submission and its end. There is only one if both
+    /// are in the same entry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log: Vec<u64>,
     /// The mode of execution.
     pub mode: Mode,
     /// The job's name.
     pub name: Arc<str>,
-    /// Who had applied the change.
+    /// The members that had applied the change when it was committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodesApplied>,
     /// The seed of this record's salts, together with the cluster key. Absent if the record has no
@@ -278,12 +280,12 @@ pub struct JobRecord {
     /// The outcome; absent while the job runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<Outcome>,
-    /// Its parameters, secrets withheld or as commitments.
+    /// The job's parameters, with secrets withheld or replaced by commitments.
     pub parameters: Arc<Map<String, Value>>,
     /// The caller's reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The request that started it.
+    /// The request that submitted the job.
     pub request: Arc<RequestFacts>,
     /// The job's result.
     #[serde(default)]
@@ -291,7 +293,7 @@ pub struct JobRecord {
     /// The right that allowed the job: `everyone`, `user alice`, `self` or `group exaadm`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub right: Option<String>,
-    /// The scheduler's notes.
+    /// The details of how the job was scheduled.
     pub scheduling: Scheduling,
     /// When each stage was reached.
     pub stages: Stages,
@@ -299,35 +301,36 @@ pub struct JobRecord {
     pub user: Arc<str>,
 }
 
-/// A fact about access.
+/// An audit record about access, such as a login or a denied call.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// The last entry of the raft log that the node had applied by then.
+    /// The last raft index that the reporting node had applied at the time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// `login`, `login_failed`, `denied`, `auditor_read`, or `suppressed`. A change of rights is
-    /// the record of the job that made it.
+    /// `login`, `login_failed`, `denied`, `auditor_read`, or `suppressed`. A change of rights has
+    /// no audit record, because the job that made it is recorded.
     pub audit: String,
-    /// The node that saw it.
+    /// The node that observed the access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<u32>,
-    /// By how many microseconds that node's clock was ahead of the master's, if that mattered.
+    /// The microseconds by which the reporting node's clock was ahead of the master's, if
+    /// significant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_us: Option<i64>,
-    /// The number of facts that this record stands for.
+    /// The number of occurrences that this record aggregates.
     pub count: u64,
     /// The format number, [`FORMAT`] in new records.
     pub format: u32,
-    /// The index of the raft entry that reported it.
+    /// The index of the raft entry that reported the access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<u64>,
     /// The requested method, job or object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
-    /// From where.
+    /// The source of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<String>,
-    /// Time of the first.
+    /// The time of the first occurrence.
     pub time: Time,
     /// The user; absent in totals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -340,47 +343,48 @@ pub struct EventRecord {
     /// For a node's own observation, the last raft index that it had applied then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// The node that reported it.
+    /// The node that reported the event.
     pub by: u32,
-    /// By how many microseconds that node's clock was ahead of the master's, if that mattered.
+    /// The microseconds by which the reporting node's clock was ahead of the master's, if
+    /// significant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_offset_us: Option<i64>,
     /// The event's name: `master`, `stopped`, `silent`, ….
     pub event: String,
     /// The format number, [`FORMAT`] in new records.
     pub format: u32,
-    /// The index of the raft entry that reported it.
+    /// The index of the raft entry that reported the event.
     pub log: u64,
-    /// The node that it is about; absent if it is about the cluster.
+    /// The node that the event concerns. Absent if it concerns the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u32>,
-    /// Another node that has to do with it: of a new master, the one before.
+    /// A second node involved in the event, such as the previous master after an election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<u32>,
     /// A machine-readable detail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// What else there is to say, for people.
+    /// A human-readable description.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
     /// The time, by the reporting node's clock.
     pub time: Time,
 }
 
-/// Late evidence about a job.
+/// Information about a job that arrived after its record was final.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AddendumRecord {
-    /// The job it belongs to.
+    /// The id of the job.
     pub addendum: String,
     /// The late result of a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub command: Option<CommandRecord>,
     /// The format number, [`FORMAT`] in new records.
     pub format: u32,
-    /// What else is to be said.
+    /// A human-readable note.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// When it became known.
+    /// The time at which the information arrived.
     pub time: Time,
 }
 
@@ -395,33 +399,34 @@ pub struct TreeRecord<C = Value> {
     pub tree: FullTree<C>,
 }
 
-/// A configuration as a record holds it.
+/// The full configuration at one revision, as stored in a record.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FullTree<C = Value> {
     /// The root's value, secrets as commitments.
     pub config: C,
-    /// Its revision.
+    /// The configuration's revision.
     pub revision: u64,
     /// The revision's hash. It covers secrets in their sealed form, so it cannot be computed from
     /// `config` where there are any.
     pub root: String,
 }
 
-/// A record's place in the chain: SHA-256 as lower-case hex with the prefix `sha256:`.
+/// A record's link in the hash chain. Hashes are SHA-256 in lower-case hex with the prefix
+/// `sha256:`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainLink {
     /// The record's number; the first has 1.
     pub index: u64,
     /// The hash of the record before it.
     pub previous: String,
-    /// Its own hash.
+    /// The hash of this record.
     pub this: String,
 }
 
-/// A record with its place, as apply hands it to the history.
+/// An encoded record with its chain link, as apply delivers it to the history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Archived {
-    /// Its place.
+    /// The record's link in the chain.
     pub link: ChainLink,
     /// RFC 8785 JSON of the record, without the link: the bytes that were hashed.
     pub canonical: Arc<[u8]>,
@@ -438,7 +443,7 @@ impl JobRecord {
         self.mode == Mode::DryRun && self.kind == Kind::Act
     }
 
-    /// For a child job, its parent's id and its key there.
+    /// For a child job, the id of its parent job and its key within that parent.
     pub fn part_of(&self) -> Option<(&str, &str)> {
         let request = &self.request;
         request.request_id.as_ref().filter(|_| request.protocol == "internal")?.split_once('/')
@@ -478,7 +483,7 @@ mod tests {
         }
     }
 
-    /// A record in which nothing is left out.
+    /// A record with all optional fields set.
     fn full_record() -> JobRecord {
         let time = Some(Time(1));
         let tls = Some(TlsFacts { client_certificate: text(), ..TlsFacts::default() });

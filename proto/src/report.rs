@@ -14,7 +14,7 @@ pub fn chain(error: &dyn Error) -> String {
     one_line(&text)
 }
 
-/// The text with control characters replaced: nothing in it can forge a line.
+/// Replaces control characters, so that the string cannot forge additional lines.
 pub fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }

@@ -1,4 +1,4 @@
-//! The result object: exactly the keys that a client may find.
+//! The result object of a job, with exactly the keys that clients may receive.
 
 use crate::outcome::{Outcome, UNFINISHED};
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use serde_json::Value;
 pub struct ResultObject {
     /// 0 OK … 7 INDETERMINATE; 5 while the job runs.
     pub result_code: i64,
-    /// The word for the code.
+    /// The name of the result code.
     pub result_name: String,
     /// `Success`, or the error text.
     pub result_desc: String,
@@ -33,7 +33,7 @@ pub struct ResultObject {
 }
 
 impl ResultObject {
-    /// The answer while a job runs.
+    /// The result of a job that is still running.
     pub fn unfinished(job: &str) -> ResultObject {
         ResultObject {
             result_code: UNFINISHED,
@@ -48,7 +48,8 @@ impl ResultObject {
         }
     }
 
-    /// A finished job's answer without output; `error` is the text of every outcome but ok.
+    /// The result of a finished job, without output. `error` is the message for any outcome other
+    /// than ok.
     pub fn finished(job: &str, outcome: Outcome, error: Option<&str>) -> ResultObject {
         ResultObject {
             result_code: outcome.code(),

@@ -1,13 +1,14 @@
-//! Tables of the form `{columns, rows}` as people see them, alike on a terminal and on a page.
+//! Display helpers for tables of the form `{columns, rows}`, shared by the terminal and the web
+//! console.
 
 use serde_json::Value;
 
-/// Why a cell should catch the eye.
+/// The severity with which a cell is highlighted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concern {
-    /// Something is wrong.
+    /// The value indicates a failure.
     Bad,
-    /// Something is unknown, or may be meant so.
+    /// The value is unknown, or unusual but possibly intended.
     Doubtful,
 }
 
@@ -25,7 +26,8 @@ pub fn cell(value: &Value) -> String {
     }
 }
 
-/// The concern of a cell's text. Slurm puts a star behind the state of a silent node.
+/// The severity of a cell's value. Ignores the `*` that Slurm appends to the state of an
+/// unresponsive node.
 pub fn concern(text: &str) -> Option<Concern> {
     match text.trim_end_matches('*') {
         "hung" | "bad" | "silent" | "refused" | "down" => Some(Concern::Bad),

@@ -5,13 +5,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 /// The offset and the width of each number in a time's text, from year to microseconds.
 const NUMBERS: [(usize, usize); 7] = [(0, 4), (5, 2), (8, 2), (11, 2), (14, 2), (17, 2), (20, 6)];
-/// A written time without its numbers.
+/// The template of a formatted time, with all digits zero.
 const TEMPLATE: [u8; 27] = *b"0000-00-00T00:00:00.000000Z";
 
 /// A wall-clock time in microseconds since 1970-01-01T00:00:00Z.
 ///
-/// Written as RFC 3339 with six digits and `Z`, e.g. `2026-11-20T04:05:06.123456Z`. It is for
-/// display; nothing expires by it.
+/// Formatted as RFC 3339 with six fractional digits and `Z`, e.g. `2026-11-20T04:05:06.123456Z`. It
+/// is used only for display, never for expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub i64);
 
@@ -74,7 +74,7 @@ impl Time {
         Time::from_bytes(text.as_bytes()).or_else(other)
     }
 
-    /// The UTC date, as `(year, month, day)`: the folder of a job file.
+    /// The UTC date as `(year, month, day)`, which determines the directory of a job file.
     pub fn date(self) -> (u32, u32, u32) {
         let text = self.to_rfc3339();
         let part = |range: std::ops::Range<usize>| {

@@ -1,9 +1,9 @@
-//! XML-RPC: calls and answers as XML, straight to and from `serde_json::Value`.
+//! The XML-RPC codec, which converts calls and responses directly to and from `serde_json::Value`.
 //!
-//! This module owns what both directions share: the words for errors and faults and the mapping of
-//! types. `read` takes documents from strangers apart, `text` turns their bytes into characters,
-//! `write` makes documents. The request path calls it, so it never panics, and no error repeats
-//! what was sent. It knows no method and no job: a call is a name and values.
+//! This module defines the error and fault types and the type mapping, which both directions share.
+//! `read` parses untrusted documents, `text` decodes their bytes, and `write` serializes documents.
+//! The codec runs on the request path, so it never panics and its errors never echo the input. It
+//! knows no methods or jobs, and treats a call as a name with values.
 //!
 //! | XML | JSON |
 //! |---|---|
@@ -16,8 +16,9 @@
 //! | `dateTime.iso8601` | RFC 3339 string in UTC; a time without a zone is UTC |
 //! | `array`, `struct` | array, object; of members with the same name the last one counts |
 //!
-//! The way back writes integers beyond 32 bits as `i8`, beyond 64 bits signed as `string`, objects
-//! of the form `{"base64": "…"}` as `base64`, and characters that XML 1.0 does not have as U+FFFD.
+//! Serialization writes integers beyond 32 bits as `i8`, integers beyond signed 64 bits as
+//! `string`, objects of the form `{"base64": "…"}` as `base64`, and characters that XML 1.0 forbids
+//! as U+FFFD.
 
 mod read;
 mod text;
@@ -32,7 +33,7 @@ pub use write::{fault_value, write_call, write_error, write_fault, write_respons
 use crate::{ErrorCode, RpcError};
 use serde_json::Value;
 
-/// The only key of the object that stands for bytes.
+/// The only key of a JSON object that represents binary data.
 pub const BASE64_KEY: &str = "base64";
 
 /// A method call.
@@ -40,7 +41,7 @@ pub const BASE64_KEY: &str = "base64";
 pub struct Call {
     /// The method's name as it was sent.
     pub method: String,
-    /// Its arguments; empty if there was no `params`.
+    /// The call's arguments. Empty if there was no `params` element.
     pub params: Vec<Value>,
 }
 
@@ -48,24 +49,24 @@ pub struct Call {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("fault {code}: {message}")]
 pub struct Fault {
-    /// `faultCode`: the number of an [`ErrorCode`], if the fault is one of ours.
+    /// `faultCode`, which is the number of an [`ErrorCode`] if Tiebeam sent the fault.
     pub code: i64,
     /// `faultString`.
     pub message: String,
 }
 
-/// Why there is no value in a response.
+/// An error from parsing an XML-RPC response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
     /// The server answered with a fault.
     #[error("the server answered with a fault")]
     Fault(#[source] Fault),
-    /// The answer could not be read.
+    /// The response is not a valid XML-RPC document.
     #[error("the answer is no XML-RPC response")]
     Document(#[from] XmlError),
 }
 
-/// Why a document is not XML-RPC. Places are bytes of the decoded text.
+/// An error from parsing an XML-RPC document. Positions are byte offsets in the decoded input.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum XmlError {
     /// Bytes that are not in the declared encoding.
@@ -77,22 +78,22 @@ pub enum XmlError {
     /// An encoding other than UTF-8 and ISO-8859-1.
     #[error("the XML is in an encoding other than UTF-8 and ISO-8859-1")]
     Encoding,
-    /// The document breaks XML's own rules.
+    /// The document is not well-formed XML.
     #[error("the XML is malformed near byte {at}")]
     Malformed {
-        /// Near here.
+        /// The approximate offset of the error.
         at: usize,
     },
     /// A character that XML 1.0 does not have, raw or by reference.
     #[error("a character before byte {at} is not allowed in XML 1.0")]
     Character {
-        /// Where the text or reference ends that has it.
+        /// The end offset of the text or reference that contains the character.
         at: usize,
     },
     /// The document ends within an element.
     #[error("the XML ends too early: expected {expected}")]
     Incomplete {
-        /// What should have come.
+        /// The expected content.
         expected: &'static str,
     },
     /// A DOCTYPE, and with it entity declarations.
@@ -101,10 +102,10 @@ pub enum XmlError {
     /// An entity other than XML's five.
     #[error("the XML names an unknown entity before byte {at}")]
     UnknownEntity {
-        /// Where the reference ends.
+        /// The end offset of the reference.
         at: usize,
     },
-    /// `value` elements within each other beyond the limit.
+    /// `value` elements are nested deeper than the limit.
     #[error("the XML has values nested deeper than {limit} levels")]
     TooDeep {
         /// The limit.
@@ -113,9 +114,9 @@ pub enum XmlError {
     /// Well-formed XML that is not XML-RPC.
     #[error("expected {expected} before byte {at}")]
     Unexpected {
-        /// What should have come.
+        /// The expected content.
         expected: &'static str,
-        /// Where what came instead ends.
+        /// The end offset of the unexpected content.
         at: usize,
     },
     /// A scalar whose text does not fit its type.
@@ -123,13 +124,14 @@ pub enum XmlError {
     Scalar {
         /// The type, in words.
         expected: &'static str,
-        /// Where the text ends.
+        /// The end offset of the scalar.
         at: usize,
     },
 }
 
 impl XmlError {
-    /// `invalid_request` for XML that is no call, `parse_error` for all that is no XML.
+    /// `invalid_request` for well-formed XML that is not a valid call, and `parse_error` for all
+    /// other errors.
     pub const fn code(&self) -> ErrorCode {
         match self {
             XmlError::Unexpected { .. } | XmlError::Scalar { .. } => ErrorCode::InvalidRequest,

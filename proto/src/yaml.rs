@@ -1,11 +1,10 @@
-//! YAML and JSON as people write them, to values: the one way for files, settings and the command
-//! line.
+//! The parser for hand-written YAML and JSON, used for all files, settings and command line values.
 //!
-//! This module owns what a text means. Python's reader (`yaml.safe_load`) is the reference, so that
-//! a file means the same here as in the programs that made it; `plain` has the few differences.
-//! What cannot be kept exactly is refused with its line and the way out: whole numbers beyond 64
-//! bits, another program's tags, a key that stands twice, a second document. Text that is JSON is
-//! read as JSON, where `1e5` is a number. It works on input from outside and never panics.
+//! Python's `yaml.safe_load` is the reference, so that a file means the same here as in the
+//! programs that wrote it. `plain` lists the few differences. Input that cannot be represented
+//! exactly is rejected with its line and a hint: integers beyond 64 bits, application-specific
+//! tags, duplicate keys and a second document. Valid JSON is parsed as JSON, in which `1e5` is a
+//! number. The input is untrusted, so the parser never panics.
 
 mod hints;
 mod json;
@@ -19,22 +18,22 @@ pub use plain::plain;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Why a text was not read, and where.
+/// A parse error with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {reason}")]
 pub struct YamlError {
-    /// From 1.
+    /// The line, starting at 1.
     pub line: usize,
-    /// From 1.
+    /// The column, starting at 1.
     pub column: usize,
-    /// What is wrong, and what would be right.
+    /// A description of the error, with a hint for fixing it.
     pub reason: String,
 }
 
-/// A value with its place, and scalars as they were typed.
+/// A parsed value with its source position. Scalars retain their original spelling.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// Where it begins.
+    /// The position at which the value starts.
     pub place: Place,
     /// The node's content.
     pub content: Content,
@@ -49,33 +48,33 @@ pub struct Place {
     pub column: usize,
 }
 
-/// What a node holds.
+/// The content of a YAML node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
-    /// Null, a boolean, a number or a text.
+    /// Null, a boolean, a number or a string.
     Scalar {
         /// The resolved value, or its error. A string parameter takes the scalar in either case.
         value: Result<Value, String>,
-        /// As it was typed, without quotes: `8.10` is the number 8.1.
+        /// The original spelling without quotes, such as `8.10` for the number 8.1.
         text: String,
     },
     /// A list.
     List(Vec<Node>),
-    /// A map, in the order in which it was written. No name stands twice.
+    /// A map in source order, with unique keys.
     Map(Vec<(Name, Node)>),
 }
 
-/// The name of a map's member: the text that was typed, `on` and `8080` too.
+/// A map key. It is always the string as written, even for `on` and `8080`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Name {
-    /// Where it stands.
+    /// The key's position.
     pub place: Place,
     /// The name.
     pub text: String,
 }
 
 impl Place {
-    /// The place right behind this text.
+    /// The position just after the end of `text`.
     fn after(text: &str) -> Place {
         let line = text.rsplit('\n').next().unwrap_or_default();
         Place { line: text.matches('\n').count() + 1, column: line.chars().count() + 1 }
@@ -88,10 +87,10 @@ impl Place {
 }
 
 impl Node {
-    /// The value alone.
+    /// Converts the node to a JSON value, dropping positions.
     ///
     /// # Errors
-    /// A number in it cannot be kept.
+    /// Fails if a number cannot be represented exactly.
     pub fn to_value(&self) -> Result<Value, YamlError> {
         match &self.content {
             Content::Scalar { value, .. } => {
@@ -106,7 +105,7 @@ impl Node {
         }
     }
 
-    /// A number or boolean as it was typed.
+    /// The original spelling of a number or boolean.
     pub fn typed(&self) -> Option<&str> {
         match &self.content {
             Content::Scalar { value: Ok(Value::Null | Value::String(_)), .. } => None,
@@ -115,7 +114,8 @@ impl Node {
         }
     }
 
-    /// A list or map of numbers, booleans and texts, with all of them as they were typed.
+    /// Converts a list or map of non-null scalars into one of strings, using the original spelling
+    /// of each.
     pub fn texts(&self) -> Option<Value> {
         let text = |node: &Node| match &node.content {
             Content::Scalar { value: Ok(Value::Null), .. } => None,
@@ -133,10 +133,10 @@ impl Node {
     }
 }
 
-/// The characters of a file: UTF-8, or UTF-16 with its mark, as some programs of Windows save it.
+/// Decodes a file as UTF-8, or as UTF-16 with a byte order mark, which some Windows programs write.
 ///
 /// # Errors
-/// It is neither.
+/// Fails if the file is in neither encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, YamlError> {
     let unit = match bytes {
         [0xff, 0xfe, ..] => u16::from_le_bytes,
@@ -159,10 +159,10 @@ fn utf8_error(bytes: &[u8], error: &std::str::Utf8Error) -> YamlError {
     place.error("a character that is no UTF-8: save the file as UTF-8")
 }
 
-/// Reads one document. `None`: there is nothing in it but blanks and comments.
+/// Parses one document. Returns `None` if the input has only whitespace and comments.
 ///
 /// # Errors
-/// What is wrong first, with its place.
+/// The first error, with its position.
 pub fn read(text: &str) -> Result<Option<Node>, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     match json::is_json(text) {
@@ -171,11 +171,12 @@ pub fn read(text: &str) -> Result<Option<Node>, YamlError> {
     }
 }
 
-/// Reads one value as people type it on the command line and in the console. It is YAML if it
-/// begins with a bracket or a quote. Else one word is a plain scalar, and several are a text.
+/// Parses one value as typed on the command line or in the console. Input that starts with a
+/// bracket or a quote is YAML. Otherwise a single word is a plain scalar, and several words are a
+/// string.
 ///
 /// # Errors
-/// It begins like YAML, and is none.
+/// Fails if the input starts like YAML but is invalid.
 pub fn read_value(text: &str) -> Result<Node, YamlError> {
     let scalar = |value| {
         let content = Content::Scalar { value, text: text.to_owned() };
@@ -189,7 +190,7 @@ pub fn read_value(text: &str) -> Result<Node, YamlError> {
     Ok(scalar(if is_word { plain(text) } else { Ok(text.into()) }))
 }
 
-/// Reads a text that must be JSON.
+/// Parses input that must be JSON.
 ///
 /// # Errors
 /// As [`read`].
@@ -197,10 +198,10 @@ pub fn read_json(text: &str) -> Result<Node, YamlError> {
     json::read(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
-/// Reads a document as a type. An empty one is null.
+/// Deserializes a document into `T`. An empty document is null.
 ///
 /// # Errors
-/// As [`read`]; it is not of this type.
+/// Fails like [`read`], or if the document does not match `T`.
 pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
     let nothing = || {
         let content = Content::Scalar { value: Ok(Value::Null), text: String::new() };

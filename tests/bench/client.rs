@@ -1,5 +1,5 @@
-//! The leanest HTTP/1.1 client over TLS: one connection, one request at a time, so that what is
-//! measured is the subject.
+//! A minimal HTTP/1.1 client over TLS, with one request at a time on each connection. It stays
+//! small so that the benchmark measures the server.
 
 use crate::window::Client;
 use base64::Engine;
@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Makes connections.
+/// Opens authenticated TLS connections to one node.
 #[derive(Clone)]
 pub struct Connector {
     tls: TlsConnector,
@@ -23,7 +23,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connections to this address, as admin.
+    /// Creates a connector that logs in to `address` as admin.
     pub fn new(address: std::net::SocketAddr, data: &Path, password: &str) -> Connector {
         let mut roots = rustls::RootCertStore::empty();
         let pem = std::fs::read(data.join("keys/ca.crt")).expect("init or join wrote the CA");
@@ -40,7 +40,7 @@ impl Connector {
         Connector { tls, address, login }
     }
 
-    /// One connection.
+    /// Opens a connection. Panics if the node is down.
     pub async fn connect(&self) -> Connection {
         self.try_connect().await.expect("the node listens and speaks TLS")
     }
@@ -54,7 +54,7 @@ impl Connector {
         connections
     }
 
-    /// One connection to a node that may be down.
+    /// Opens a connection to a node that may be down.
     pub async fn try_connect(&self) -> std::io::Result<Connection> {
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
@@ -76,12 +76,12 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Sends a body, returns the answer's body.
+    /// Posts `body` and returns the response body.
     pub async fn post(&mut self, body: &str) -> &[u8] {
         self.try_post(body).await.expect("the node answers")
     }
 
-    /// The same with a node that may go away.
+    /// Like `post`, but returns an error if the request fails.
     pub async fn try_post(&mut self, body: &str) -> std::io::Result<&[u8]> {
         let request = format!("{}{}\r\n\r\n{body}", self.head, body.len());
         self.stream.write_all(request.as_bytes()).await?;
@@ -89,7 +89,7 @@ impl Connection {
         self.read_response().await
     }
 
-    /// Reads one answer and returns its body.
+    /// Reads one response and returns its body.
     async fn read_response(&mut self) -> std::io::Result<&[u8]> {
         self.buffer.clear();
         loop {
@@ -108,7 +108,7 @@ impl Connection {
         }
     }
 
-    /// The body of a GET, as text.
+    /// Sends a GET request and returns the response body.
     pub async fn try_get(&mut self, path: &str) -> std::io::Result<String> {
         let head = self.head.replacen("POST /", &format!("GET {path}"), 1);
         let head = head.trim_end_matches("Content-Length: ").to_owned();
@@ -147,9 +147,9 @@ impl Client for Connection {
     }
 }
 
-/// Whether a response holds a job id, as of `job_start`, or a result with `result_code` 0.
+/// Whether a response holds a job id from `job_start`, or a result with `result_code` 0.
 ///
-/// It builds no `Value`, because the clients share their cores with the nodes.
+/// Avoids building a `Value`, because the clients share their cores with the nodes.
 fn is_success(response: &[u8]) -> bool {
     #[derive(Deserialize)]
     struct Response<'a> {
@@ -174,7 +174,7 @@ pub fn metric(metrics: &str, name: &str) -> f64 {
     value.trim().parse().expect("a number")
 }
 
-/// Where the answer's body begins and how long it is.
+/// Returns the offset and length of the response body.
 fn body_bounds(bytes: &[u8]) -> Option<(usize, usize)> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?;

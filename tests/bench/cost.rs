@@ -6,10 +6,10 @@ use crate::load::{self, Load};
 use crate::node::BenchNode;
 use std::time::Duration;
 
-/// A node has caught up once it uses less than a twentieth of this time.
+/// Polling interval. A node counts as idle once it uses the CPU for under a twentieth of it.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The node's CPU time when history and job files are written too.
+/// Returns the node's CPU time after it has finished writing history and job files.
 async fn settled_cpu(subject: &BenchNode) -> Duration {
     loop {
         let before = subject.cpu_time();
@@ -20,7 +20,7 @@ async fn settled_cpu(subject: &BenchNode) -> Duration {
     }
 }
 
-/// Microseconds of CPU time for each job of one turn.
+/// Runs each load once and returns the CPU time per job, in microseconds.
 pub async fn measure_cpu_per_job(
     subject: &BenchNode,
     connector: &Connector,

@@ -1,19 +1,20 @@
-//! The raw rate of the disk: 1 KiB into a file that was filled before, then fdatasync.
+//! Measures the disk's raw sync rate with 1 KiB writes to a prefilled file, each followed by
+//! fdatasync.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// What the disk does.
+/// The disk's measured fdatasync rate and latency.
 pub struct DiskSyncStats {
-    /// Writes with sync per second, one after the other.
+    /// Sequential synced writes per second.
     pub per_second: f64,
-    /// Median of one, in microseconds.
+    /// Median latency of a synced write, in microseconds.
     pub p50_us: f64,
 }
 
-/// Measures for this long in a file below `folder`.
+/// Measures synced writes for `duration`, using a temporary file in `folder`.
 pub fn fdatasync(folder: &Path, duration: Duration) -> DiskSyncStats {
     let path = folder.join("bench-raw");
     let file = OpenOptions::new().create(true).truncate(true).write(true).open(&path);

@@ -1,10 +1,10 @@
-//! The loads: closed loops of clients, each with a connection of its own.
+//! Benchmark workloads. Each client runs a closed loop on its own connection.
 
 use crate::client::{Connector, metric};
 use crate::window::{self, Measurement};
 use std::time::Duration;
 
-/// What a client does over and over.
+/// The call that each client repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     /// `job_start config_set`: durable and applied.
@@ -18,7 +18,7 @@ pub enum Load {
 }
 
 impl Load {
-    /// The load of this name.
+    /// Parses a workload's name. Panics if it is unknown.
     pub fn parse(name: &str) -> Load {
         match name {
             "start" => Load::Start,
@@ -29,7 +29,7 @@ impl Load {
         }
     }
 
-    /// Its name.
+    /// The workload's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Load::Start => "start",

@@ -107,7 +107,7 @@ fn print_row(load: Load, clients: usize, rounds: &mut [(Measurement, disk::DiskS
     errors.print("tiebeam");
 }
 
-/// Every turn has a new node, and the builds go first in turns.
+/// Compares two builds. Each run uses a fresh node, and the builds alternate in going first.
 async fn compare(arguments: &Arguments) {
     let (programs, mut pairs) = ([&arguments.against, &arguments.tiebeamd], Vec::new());
     for round in 0..arguments.rounds {

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 /// A running node; stopped when dropped.
 pub struct BenchNode {
-    /// Its data folder.
+    /// The node's data directory.
     pub data: PathBuf,
-    /// Where it listens.
+    /// The node's listen address.
     pub address: SocketAddr,
     /// The password of admin.
     pub password: String,
@@ -20,7 +20,7 @@ pub struct BenchNode {
 }
 
 impl BenchNode {
-    /// The node's CPU time so far, of user and system.
+    /// The node's user and system CPU time so far.
     pub fn cpu_time(&self) -> Duration {
         let text = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))
             .expect("the node runs");
@@ -30,7 +30,7 @@ impl BenchNode {
         )
     }
 
-    /// Makes and starts a node.
+    /// Initializes and starts a node.
     pub fn start(listen: &str, data: Option<PathBuf>, program: Option<PathBuf>) -> BenchNode {
         let beside = || std::env::current_exe().expect("a path").with_file_name("tiebeamd");
         let program = program.unwrap_or_else(beside);
@@ -74,7 +74,7 @@ impl BenchNode {
         line.trim().trim_end_matches(" kB").trim().parse().expect("a number")
     }
 
-    /// Records that the history has not written.
+    /// The number of records that the history has not written yet.
     pub async fn lag(&self, connector: &Connector) -> u64 {
         let mut connection = connector.connect().await;
         let kwargs = json!({"params": {"nid": 11}, "volatile": true});
@@ -91,7 +91,7 @@ impl BenchNode {
 
 impl Drop for BenchNode {
     fn drop(&mut self) {
-        // Stopped by its own child handle; what it has not written is not needed any more.
+        // Killing the node is fine, because its unwritten data is not needed.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if self.temporary {

@@ -61,7 +61,7 @@ pub struct Measurement {
     pub p99_ms: f64,
     /// Growth of the caller's counter in the window, per success in the window.
     pub counter_per_call: f64,
-    /// Successes of the whole run: the divisor for costs that are not limited to the window.
+    /// Successes of the entire run. Used as the divisor for costs that extend beyond the window.
     pub total_successes: usize,
     /// Errors of the whole run, including the warm-up.
     pub errors: Errors,

@@ -1,7 +1,7 @@
-//! The documents say what is so: links lead somewhere, files exist, tables agree with the code.
+//! Checks the documentation: links resolve, named files exist, and tables match the code.
 //!
-//! Reads the Markdown files that people start from, the limits of `tiebeam-proto`, and `/metrics`
-//! of a running node. What a sentence means stays with its author.
+//! Reads the main Markdown files, the limits of `tiebeam-proto`, and `/metrics` of a running node.
+//! The meaning of the prose is not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const ADDING_A_JOB: &str = "daemon/docs/adding-a-job.md";
 const OPERATING: &str = "daemon/docs/operating.md";
 const API: &str = "daemon/docs/api.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
-/// The documents, from the root.
+/// The checked documents, relative to the repository root.
 const DOCUMENTS: [&str; 19] = [
     "daemon/docs/console.md",
     "daemon/docs/feeds.md",
@@ -36,14 +36,14 @@ const DOCUMENTS: [&str; 19] = [
     "client/python/README.md",
     "tests/README.md",
 ];
-/// The top-level folders: what begins with one of them, in backticks, is a path.
+/// The top-level directories. A code span that starts with one of them is treated as a path.
 const FOLDERS: [&str; 6] = ["client", "daemon", "etc", "inventory", "proto", "tests"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// A file of the repository.
+/// Reads a file relative to the repository root.
 fn read(path: &str) -> String {
     tiebeam_tests::node::read(&root().join(path))
 }
@@ -89,7 +89,7 @@ fn commands(text: &str) -> Vec<String> {
     lines.filter_map(|line| line.trim_start().strip_prefix("$ ")).map(str::to_owned).collect()
 }
 
-/// What stands in backticks in a line.
+/// The contents of a line's code spans.
 fn code_spans(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').skip(1).step_by(2)
 }
@@ -99,7 +99,7 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
     line.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target)
 }
 
-/// The anchors that a document's headings make.
+/// The anchors generated from a document's headings.
 fn anchors(text: &str) -> BTreeSet<String> {
     let headings = prose(text).into_iter().filter(|(_, line)| line.starts_with('#'));
     let anchor = |line: &str| -> String {
@@ -121,7 +121,8 @@ fn is_valid_link(document: &str, target: &str) -> bool {
     std::fs::read_to_string(file).is_ok_and(|text| anchors(&text).contains(anchor))
 }
 
-/// The headings that stand in a document before the line, too: a part that is there twice.
+/// Headings that repeat an earlier one, with their line numbers. They indicate a duplicated
+/// section.
 fn duplicate_headings(text: &str) -> Vec<(usize, &str)> {
     let mut seen = BTreeSet::new();
     let headings = prose(text).into_iter().filter(|(_, line)| line.starts_with('#'));
@@ -176,7 +177,7 @@ fn the_example_job_is_the_one_in_the_daemon() {
     assert_eq!(example, [read("daemon/jobs/src/users/group_create.rs")]);
 }
 
-/// The rows of the table below a heading: cells without backticks.
+/// The rows of the table whose header starts with `first_cell`, with backticks removed.
 fn table(text: &str, first_cell: &str) -> Vec<Vec<String>> {
     let head = format!("| {first_cell} |");
     let rows = text.lines().skip_while(|line| !line.starts_with(&head)).skip(2);
@@ -259,7 +260,7 @@ fn the_table_of_limits_matches_the_code() {
 #[test]
 fn documented_metrics_match_exported_metrics() {
     let node = TestNode::start(Options::default());
-    // A counter with a label is there once it has counted.
+    // A labelled counter appears only after its first increment.
     node.output("node_list", serde_json::json!({}));
     let text = node.get(&node.admin(), "/metrics").text();
     let samples = text.lines().filter(|line| line.starts_with("tiebeam_"));

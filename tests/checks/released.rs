@@ -1,4 +1,4 @@
-//! Pins the files that stand for released versions: `tests/released` and `tests/fixtures`.
+//! Pins the files that represent released versions: `tests/released` and `tests/fixtures`.
 //!
 //! They prove that old programs compile and old data opens. An edit would make a breaking change
 //! pass, so each file's SHA-256 is listed here. Add new files, and never change a hash.

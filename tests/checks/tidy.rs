@@ -1,9 +1,9 @@
-//! Style, held by ordinary tests: sizes, names, directions of imports, nothing forgotten.
+//! Style checks as ordinary tests: sizes, names, import directions, and forgotten files.
 //!
-//! Reads the workspace's own files and nothing else. What rustc and clippy can hold (missing docs,
-//! unsafe code, banned functions) is left to them. An offender against a size limit stands in
-//! `tests/checks/tidy-offenders.txt` with its size; an entry may only shrink, and goes when it is
-//! under the limit, so the list gets shorter or stays as it is.
+//! Only the workspace's own files are read. Checks that rustc and clippy can do (missing docs,
+//! unsafe code, banned functions) are left to them. Code that exceeds a size limit is listed with
+//! its size in `tests/checks/tidy-offenders.txt`. An entry may only shrink, and is removed once it
+//! is under the limit, so the list never grows.
 
 mod folders;
 mod offenders;
@@ -16,14 +16,14 @@ use offenders::Offender;
 use std::collections::BTreeSet;
 use workspace::{Manifest, SourceFile};
 
-/// Longest function in lines, signature and braces included: it fits a screen.
+/// Maximum lines in a function, including signature and braces, so that it fits on a screen.
 const FUNCTION_LINES_MAX: usize = 70;
-/// Lines of code in a file, without comments, blank lines and inline tests.
+/// Maximum lines of code in a file, excluding comments, blank lines and inline tests.
 const FILE_LINES_MAX: usize = 500;
-/// Characters in a line: two files side by side.
+/// Maximum characters in a line, so that two files fit side by side.
 const COLUMNS_MAX: usize = 100;
 
-/// What each crate may import of the workspace. A crate without a row fails.
+/// The workspace crates that each crate may import. A crate without a row fails the check.
 const IMPORTS: [(&str, &[&str]); 16] = [
     ("tiebeam-proto", &[]),
     ("tiebeam-inventory", &["tiebeam-proto"]),
@@ -72,14 +72,15 @@ const IMPORTS: [(&str, &[&str]); 16] = [
     ),
 ];
 
-/// What a crate's tests may import beyond that: what the daemon writes is checked by the code that
-/// users check it with.
+/// Extra imports allowed in a crate's tests. They let tests verify the daemon's output with the
+/// same code that users run.
 const TEST_IMPORTS: [(&str, &[&str]); 1] = [("tiebeamd-store", &["tiebeam"])];
 
-/// Every crate may have this one as a dev-dependency. Only the suites may depend on it otherwise.
+/// Every crate may use the test kit as a dev-dependency. Only the test suites may use it as a
+/// normal dependency.
 const TEST_KIT: &str = "tiebeam-testkit";
 
-/// Crates that do no I/O, and what would let them.
+/// Crates that do no I/O. They must not depend on any crate in `IMPURE`.
 const PURE: [&str; 7] = [
     "tiebeam-inventory",
     "tiebeam-devices",
@@ -106,13 +107,14 @@ const IMPURE: [&str; 14] = [
     "uuid",
 ];
 
-/// Names that say nothing, as a part of a file's or folder's name …
+/// Vague words that must not appear in a file or directory name.
 const VAGUE_WORDS: [&str; 9] =
     ["common", "helper", "helpers", "manager", "misc", "util", "utils", "utilities", "stuff"];
-/// … and as the whole of one (a job's own name may hold them: `node_info`).
+/// Vague words that are banned only as an entire name, because job names such as `node_info`
+/// contain them.
 const VAGUE_NAMES: [&str; 6] = ["base", "data", "info", "server", "task", "thing"];
 
-/// What a job's file declares, and the file that lists all of them.
+/// The declaration that identifies a job's source file. `JOB_REGISTRY` must list each such job.
 const JOB_DECLARATION: &str = "static JOB:";
 const JOB_REGISTRY: &str = "daemon/jobs/src/catalogue.rs";
 
@@ -152,7 +154,7 @@ fn lines_fit_the_column_limit() {
 
 #[test]
 fn sources_have_no_todo_markers() {
-    // Written in two parts, so that this file does not find itself.
+    // The markers are split so that this file does not match them.
     let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
     let left = |file: &SourceFile| -> Vec<String> {
         let lines = file.text.lines().enumerate();
@@ -168,10 +170,10 @@ fn has_word(line: &str, word: &str) -> bool {
     line.split(|c: char| !c.is_alphanumeric() && c != '_').any(|part| part == word)
 }
 
-/// A comment stands alone: nobody has the documents that the first version was designed with.
+/// Comments must be self-contained, because readers do not have the original design documents.
 #[test]
 fn comments_cite_no_external_design_documents() {
-    // Written in parts, so that this file does not find itself.
+    // The patterns are split so that this file does not match them.
     let marks = [
         concat!("rul", "ing"),
         concat!("blue", "print"),
@@ -192,7 +194,6 @@ fn comments_cite_no_external_design_documents() {
     assert_none("documents that nobody has", workspace::sources().iter().flat_map(cited).collect());
 }
 
-/// A file that a comment names is there.
 #[test]
 fn files_named_in_comments_exist() {
     let sources = workspace::sources();

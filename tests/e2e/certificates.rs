@@ -1,4 +1,5 @@
-//! Certificates: one that is replaced while a connection is open, and those of clients.
+//! Tests of client certificates, and of replacing the server certificate while a connection is
+//! open.
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use serde_json::{Value, json};
@@ -7,7 +8,7 @@ use tiebeam_tests::os_user::allow_socket_login;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire};
 
-/// An authority of the test's own.
+/// A certificate authority for tests.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub pem: String,
@@ -23,7 +24,7 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), pem }
     }
 
-    /// The cluster's own, by its key file: what an operator has who makes certificates for users.
+    /// Loads the cluster's CA from its key file, as an operator does to issue user certificates.
     fn from_node(node: &TestNode) -> Authority {
         let pem = tiebeam_tests::node::read(&node.ca_file);
         let key = tiebeam_tests::node::read(&node.data.join("keys/ca.key"));
@@ -32,7 +33,7 @@ impl Authority {
         Authority { issuer, pem }
     }
 
-    /// A certificate and its key, PEM.
+    /// Issues a certificate and returns it with its key, both as PEM.
     fn issue(&self, common_name: &str, names: Vec<SanType>) -> (String, String) {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
@@ -42,7 +43,7 @@ impl Authority {
         (certificate.pem(), key.serialize_pem())
     }
 
-    /// One for the node's address.
+    /// Issues a server certificate for the node's address.
     pub fn for_node(&self, node: &TestNode) -> (String, String) {
         self.issue("node", vec![SanType::IpAddress(node.address.ip())])
     }
@@ -53,7 +54,7 @@ fn set_verify_mode(node: &TestNode, mode: &str) {
     assert_eq!(node.exec("general_settings", changes)["result_code"], 0, "{mode}");
 }
 
-/// `user_state` with a client certificate and no other login; `None` if TLS refused.
+/// Calls `user_state` with the given client certificate and login. Returns `None` if TLS fails.
 fn call_user_state(
     node: &TestNode,
     certificate: Option<Certificate>,
@@ -136,7 +137,8 @@ fn a_certificate_that_would_lock_clients_out_is_refused() {
     assert_eq!(end["result_name"], "FAILED", "{end}");
     let text = end["result_desc"].as_str().expect("a text");
     assert!(text.contains("issued by CN=authority of a test") && text.contains("fullchain"));
-    // Whoever says that clients know the authority is warned of those who have the cluster's own.
+    // With `verify_cert: false` the update succeeds, with a warning about clients that trust only
+    // the cluster's CA.
     let sure = json!({"cert": cert, "key": key, "verify_cert": false});
     let end = node.exec("cert_update", sure);
     assert_eq!(end["result_name"], "OK", "{end}");
@@ -188,7 +190,7 @@ fn client_certificates_log_in_are_optional_or_required() {
         call_user_state(&node, Some(Certificate { chain, key }), login)
     };
 
-    // none: nobody is asked, so a certificate is no login.
+    // In mode `none` the server requests no certificate, so a certificate does not authenticate.
     assert_eq!(call_with(&by_uri, &Login::None).map(|(status, _)| status), Some(401));
 
     set_verify_mode(&node, "optional");
@@ -220,7 +222,7 @@ fn client_certificates_log_in_are_optional_or_required() {
     let state = older.call(&Login::None, "user_state", json!([])).expect("a login");
     assert_eq!(state["user"], "alice");
 
-    // Whoever locked everybody out goes back by the unix socket.
+    // An administrator who locked everyone out can revert the setting over the unix socket.
     let mut socket = Wire::unix(&node.socket()).expect("a connection");
     let back = json!({"params": {"changes": {"ssl": {"cert_verify": "none"}}}});
     let done = socket.call(&node.admin(), "job_exec", json!(["general_settings", back]));

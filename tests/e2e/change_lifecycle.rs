@@ -1,9 +1,9 @@
-//! One change from its call to its undoing: what made it, who, and how to take it back.
+//! Follows one change from the call to its rollback, including its diff, blame and job file.
 
 use serde_json::{Value, json};
 use tiebeam_tests::{Login, Options, TestNode};
 
-/// Prints the job file (with `--nocapture`), and gives it.
+/// Returns the job file and prints it, which is visible with `--nocapture`.
 fn job_file(node: &TestNode, result: &Value) -> String {
     let id = &result["result_jobid"];
     let file = node.call(&node.admin(), "job_file", json!([id])).expect("a job file");
@@ -106,7 +106,7 @@ fn a_user_without_a_password_sets_the_first_one_once() {
     assert_eq!(node.call(&bob, "user_state", json!([])).expect("a login")["user"], "bob");
 }
 
-/// Whoever has been told that a job is committed finds that in its record, however soon they ask.
+/// Once a response reports a job as committed, an immediate read of its record must show the same.
 #[test]
 fn a_job_record_has_its_final_stage_once_the_call_returns() {
     let node = TestNode::start(Options::default());

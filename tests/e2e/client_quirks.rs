@@ -1,5 +1,5 @@
-//! What clients send that the specifications leave open: each is served as it means it, or told
-//! what to do otherwise.
+//! Tests of client behaviour that the specifications leave open. Each request is either served as
+//! intended or rejected with advice.
 
 use serde_json::json;
 use tiebeam_tests::{Login, Options, Reply, TestNode};
@@ -11,7 +11,7 @@ fn post(node: &TestNode, login: &Login, headers: &[(&str, &str)], body: &[u8]) -
     node.connect().request("POST", "/", login, headers, body).expect("an answer")
 }
 
-/// The bytes of a Basic login, whatever the characters of its password are encoded in.
+/// Builds a Basic `Authorization` header from password bytes in any encoding.
 fn basic_auth_header(user: &str, password: &[u8]) -> String {
     use base64::Engine;
     let login = [user.as_bytes(), b":", password].concat();
@@ -25,7 +25,7 @@ fn passwords_are_accepted_in_utf8_and_latin1() {
         ("grüße", "Grüße-an-alle", b"Gr\xfc\xdfe-an-alle".as_slice()),
         ("cafe", "café crème 26", b"caf\xe9 cr\xe8me 26"),
         ("nono", "¡señor-ñandú!", b"\xa1se\xf1or-\xf1and\xfa!"),
-        // These bytes are UTF-8 for another text, too: what they say there is tried first.
+        // These Latin-1 bytes are also valid UTF-8 for another string, and UTF-8 takes precedence.
         ("pair", "Ã¤-and-more-26", b"\xc3\xa4-and-more-26"),
     ]) {
         let name = format!("user{userid}");

@@ -1,14 +1,14 @@
-//! XML-RPC clients that nobody wrote for us: Python's, and those of three more languages as Debian
-//! packages them. Each runs a script of this folder against a node of its own.
+//! Tests with stock XML-RPC clients: Python's, and Debian's packages for Perl, Ruby and PHP. Each
+//! runs a script from this directory against its own node.
 
 use serde_json::json;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, need, run};
 
-/// Runs a script of this folder; it gets the node's address, the CA file and the password.
+/// Runs a script from this directory with the node's address, CA file and password as arguments.
 fn run_script(interpreter: &str, script: &str) -> String {
     let node = TestNode::start(Options::default());
-    // Beyond 32 bit, which these clients can read but not send.
+    // These clients can read integers wider than 32 bits but cannot send them.
     node.output("config_set", json!({"path": "app/wide", "value": (1_i64 << 53) + 1}));
     let path = format!("{}/e2e/{script}", env!("CARGO_MANIFEST_DIR"));
     let address = node.address.to_string();

@@ -1,4 +1,4 @@
-//! `tiebeam` and `confd_client` as people type them, and their exit statuses.
+//! Tests of `tiebeam` and `confd_client` command lines and their exit statuses.
 
 use nix::sys::signal::{Signal, kill};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use tiebeam_tests::{
     Options, ProgramOutput, TestNode, client_program, options_allowing_sleep, run,
 };
 
-/// A shell in which the node is the target.
+/// Runs the CLI with an environment that points to a test node.
 pub struct Shell<'a> {
     node: &'a TestNode,
     program: PathBuf,
@@ -19,26 +19,26 @@ pub struct Shell<'a> {
 }
 
 impl<'a> Shell<'a> {
-    /// The one of `admin`.
+    /// Creates a shell that logs in as `admin`.
     pub fn new(node: &'a TestNode) -> Shell<'a> {
         let (program, password_file) = (client_program(), node.password_file.clone());
         Shell { node, program, user: "admin", password_file }
     }
 
-    /// The same program under the name that ConfD's users type.
+    /// Creates a shell that runs the CLI as `confd_client`, the name that ConfD users know.
     fn confd_client(node: &'a TestNode) -> Shell<'a> {
         let link = node.folder.join("confd_client");
         std::os::unix::fs::symlink(client_program(), &link).expect("a link");
         Shell { program: link, ..Shell::new(node) }
     }
 
-    /// Runs the program to its end.
+    /// Runs the program and waits for it to exit.
     #[track_caller]
     pub fn run(&self, arguments: &[&str], input: &str) -> ProgramOutput {
         run(self.prepare(command(&self.program, arguments).env_clear()), input)
     }
 
-    /// Gives a command what the programs need to find the node.
+    /// Sets the environment with which the CLI finds the node and logs in.
     pub fn prepare<'c>(&self, command: &'c mut Command) -> &'c mut Command {
         command
             .env("HOME", &self.node.folder)
@@ -112,7 +112,8 @@ fn unfinished_and_indeterminate_jobs_have_their_own_exit_statuses() {
     assert_eq!(unfinished.out, "false\n");
     let stderr = expect_exit(&shell, &["result", &id], 5).err;
     assert!(stderr.contains(&format!("job {id} still runs")), "{stderr}");
-    // Without a child it may not have begun by its journal: then the command would be run again.
+    // Wait for the shim's child. Until then the journal may not record the start, and the command
+    // would run again.
     let shim = eventually("the command runs", || {
         let shim = node.shims().first().copied()?;
         let children = std::fs::read_to_string(format!("/proc/{shim}/task/{shim}/children"));
@@ -208,7 +209,7 @@ fn command_output_is_returned_byte_for_byte() {
     let node = TestNode::start(options_allowing_sleep());
     let shell = Shell::new(&node);
     let printed = "a line\nand no end";
-    // Whoever the program runs as can read it here.
+    // Use the temporary directory, so that the command's user can read the file.
     let text = std::env::temp_dir().join(format!("tiebeam-printed-{}", std::process::id()));
     std::fs::write(&text, printed).expect("a file");
     let call = ["start", "command_run", "argv:", &format!("[/bin/cat, {}]", text.display())];

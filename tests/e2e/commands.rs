@@ -1,6 +1,6 @@
-//! `command_run` on a node without systemd: what is started, as whom, and how it ends.
+//! Tests of `command_run` on a node without systemd: the program, its user, and its termination.
 //!
-//! Real processes and real signals. The same under systemd's unit is in `systemd`.
+//! They use real processes and signals. The `systemd` tests cover the same under the systemd unit.
 
 mod output;
 pub mod process_tree;
@@ -15,10 +15,10 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::os_user::command_user;
 use tiebeam_tests::{Options, TestNode};
 
-/// Commands that are begun side by side.
+/// The number of commands that are started concurrently.
 const COMMANDS: usize = 30;
 
-/// A node that runs `/bin/sh` and nothing else.
+/// Starts a node that allows only `/bin/sh`.
 fn start() -> TestNode {
     let options = Options::default()
         .set("exec.enabled", "true")
@@ -27,7 +27,7 @@ fn start() -> TestNode {
     TestNode::start(options)
 }
 
-/// A folder of the test in which commands may write.
+/// Creates a test directory that commands can write to.
 fn shared_dir(node: &TestNode) -> PathBuf {
     let folder = node.folder.join("shared");
     std::fs::create_dir_all(&folder).expect("a new folder");
@@ -39,7 +39,7 @@ fn script(text: &str) -> Value {
     json!({"argv": ["/bin/sh", "-c", text]})
 }
 
-/// The result object, and its part about the node.
+/// Runs `command_run` and returns the result object and the node's entry in it.
 fn sh(node: &TestNode, params: Value) -> (Value, Value) {
     let result = node.exec("command_run", params);
     let of_node = result["result_output"]["11"].clone();
@@ -51,7 +51,7 @@ fn start_command(node: &TestNode, params: Value) -> String {
     id.expect("a job").as_str().expect("an id is text").to_owned()
 }
 
-/// Waits for a job's end: its result object.
+/// Waits for a job to end and returns its result object.
 fn wait_for_result(node: &TestNode, id: &str) -> Value {
     eventually("the job ends", || {
         let ended = node.call(&node.admin(), "job_wait", json!([id, 30])).expect("it is known");
@@ -96,7 +96,8 @@ fn a_program_gets_its_arguments_stdin_cwd_and_a_clean_environment() {
     }
 }
 
-/// `stdin` is declared secret: no record and no file holds what a program prints of it.
+/// `stdin` is declared secret, so records and files must not contain it even if a program prints
+/// it.
 #[test]
 fn stdin_echoed_by_a_program_is_redacted() {
     let node = start();
@@ -107,7 +108,7 @@ fn stdin_echoed_by_a_program_is_redacted() {
     let params = json!({"argv": ["/bin/sh", "-c", "cat"], "stdin": "canary of several words\n"});
     let (result, of_node) = sh(&node, params);
     assert_eq!(of_node["output"], "[secret]\n", "{result}");
-    // A script that comes this way prints as ever.
+    // The output of a script passed on stdin is not redacted.
     let params = json!({"argv": ["/bin/sh"], "stdin": "echo it works\n"});
     assert_eq!(sh(&node, params).1["output"], "it works\n");
 }
@@ -145,7 +146,7 @@ fn output_is_kept_up_to_its_limits() {
             (&of_node["output_bytes"], &of_node["truncated"]),
             (&json!(300_011), &json!(true))
         );
-        // A limit below what a record shows holds for the record, too.
+        // A limit below the record's own output limit also applies to the record.
         let limit = most.as_u64().map_or(64 * 1024, |most| most as usize);
         assert!(output.len() <= limit + 1024, "{most}: {}", output.len());
         assert_eq!(output.ends_with("x\nend\n"), most.is_null(), "{most}");
@@ -182,7 +183,7 @@ fn only_allowed_programs_and_users_can_run() {
             "{text}"
         );
     }
-    // Uid 0 only where exec.users names root; nor anybody else who is not named.
+    // A command runs only as a user listed in `exec.users`, and root is no exception.
     for user in ["root", "daemon"] {
         let text = refused(json!({"argv": ["/bin/sh", "-c", "id"], "user": user}));
         assert!(text.contains(&format!("as {user} (node setting exec.users)")), "{text}");
@@ -237,7 +238,7 @@ fn sighup_reads_the_allowed_programs_again() {
     node.signal(Signal::SIGHUP);
     eventually("what is named now runs", || runs("/bin/true").then_some(()));
     assert!(!runs("/bin/sh"), "what is named no more does not");
-    // Settings that cannot be read change nothing.
+    // Invalid settings leave the current ones in effect.
     allow("[[[");
     node.signal(Signal::SIGHUP);
     eventually("the log says so", || {
@@ -256,7 +257,7 @@ fn tree_params(mark: &ProcessTag) -> Value {
 fn a_timeout_kills_the_process_tree() {
     let (node, mark) = (start(), ProcessTag::new());
     let mut params = tree_params(&mark);
-    // Longer than a busy machine takes to start all of them.
+    // The timeout is long enough for a busy machine to start all the processes.
     params["timeout_s"] = json!(8);
     let id = start_command(&node, params);
     mark.await_processes(TREE_SIZE);
@@ -304,8 +305,8 @@ fn a_deadline_ends_the_job_and_its_command() {
     assert_eq!(mark.processes(), [0; 0]);
 }
 
-/// Begins a command that counts its starts in a file and runs until it is let go; gives the job
-/// and the file.
+/// Starts a command that logs each start to a file and runs until its gate file exists. Returns the
+/// job id and the log file.
 fn start_counted(node: &TestNode, mark: &ProcessTag) -> (String, PathBuf) {
     let count = shared_dir(node).join("count");
     let text = format!(
@@ -352,7 +353,7 @@ fn a_command_survives_daemon_crashes_and_restarts() {
     assert_done_once(&node, &id, &count);
 }
 
-/// The crash comes while some have ended, some run, some are being started and some wait.
+/// The daemon crashes while commands are variously finished, running, starting and queued.
 #[test]
 fn concurrent_commands_each_run_once_across_a_crash() {
     let mut node = start();
@@ -414,13 +415,13 @@ fn a_command_whose_shim_was_killed_is_in_doubt_and_never_run_again() {
     assert_eq!(mark.processes(), [0; 0], "nothing of it is left");
 }
 
-/// A job that ended in doubt learns of its command's end, whichever daemon hears of it.
+/// An indeterminate job records its command's late result, even if a restarted daemon observes it.
 #[test]
 fn a_late_command_result_is_added_to_an_indeterminate_job() {
     let (mut node, mark) = (start(), ProcessTag::new());
     let (id, _) = start_counted(&node, &mark);
     let shim = node.shims()[0];
-    // A shim that stands still is what a machine without memory or disk looks like.
+    // A stopped shim simulates a machine that is out of memory or has a hung disk.
     kill(shim, Signal::SIGSTOP).expect("the shim runs");
     let cancelled = node.call(&node.admin(), "job_cancel", json!([id]));
     assert_eq!(cancelled, Ok(json!("stopping")));
@@ -428,7 +429,8 @@ fn a_late_command_result_is_added_to_an_indeterminate_job() {
     assert_eq!(result["result_name"], "INDETERMINATE", "{result}");
     assert_eq!(node.output("lock_list", json!({})), json!([]), "the job never held one");
     node.kill9();
-    // The kernel wakes what stood still when its parent goes; if it did not, this does.
+    // The kernel normally resumes a stopped process when its parent dies. This signal is a
+    // fallback.
     let _ = kill(shim, Signal::SIGCONT);
     mark.await_processes(0);
     node.run();

@@ -1,10 +1,10 @@
-//! The completion scripts in the shells that they are for.
+//! Tests of the completion scripts in real bash, zsh and fish shells.
 
 use super::command_line::Shell;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, client_program, need, run};
 
-/// Asks bash's completion function for the words that may stand in the last one's place.
+/// A bash script that prints the completions of the last word.
 const BASH: &str = r#"
 source "$1"
 shift
@@ -14,7 +14,7 @@ _tiebeam_words "$1" "${COMP_WORDS[COMP_CWORD]}" "${COMP_WORDS[COMP_CWORD - 1]}"
 printf '%s\n' "${COMPREPLY[@]}"
 "#;
 
-/// The same for zsh, without a line editor: what is offered is printed.
+/// A zsh script that prints the completions of the last word, without a line editor.
 const ZSH: &str = r#"
 compdef() { : }
 compadd() { shift; print -l -- "$@" }
@@ -26,13 +26,13 @@ _tiebeam() { print -l commands-and-options }
 _tiebeam_words
 "#;
 
-/// Fish can be asked.
+/// A fish script that prints the completions with the built-in `complete -C`.
 const FISH: &str = r#"
 source $argv[1]
 complete -C (string join ' ' -- $argv[2..])
 "#;
 
-/// The words that a shell offers in the last word's place.
+/// The completions that `shell` offers for the last word.
 fn completions(node: &TestNode, shell: &str, words: &[&str]) -> Vec<String> {
     let program = client_program();
     let script = node.folder.join(format!("script.{shell}"));
@@ -54,7 +54,7 @@ fn completions(node: &TestNode, shell: &str, words: &[&str]) -> Vec<String> {
     let folder = program.parent().expect("a program lies in a folder").display();
     asked.arg(&script).args(words).env("PATH", format!("{folder}:{path}")).env("TERM", "dumb");
     let out = run(Shell::new(node).prepare(&mut asked), "").ok();
-    // Fish says what a word is for, behind a tab.
+    // Fish appends a description to each word after a tab.
     let word = |line: &str| line.split('\t').next().unwrap_or_default().to_owned();
     let mut found: Vec<String> = out.lines().map(word).collect();
     found.retain(|word| !word.is_empty());

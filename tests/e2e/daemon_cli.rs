@@ -30,7 +30,7 @@ fn dev_runs_a_command_against_a_cluster_and_ends_with_its_status() {
     }
     assert!(node["pid"].is_u64());
     assert!(std::net::TcpStream::connect(address).is_err(), "the cluster is stopped");
-    // Once more on the same folder: the cluster that is there.
+    // A second run in the same directory reuses the existing cluster.
     assert_eq!(tiebeamd(&options).code, 7);
     std::fs::remove_dir_all(&folder).expect("the test's own folder");
 }
@@ -41,7 +41,7 @@ fn dev_brings_three_nodes_up_and_starts_them_again() {
         return;
     }
     let (address, folder) = allocate_address_and_dir();
-    // A port of its own: the addresses behind this one may be those of other tests.
+    // Use a separate port, because the addresses after this one may belong to other tests.
     let listen = format!("{}:20009", address.ip());
     let data = folder.join("dev").display().to_string();
     let options = ["dev", "--data", &data, "--listen", &listen, "--exec"];
@@ -68,12 +68,13 @@ fn dev_brings_three_nodes_up_and_starts_them_again() {
             assert!(std::net::TcpStream::connect(address).is_err(), "{address} is stopped");
         }
     }
-    // A second one beside it harms nothing; a signal that ends the command is told as by a shell.
+    // A second `dev` on the same data fails harmlessly. Death by signal gives the exit status that
+    // a shell would report.
     let second = format!("/proc/$PPID/exe dev --data {data} --listen {listen} --exec true");
     let ended = dev(&format!("{second} || {{ test -s {data}/n11.log && kill -9 $$; }}"));
     assert_eq!(ended.code, 137, "{}{}", ended.out, ended.err);
     assert!(ended.err.contains("runs already"), "{}", ended.err);
-    // Clients need a certificate from now on, and `dev` has none.
+    // Require client certificates. `dev` has none and must still start.
     let request =
         r#"["general_settings", {"params": {"changes": {"ssl": {"cert_verify": "required"}}}}]"#;
     assert_eq!(dev(&ask.replace(r#"["cluster_info"]"#, request)).code, 0);

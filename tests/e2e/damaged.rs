@@ -1,4 +1,4 @@
-//! A node that found damage stays up to say so, and does nothing else.
+//! Tests that a node with corrupt data stays up only to report the corruption.
 
 use serde_json::{Value, json};
 use tiebeam_tests::crash::damage::CASES;
@@ -6,7 +6,7 @@ use tiebeam_tests::node::allocate_address_and_dir;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Login, Options, TestNode, Wire, run};
 
-/// A node with some records, stopped, damaged, and started again.
+/// Starts a node, writes some records, stops it, applies `damage`, and restarts it.
 fn start_damaged(options: Options, damage: impl FnOnce(&TestNode)) -> TestNode {
     let mut node = TestNode::start(options);
     for number in 0..12 {
@@ -18,7 +18,7 @@ fn start_damaged(options: Options, damage: impl FnOnce(&TestNode)) -> TestNode {
     node
 }
 
-/// One of the ways of the crash rounds.
+/// Returns the named damage case from the crash tests.
 fn damage_case(what: &'static str) -> impl FnOnce(&TestNode) {
     move |node| {
         let case = CASES.iter().find(|case| case.what == what).expect("a case of damage");
@@ -26,7 +26,7 @@ fn damage_case(what: &'static str) -> impl FnOnce(&TestNode) {
     }
 }
 
-/// The log as it was when the node was new: no byte of it is wrong.
+/// Replaces the log with that of a new node, so that it is intact but outdated.
 fn reset_log(node: &TestNode) {
     let new = TestNode::init(Options::default());
     let log = |node: &TestNode| node.data.join("log");
@@ -34,7 +34,8 @@ fn reset_log(node: &TestNode) {
     run(command("cp", &["-a"]).arg(log(&new)).arg(log(node)), "").ok();
 }
 
-/// What the node says of itself at both doors: alive, not ready, and why.
+/// Asserts that both listeners report the node as live but not ready, with the cause. Returns the
+/// report.
 #[track_caller]
 fn assert_damage_report(node: &TestNode, names: &str) -> Value {
     let unix = || Wire::unix(&node.socket()).expect("a connection");
@@ -55,7 +56,7 @@ fn assert_damage_report(node: &TestNode, names: &str) -> Value {
     reports.remove(0)
 }
 
-/// What is done to a stopped node.
+/// A function that corrupts a stopped node's data.
 type DamageFn = Box<dyn FnOnce(&TestNode)>;
 
 #[test]
@@ -80,7 +81,8 @@ fn damage_of_the_log_or_the_history_is_reported_on_both_listeners() {
     }
 }
 
-/// Root at the socket may ask what was found and read the metrics, and nothing else.
+/// Asserts that root on the unix socket can read the damage report and the metrics, but nothing
+/// else.
 #[track_caller]
 fn assert_socket_access(node: &TestNode, about: Value) {
     let mut wire = Wire::unix(&node.socket()).expect("a connection");
@@ -124,7 +126,7 @@ fn a_damaged_node_refuses_calls_and_stops_cleanly() {
     assert_eq!(is_master.text(), "false", "{}", is_master.status);
     let socket = node.connect().upgrade(&admin).expect("an answer");
     assert_ne!(socket.status, 101);
-    // Who does not say who he is learns no more than from a sound node.
+    // An unauthenticated client learns no more than it would from a healthy node.
     let nobody =
         node.connect().request("POST", "/", &Login::None, &[], call("job_list").as_bytes());
     assert_eq!(nobody.expect("an answer").status, 401);

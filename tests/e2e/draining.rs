@@ -1,4 +1,4 @@
-//! A request that was read is answered: SIGTERM while calls wait.
+//! Tests that calls which are waiting at SIGTERM still get a response.
 
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;

@@ -1,4 +1,4 @@
-//! The HTTP endpoints beside the calls: probes, metrics, and what is refused.
+//! Tests of the non-RPC HTTP endpoints: health probes, metrics, and rejected requests.
 
 use serde_json::json;
 use std::io::ErrorKind;
@@ -34,7 +34,8 @@ fn metrics_require_a_monitor_or_admin_login() {
     assert_eq!(node.get(&Login::basic("watcher", "wrong"), "/metrics").status, 401);
     assert_eq!(node.get(&other, "/metrics").status, 403);
     for login in [&watcher, &node.admin()] {
-        // The format is the one that is asked for, and its label says which; samples are the same.
+        // `Accept` selects the format and `Content-Type` names it. The samples are the same in
+        // both.
         for (accept, label, counter) in [
             ("", "text/plain; version=0.0.4", "# TYPE tiebeam_jobs_total counter"),
             ("text/plain", "text/plain; version=0.0.4", "# TYPE tiebeam_jobs_total counter"),
@@ -112,7 +113,7 @@ fn a_401_offers_basic_and_bearer_authentication() {
             .collect();
         assert_eq!(schemes, ["Basic realm=\"tiebeam\", charset=\"UTF-8\"", "Bearer"]);
     }
-    // A connection goes on after a refusal, with its body drained.
+    // After a refusal the server drains the body, so the connection can be reused.
     let mut wire = node.connect();
     let body = vec![b' '; 100_000];
     let refused = wire.request("POST", "/", &Login::None, &[], &body).expect("an answer");

@@ -1,4 +1,4 @@
-//! Events by long polls: those that are about no entry of a job.
+//! Tests of long polling for events that do not come from a job's log entry.
 
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;
@@ -12,7 +12,7 @@ fn progress_events_reach_only_authorized_subscribers() {
     let follow = |jobs: &str| json!([{"jobs": jobs, "kinds": ["progress"]}]);
     let id = node.call(&admin, "subscribe", follow("mine")).expect("an id");
     let his = node.call(&dave, "subscribe", follow("all")).expect("an id");
-    // No program may be run here; what it is at, it says all the same.
+    // This node allows no programs, but the job still reports its progress.
     let done = node.exec("command_run", json!({"argv": ["/bin/true"]}));
     let events = node.call(&admin, "events", json!([id, 60])).expect("events");
     let first = &events[0];

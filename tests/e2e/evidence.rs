@@ -1,6 +1,6 @@
-//! Changes of a real node's folder `jobs`, judged by `tiebeam verify` and by `evidence/verify.rb`.
-//! That verifier was written from `daemon/docs/evidence.md` alone. Where the two disagree, mend the
-//! page or the product first.
+//! Tampers with a real node's `jobs` directory and checks it with `tiebeam verify` and
+//! `evidence/verify.rb`. The Ruby verifier was written from `daemon/docs/evidence.md` alone. If the
+//! two disagree, fix that page or the product first.
 
 mod changes;
 
@@ -16,7 +16,7 @@ use tiebeam_tests::{TestNode, client_program, need, run};
 const VERIFIER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/evidence/verify.rb");
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../daemon/docs/evidence.md");
 
-/// The report of `tiebeam verify`, whose exit status must say the same.
+/// Runs `tiebeam verify` and returns its report. Asserts that the exit status agrees with it.
 #[track_caller]
 pub fn verify(folder: &Path) -> Value {
     let ended = run(command(client_program(), &["--json", "verify"]).arg(folder), "");
@@ -25,7 +25,7 @@ pub fn verify(folder: &Path) -> Value {
     report
 }
 
-/// Stops a node once its job files have all these texts, and gives its folder.
+/// Stops a node once its job files contain all of `texts`, and returns its `jobs` directory.
 fn stop_when_written(node: &mut TestNode, texts: &[&str]) -> JobsDirCopy {
     let jobs = node.data.join("jobs");
     eventually("the job files are written", || {
@@ -56,7 +56,7 @@ fn a_forged_user_is_detected_even_without_the_next_job_file() {
     assert!(problem.contains("the second chain has another record"), "{problem}");
 }
 
-/// Changes, reads, failures, outputs, events, and a command whose end becomes known late.
+/// Generates changes, reads, failures, outputs, events, and a command whose result arrives late.
 fn generate_history(cluster: &mut TestCluster) {
     let shell = |text: &str, node: u32| json!({"argv": ["/bin/sh", "-c", text], "nodes": [node]});
     cluster.output("node_demote", json!({"nid": 12}));
@@ -106,7 +106,7 @@ fn two_verifiers_agree_on_200_random_changes() {
     {
         let ours = verify(copy);
         let link = ours["computed_head"].as_str().filter(|_| ours["verified"] == true);
-        // A change shows as a problem, or as another last link.
+        // Tampering shows either as a problem or as a different last link.
         if link != theirs.strip_prefix("ok ") || (link == head.as_str()) != *is_harmless {
             let (copy, problem) = (copy.display(), &ours["first_problems"][0]["what"]);
             wrong.push(format!("{what}, {copy}\n  tiebeam: {link:?} {problem}\n  ruby: {theirs}"));

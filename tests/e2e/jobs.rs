@@ -1,4 +1,4 @@
-//! How jobs end that only wait.
+//! Tests of cancelling jobs that only wait.
 
 use serde_json::json;
 use tiebeam_testkit::eventually;
@@ -30,7 +30,8 @@ fn a_waiting_job_returns_its_output_when_cancelled() {
         assert_eq!(node.call(&admin, "job_wait", json!([id, 60])), Ok(json!(true)));
         let end = node.call(&admin, "job_result", json!([id])).expect("a result");
         assert_eq!(end["result_name"], "CANCELLED", "{end}");
-        // A function that was given up, when its commands would have had their time, tells nothing.
+        // The output shows that the job returned by itself. A job that is aborted after the grace
+        // period has no output.
         assert_eq!(end["result_output"], output, "{end}");
     }
 }

@@ -1,4 +1,4 @@
-//! How a node joins: a token, a key that stays, an answer that may get lost.
+//! Tests of joining a cluster: token checks, key reuse across attempts, and a lost response.
 
 use serde_json::{Value, json};
 use std::path::Path;
@@ -13,7 +13,7 @@ struct JoinCandidate<'a> {
 }
 
 impl JoinCandidate<'_> {
-    /// `tiebeamd join` in a folder of this name, with the token on standard input.
+    /// Runs `tiebeamd join` with the data directory `data` and the token on standard input.
     fn join(&self, data: &str, name: &str, token: &str) -> ProgramOutput {
         let mut join = tiebeamd_command();
         join.arg("join").arg("--data").arg(self.folder.join(data));
@@ -39,7 +39,7 @@ fn token(master: &TestNode) -> String {
     token.to_owned()
 }
 
-/// The token with one of its parts changed.
+/// Returns the token with one of its dot-separated parts altered.
 fn corrupt_token(token: &str, part: usize) -> String {
     let mut parts: Vec<String> = token.split('.').map(str::to_owned).collect();
     let first = if parts[part].starts_with('0') { "1" } else { "0" };
@@ -79,7 +79,7 @@ fn a_node_joins_with_its_own_token_and_key() {
     assert!(again.code != 0 && again.err.contains("is not empty"), "{}", again.err);
     let other = new.join("other", "n12", &good);
     assert!(other.code != 0 && other.err.contains("was used"), "{}", other.err);
-    // As if the answer had been lost on its way: the folder is that of a join under way.
+    // Simulate a lost response by resetting the directory to a join in progress.
     std::fs::remove_file(folder.join("data/identity")).expect("its identity");
     std::fs::write(folder.join("data/joining"), "").expect("its mark");
     let again = new.join("data", "n12", &good);
@@ -97,7 +97,7 @@ fn a_node_joins_with_its_own_token_and_key() {
     let mut node = new_node;
     node.run();
     master.output("node_wait_ready", json!({"nids": [12], "timeout": 60}));
-    // Whoever is no master says who is.
+    // A follower redirects a join request to the master.
     let reply = node.connect().request("POST", "/join", &Login::None, &[], b"{}").expect("a reply");
     assert_eq!(reply.status, 302);
     let there = format!("https://{}/join", master.address);

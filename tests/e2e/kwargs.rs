@@ -1,4 +1,4 @@
-//! What a call may say beside the job's parameters, and what it may not.
+//! Job options (kwargs) that a call may pass beside the job's parameters, and their validation.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ fn exec(node: &TestNode, job: &str, kwargs: Value) -> Result<Value, Value> {
     node.call(&node.admin(), "job_exec", json!([job, kwargs]))
 }
 
-/// The ids of the recorded jobs of this name.
+/// Returns the history records of the jobs with this name.
 fn history_records(node: &TestNode, job: &str) -> Vec<Value> {
     let page = node.call(&node.admin(), "job_history", json!([{"name": job}])).expect("a page");
     page["records"].as_array().expect("records").clone()
@@ -34,12 +34,12 @@ fn repeated_request_id_creates_only_one_job() {
     assert_eq!(other["data"]["request_id"], "key-1");
     let other = start(&node, "db_list", json!({"request_id": "key-1"})).expect_err("a conflict");
     assert_eq!(other["code"], -32007, "another job with the same key: {other}");
-    // The key is the user's own.
+    // Request ids are scoped per user.
     let eve = node.create_user("eve", 1003, "exaadm");
     let params = json!({"path": "app/once", "value": 1});
     let kwargs = json!(["config_set", {"params": params, "request_id": "key-1"}]);
     assert_ne!(node.call(&eve, "job_start", kwargs).expect("a job of its own"), first);
-    // A key that made no job is not used up.
+    // A request id can be reused if its call created no job.
     start(&node, "config_set", json!({"params": {}, "request_id": "key-2"})).expect_err("no path");
     assert_ne!(call(3, "key-2").expect("a job"), first);
 }
@@ -236,11 +236,11 @@ fn validation_errors_name_the_field_but_not_its_value() {
     assert_eq!(error["data"]["request_id"], "a-key", "{error}");
     let filter = node.call(&admin, "job_history", json!([{"jobname": "x"}])).expect_err("refused");
     assert!(filter["message"].as_str().expect("text").contains("jobname"), "{filter}");
-    // A substitute stands in for a parameter, and not beside it.
+    // An alternative parameter (`userid`) may replace `username`, but both together are an error.
     assert_eq!(node.exec("user_info", json!({"userid": 1000}))["result_code"], 0);
     let both = json!({"params": {"userid": 1000, "username": "admin"}});
     assert_eq!(exec(&node, "user_info", both).expect_err("both")["code"], -32002);
-    // A node by number, text or list; null is no value.
+    // A node may be given as a number, string or list. Null counts as an omitted parameter.
     for nid in [json!(11), json!("11"), json!([11]), json!("n11")] {
         assert_eq!(node.exec("node_info", json!({"nid": nid}))["result_code"], 0, "{nid}");
     }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use tiebeam_tests::{Login, Options, TestNode};
 
-/// Races; each has its own two administrators.
+/// Number of races. Each round creates a new rival administrator.
 const ROUNDS: u32 = 12;
 
 #[test]
@@ -47,7 +47,7 @@ fn one_admin_survives_concurrent_mutual_deletion() {
         assert_eq!(alive.len(), 1, "round {round}");
         survivor = alive[0].clone();
     }
-    // The one who is left cannot go, be locked out, stripped, or lose the password.
+    // The last administrator cannot be deleted, disabled or moved to an unprivileged group.
     let (name, login) = survivor;
     for (job, params) in [
         ("user_delete", json!({"username": name})),

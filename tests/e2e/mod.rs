@@ -1,5 +1,5 @@
-//! Real processes: a node of its own for every test, seen through the wire by the clients that
-//! people have. Each module holds a part of the contract; nothing here looks inside the daemon.
+//! End-to-end tests with real processes. Each test starts its own node and uses it as a black box,
+//! through ordinary clients. Each module covers one area of the public contract.
 
 pub(crate) mod certificates;
 mod change_lifecycle;

@@ -1,5 +1,5 @@
-//! The offline commands on clusters of real processes: digests that agree, a quorum that is lost
-//! for good, a backup under load and its restore into three new nodes.
+//! Offline commands on real clusters: comparing State digests, recovering from permanent quorum
+//! loss, and restoring a backup taken under load into three new nodes.
 
 use super::evidence::verify;
 use crate::full::incidents::{job_id, what_happened};
@@ -12,7 +12,7 @@ use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Options, ProgramOutput, TestNode, run};
 
-/// What ids and revisions of a new incarnation are a multiple of.
+/// A new incarnation starts its ids and revisions at a multiple of this value.
 const INCARNATION_STEP: u64 = 1_000_000_000;
 
 fn run_offline(command: &str, data: &Path, more: &[&str]) -> ProgramOutput {
@@ -24,7 +24,7 @@ fn digest(node: &TestNode, at: Option<&str>) -> String {
     run_offline("check", &node.data, &[&["--digest"], &at[..]].concat()).ok()
 }
 
-/// The newest index that every one of these stopped nodes can prove.
+/// Returns the highest log index that all of these stopped nodes know to be committed.
 fn common_index(nodes: &[TestNode]) -> String {
     let applied = nodes.iter().map(|node| {
         let text = digest(node, None);
@@ -38,19 +38,19 @@ fn set_config(node: &TestNode, path: &str, value: u64) -> u64 {
     revision(&node.exec("config_set", json!({"path": path, "value": value})))
 }
 
-/// The same on whoever is the master.
+/// Sets a configuration value on the current master and returns the new revision.
 fn set_on_master(cluster: &TestCluster, path: &str, value: u64) -> u64 {
     revision(&cluster.exec("config_set", json!({"path": path, "value": value})))
 }
 
-/// The revision that a change made.
+/// Asserts that the job succeeded and returns the revision that it created.
 #[track_caller]
 fn revision(result: &Value) -> u64 {
     assert_eq!(result["result_code"], 0, "{result}");
     result["result_revision"].as_u64().expect("a revision")
 }
 
-/// Every revision that was seen is still read, and the history verifies.
+/// Asserts that each revision still has the value written in it, and that the history verifies.
 fn assert_history_intact(node: &TestNode, written: &[(u64, u64)]) {
     for (revision, value) in written {
         let params = json!({"path": "app/n", "revision": revision});
@@ -69,7 +69,8 @@ fn recover_restores_service_after_permanent_quorum_loss() {
     let mut cluster = TestCluster::start(3, &Options::default());
     let written: Vec<(u64, u64)> =
         (0..20).map(|n| (set_on_master(&cluster, "app/n", n), n)).collect();
-    // A change does not wait long for a member that lags, and the survivor may be one.
+    // Wait for all members to catch up. A change waits only briefly for a lagging member, and the
+    // survivor may be lagging.
     consistency::wait_for_same_index(&cluster.nodes).expect("they come to the same index");
     cluster.nodes.iter_mut().for_each(TestNode::kill9);
     let index = common_index(&cluster.nodes);
@@ -95,7 +96,7 @@ fn recover_restores_service_after_permanent_quorum_loss() {
     );
     assert_eq!(set_config(&survivor, "app/n", 100), INCARNATION_STEP + 1);
 
-    // A member of before is nobody any more, and comes back only by joining anew.
+    // A member of the old incarnation is refused and has to join again.
     let mut old = cluster.nodes.swap_remove(0);
     old.start_without_wait();
     eventually("it is turned away", || {
@@ -114,7 +115,8 @@ fn recover_restores_service_after_permanent_quorum_loss() {
     );
 }
 
-/// The restore stands between the changes of both, and every member's second chain goes through it.
+/// Asserts that the timeline shows the restore between the changes of the two incarnations, and
+/// that every member's second chain continues across the restore.
 fn assert_restore_in_history(restored: &TestCluster) {
     let id = job_id(&restored.exec("config_set", json!({"path": "app/n", "value": 200})));
     what_happened(restored, json!({"limit": 1000})).assert_in_order(&[

@@ -1,15 +1,16 @@
-//! Users with awkward passwords log in with the clients that people have, each in its ordinary way.
+//! Users with awkward passwords log in with common HTTP clients, each used in its standard way.
 //!
-//! Each client is a script of the folder `passwords`. It gets the node's URL, the CA file and a
-//! JSON file of `[user, password]` pairs, runs a job as each user, and prints a line for each.
+//! Each client is a script in the directory `passwords`. The script gets the node's URL, the CA
+//! file and a JSON file of `[user, password]` pairs, runs a job as each user, and prints one line
+//! per user.
 
 use serde_json::json;
 use tiebeam_tests::program::{command, profile_folder};
 use tiebeam_tests::{Options, TestNode, need, run};
 
-/// Every user with his password; his name says what is awkward about it.
+/// Returns the users and their passwords. Each user name describes the password's peculiarity.
 fn logins() -> [(&'static str, String); 13] {
-    // Encoded, it is longer than the lines that Base64 is broken into by default.
+    // Long enough to exceed the default line length of Base64 encoders.
     let long = "ten-chars-".repeat(20);
     [
         ("umlauts", "Käse-Größe-26"),
@@ -29,7 +30,7 @@ fn logins() -> [(&'static str, String); 13] {
     .map(|(user, password)| (user, password.to_owned()))
 }
 
-/// Makes the users on a node of the script's own; each must get in.
+/// Starts a node, creates the users, and asserts that the script can log in as each of them.
 #[track_caller]
 fn assert_logins(interpreter: &[&str], script: &str) {
     let node = TestNode::start(Options::default());
@@ -50,7 +51,7 @@ fn assert_logins(interpreter: &[&str], script: &str) {
     assert_eq!(ended.out, expected, "{script} ended with {}:\n{}", ended.code, ended.err);
 }
 
-/// For a client from PyPI: a virtual environment in the target folder, made once.
+/// Runs a client from PyPI in a virtual environment, which is created once in the target directory.
 #[track_caller]
 fn assert_pypi_logins(group: &str, script: &str) {
     let target = profile_folder().parent().expect("a profile has a target folder").to_owned();
@@ -108,7 +109,7 @@ fn go_net_http_logs_in_with_special_characters() {
 
 #[test]
 fn java_http_client_logs_in_with_special_characters() {
-    // A single source file is run by the compiler, which a runtime alone does not have.
+    // Check for `javac`, because running a source file needs the compiler, which a JRE lacks.
     if need("java", &["javac", "-version"]) {
         assert_logins(&["java"], "HttpClientLogin.java");
     }

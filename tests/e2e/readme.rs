@@ -1,7 +1,7 @@
-//! The README's commands are run: what a stranger types first must work.
+//! Runs the commands in the README, so that a new user's first steps work.
 //!
-//! Commands are taken from the file as they stand; only places that would meet other tests (the
-//! address, the folder under `/tmp`) and the built programs' folder are replaced.
+//! Commands are taken verbatim, except for values that would collide with other tests (the address,
+//! the directory under `/tmp`) and the directory of the built binaries.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ fn readme() -> String {
     tiebeam_tests::node::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../README.md"))
 }
 
-/// The fenced blocks of the README, with their language; indentation is taken off.
+/// Returns the README's fenced code blocks as (language, unindented text).
 fn code_blocks() -> Vec<(String, String)> {
     let mut blocks: Vec<(String, String)> = Vec::new();
     let mut open = false;
@@ -34,7 +34,7 @@ fn code_blocks() -> Vec<(String, String)> {
     blocks
 }
 
-/// The block of this language that holds `part`.
+/// Returns the first code block in this language that contains `part`.
 fn find_code_block(language: &str, part: &str) -> String {
     let found = code_blocks().into_iter().find(|(l, text)| l == language && text.contains(part));
     found.unwrap_or_else(|| panic!("README.md has no {language} block with {part}")).1
@@ -64,8 +64,8 @@ fn readme_dev_command_demonstrates_a_failover() {
     assert_eq!(build.trim(), "cargo build --bin tiebeamd --bin tiebeam");
     let run = run.replace("tiebeamd dev", "tiebeamd dev --listen 127.0.0.221:20003");
     let out = run_shell(&run, None).ok();
-    // On a busy machine another node than 11 may be the master by then. That it is back is what
-    // `node_wait_ready` says, with nobody pending; later it may be silent again for a moment.
+    // On a busy machine the master may not be node 11. Its return is checked by the empty `pending`
+    // list of `node_wait_ready`, because it may briefly appear offline again later.
     let fragments =
         ["node 13: https", "~ app/colour: blue → green", "\": offline", "pending: []", "ok: true"];
     for expected in fragments {

@@ -1,5 +1,5 @@
-//! Records of reads: kept for a while, then unknown on the wire, gone from the disk, and still
-//! links of the chain.
+//! Retention of records of read jobs. Expired records are hidden from the API and then removed from
+//! disk, while the hash chain stays verifiable.
 
 use super::retention::incompressible_text;
 use serde_json::{Value, json};
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::{Options, TestNode, client_program, gauge, run};
 
-/// Different values, so that records of reading them do not compress together.
+/// Number of distinct values to read, so that the records do not compress well.
 const VALUES: u64 = 12;
 
-/// Reads until the first segment of the history is sealed; gives the ids, and of how many records
-/// that segment is at least.
+/// Runs read jobs until the first history segment is sealed. Returns the job ids and a lower bound
+/// on the number of records in that segment.
 fn fill_a_segment(node: &TestNode) -> (Vec<String>, u64) {
     for nth in 0..VALUES {
         node.output(
@@ -27,7 +27,7 @@ fn fill_a_segment(node: &TestNode) -> (Vec<String>, u64) {
         ids.push(id);
         assert!(ids.len() < 10_000, "the segment is never full");
     }
-    // Reads go on while it is sealed: what it holds ends where the next one begins.
+    // Reads continue during sealing, so derive the segment's end from the start of the next one.
     let next = segment_starts(&node.data).into_iter().max().expect("a segment");
     assert!(next > 1, "the one that is filled now");
     (ids, next - 1)
@@ -41,14 +41,14 @@ fn segment_starts(data: &Path) -> Vec<u64> {
     segments.filter_map(|path| path.file_stem()?.to_str()?.parse().ok()).collect()
 }
 
-/// The index files of the history.
+/// Returns the history's index files. Only sealed segments have one.
 fn index_files(data: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(data.join("history")).expect("a history");
     let paths = entries.map(|entry| entry.expect("an entry").path());
     paths.filter(|path| path.extension().is_some_and(|kind| kind == "idx")).collect()
 }
 
-/// Small reads, enough for a snapshot before its time.
+/// Runs enough small read jobs to trigger an early snapshot.
 fn run_many_reads(node: &TestNode) {
     let call = |nth: u64| {
         json!({"jsonrpc": "2.0", "id": nth, "method": "job_exec",
@@ -95,7 +95,7 @@ fn old_read_records_are_pruned_and_the_chain_stays_intact() {
     let last_index = gauge(&node, "tiebeam_chain_index");
     let full = gauge(&node, "tiebeam_history_bytes");
 
-    // Hidden when the young time of five seconds is over; the newest hundred are not.
+    // Reads are hidden once they are five seconds old, except for the newest hundred.
     eventually("the first read is pruned", || is_unknown(&node, "job_result", first).then_some(()));
     assert!(!is_unknown(&node, "job_result", last), "it is one of the newest hundred");
     for method in ["job_info", "job_result", "job_file"] {
@@ -107,14 +107,14 @@ fn old_read_records_are_pruned_and_the_chain_stays_intact() {
     let page = node.call(&node.admin(), "job_history", json!([{"job": first}]));
     assert_eq!(page.expect("a page")["records"], json!([]));
 
-    // Gone, when a snapshot says so and the segment lies below as a whole.
+    // Disk space is freed once a snapshot records a retention floor above the entire segment.
     run_many_reads(&node);
     eventually("all reads of the segment are pruned", || {
         (gauge(&node, "tiebeam_history_reads_from") > last_index).then_some(())
     });
     eventually("the bytes are gone", || {
-        // After a snapshot that took long the next one comes later. The lines of the job files come
-        // first, and give way to jobs: so there is a pause, a long one on a busy machine.
+        // A slow snapshot delays the next one. Also, the job files' lines are written first, and
+        // that work yields to jobs. So pause between bursts, long enough for a busy machine.
         run_many_reads(&node);
         (0..250).find_map(|_| {
             std::thread::sleep(std::time::Duration::from_millis(100));
@@ -122,7 +122,7 @@ fn old_read_records_are_pruned_and_the_chain_stays_intact() {
         })
     });
     println!("{full} bytes, then {}", gauge(&node, "tiebeam_history_bytes"));
-    // All of it but the changes, and a few records that no job made.
+    // All records of the segment are reads, except for the changes and a few non-job records.
     let reads = in_segment - 2 * VALUES;
     assert_pruned_history(&node, &ids, &change, reads);
     node.kill9();

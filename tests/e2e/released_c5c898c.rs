@@ -116,7 +116,7 @@ fn assert_responses_unchanged(node: &TestNode) {
     }
 }
 
-/// A plan is ready only if a member has the image's file.
+/// Checks the image files through a plan, which is ready only if a member has the file.
 fn assert_images_intact(node: &TestNode) {
     let plan = node.output("firmware_update", json!({"snapshot": "before", "devices": "m1"}));
     let rows = plan["rows"].as_array().expect("rows");

@@ -1,15 +1,15 @@
-//! Data folders of released versions, replayed: apply must do with an old log what it did when the
-//! log was written.
+//! Replays data directories of released versions. Applying an old log must produce the same State
+//! as when the log was written.
 //!
-//! `tests/fixtures/v1` was written by the version that its `states.json` names: folders as two
-//! nodes left them, and what State was at every tenth index. A version adds a folder of its own
-//! with
+//! `tests/fixtures/v1` was written by the version that its `states.json` names. It contains the
+//! data directories of two nodes and the State digest at every tenth index. Each version adds its
+//! own fixture with
 //!
 //! ```text
 //! TIEBEAM_RECORD=tests/fixtures/v2 cargo test -p tiebeam-tests --test all -- --ignored record_a
 //! ```
 //!
-//! and never changes an old one. The keys in it belong to nobody.
+//! and never changes an old one. The keys in the fixtures are for tests only.
 
 use super::evidence::verify;
 use crate::full::incidents::{
@@ -29,14 +29,14 @@ use tiebeam_tests::{Options, TestNode, run};
 use tiebeamd::local::identity::Identity;
 use tiebeamd::program::offline_state::OfflineState;
 
-/// State is compared at every so many entries.
+/// Number of log entries between two compared State digests.
 const DIGEST_INTERVAL: usize = 10;
-/// What a folder may have, compressed.
+/// Size limit of a compressed data directory.
 const BYTES_MAX: u64 = 300 << 10;
-/// Parts that are made again from the others.
+/// Entries of a data directory that the daemon regenerates.
 const PROJECTIONS: [&str; 5] = ["index", "jobs", "config", "tiebeam.sock", "reserve"];
 
-/// State at every tenth index that the folder reaches, and at the last one.
+/// Returns the State digest at every tenth available log index and at the last one.
 fn state_digests(data: &Path) -> Value {
     let stored = OfflineState::read(data).expect("snapshots and log");
     let own = Identity::read(data).expect("an identity").raft_id();
@@ -49,7 +49,7 @@ fn state_digests(data: &Path) -> Value {
     indices.filter_map(at).collect::<serde_json::Map<_, _>>().into()
 }
 
-/// Unpacks a recorded folder; `place` is removed with its node.
+/// Unpacks a recorded data directory into the folder of `owner`, which removes it on drop.
 fn unpack(packed: &Path, owner: &TestNode, name: &str) -> PathBuf {
     let data = owner.folder.join(name);
     std::fs::create_dir(&data).expect("a new folder");
@@ -95,7 +95,7 @@ fn assert_replay_matches(data: &Path, then: &Value, name: &str) {
     assert_eq!(ended.code, 0, "{name}: {}{}", ended.out, ended.err);
 }
 
-/// A node with a folder from `tests/fixtures`, at the address that it had then.
+/// Returns a node with a data directory from `tests/fixtures`, at its recorded address.
 pub fn recorded_node(name: &str, options: Options) -> TestNode {
     let mut node = TestNode::init(options);
     let packed = format!("{}/fixtures/{name}.tar.zst", env!("CARGO_MANIFEST_DIR"));
@@ -109,7 +109,7 @@ pub fn recorded_node(name: &str, options: Options) -> TestNode {
 
 #[test]
 fn upgraded_data_opens_and_reports_where_the_second_chain_starts() {
-    // Since the upgrade, one node does not run the program that it ran before.
+    // After the upgrade, one node's allow list excludes a program that the node ran before.
     let (place, mut allowed) = (IncidentRng::new(18).below(2), ["/bin/echo"; 2]);
     allowed[place] = "/bin/false";
     let nodes = [0, 1].map(|at| {
@@ -150,7 +150,7 @@ fn upgraded_data_opens_and_reports_where_the_second_chain_starts() {
     about().assert_any_line(&["Different since", node_name(place), "version"]);
 }
 
-/// What a cluster of one leaves behind: users, secrets, commands, rollbacks, failures.
+/// Runs the single-node workload: users, secrets, commands, rollbacks and failures.
 fn run_single_node_jobs(cluster: &TestCluster) {
     let set = |path: &str, value: Value| {
         cluster.exec("config_set", json!({"path": path, "value": value}));
@@ -174,7 +174,7 @@ fn run_single_node_jobs(cluster: &TestCluster) {
     cluster.exec("command_run", json!({"argv": ["/bin/false"], "nodes": [11]}));
 }
 
-/// With a second member, whose folder begins with the State in which it joined.
+/// Runs the two-node workload. The second node's data starts with the State at its join.
 fn run_two_node_jobs(cluster: &TestCluster) {
     cluster.output("command_run", json!({"argv": ["/bin/echo", "both"], "nodes": "all"}));
     cluster.output("node_label", json!({"nid": 12, "set": {"rack": "r1"}}));
@@ -188,7 +188,7 @@ fn run_two_node_jobs(cluster: &TestCluster) {
     cluster.output("node_promote", json!({"nid": 12}));
 }
 
-/// A node's folder without what is made again from the rest.
+/// Packs a data directory as `tar.zst`, without the files that the daemon regenerates.
 pub fn pack(data: &Path) -> Vec<u8> {
     let mut tar = Command::new("tar");
     tar.args(["-c", "--sparse", "--sort=name", "--owner=0", "--group=0", "-f", "-"]);

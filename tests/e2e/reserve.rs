@@ -1,4 +1,4 @@
-//! The reserve: a disk that fills up, to its end, and has room again.
+//! The disk reserve while a disk fills up completely and then has free space again.
 
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt;
@@ -13,7 +13,7 @@ const MIB: u64 = 1 << 20;
 pub struct SmallTmpfs(PathBuf);
 
 impl SmallTmpfs {
-    /// Mounts one at the node's data folder, with what is in that.
+    /// Mounts a tmpfs over the node's data directory and copies the contents into it.
     pub fn mount(node: &TestNode, mib: u64) -> SmallTmpfs {
         let aside = node.folder.join("aside");
         std::fs::rename(&node.data, &aside).expect("a folder is renamed");
@@ -38,7 +38,7 @@ impl Drop for SmallTmpfs {
     }
 }
 
-/// Fills the node's file system but for so many bytes with the file `filler`.
+/// Grows the file `filler` until only `left` bytes are free on the node's file system.
 #[track_caller]
 pub fn fill_disk(node: &TestNode, left: u64) {
     let filler = node.data.join("filler");
@@ -49,7 +49,7 @@ pub fn fill_disk(node: &TestNode, left: u64) {
     run(Command::new("fallocate").args(["-l", &bytes]).arg(&filler), "").ok();
 }
 
-/// A folder in whose place there is a file, until it is dropped.
+/// Replaces a directory with a regular file until dropped.
 struct BlockedDirectory(PathBuf);
 
 impl BlockedDirectory {
@@ -73,7 +73,7 @@ fn is_too_busy(answer: Result<Value, Value>) -> bool {
 
 fn reserved_bytes(data: &Path) -> Option<u64> {
     let facts = std::fs::metadata(data.join("reserve")).ok()?;
-    // For a moment it is a file without bytes.
+    // The file is briefly empty before its blocks are allocated.
     (facts.len() > 0 && facts.blocks() * 512 >= facts.len()).then_some(facts.len())
 }
 
@@ -83,7 +83,7 @@ fn disk_reserve_is_released_when_full_and_restored_when_space_returns() {
     if !need("a full disk", &["sh", "-c", mounts]) {
         return;
     }
-    // Before the node, so that it is dropped after it.
+    // Declared before the node, so that the file system is unmounted after the node stops.
     let small: SmallTmpfs;
     let options = Options::default().set("disk.free_bytes_min", "24MiB");
     let mut node = TestNode::init(options.set("disk.reserve_bytes", "16MiB"));
@@ -97,12 +97,13 @@ fn disk_reserve_is_released_when_full_and_restored_when_space_returns() {
     };
     assert_eq!(eventually("room is reserved", || reserved_bytes(&node.data)), 16 * MIB);
     assert!(set(&node).is_ok());
-    // The log fills a spare segment now; later it would take what is to be left.
+    // Wait for the log to preallocate its spare segment, which would otherwise use up the free
+    // space that the test leaves.
     let log = || std::fs::read_dir(node.data.join("log")).expect("a log").flatten();
     let segments = || log().filter(|e| e.file_name().to_string_lossy().starts_with("seg-")).count();
     eventually("a spare segment", || (segments() == 2).then_some(()));
 
-    // Little room: changes are refused, reads go on.
+    // With little free space, changes are refused and reads still work.
     let filler = node.data.join("filler");
     let leave = |left: u64| fill_disk(&node, left);
     leave(20 * MIB);
@@ -110,7 +111,8 @@ fn disk_reserve_is_released_when_full_and_restored_when_space_returns() {
     assert!(call(&node, "node_list", json!({})).is_ok());
     assert_eq!(reserved_bytes(&node.data), Some(16 * MIB));
 
-    // None: the reserve goes, and a snapshot comes; not before there is a folder for it.
+    // With a full disk, the node releases the reserve and takes a snapshot. The snapshot fails
+    // until its directory is restored.
     let snapshots = gauge(&node, "tiebeam_snapshots_total");
     let blocked = BlockedDirectory::new(node.data.join("snapshots"));
     leave(6 * MIB);
@@ -130,7 +132,7 @@ fn disk_reserve_is_released_when_full_and_restored_when_space_returns() {
     assert!(health().contains("the reserve is given back"), "{}", health());
     assert!(node::read(&node.log_file()).contains("the reserve is given back"));
 
-    // Room again: everything goes on without a restart.
+    // Once space is free again, the node recovers without a restart.
     std::fs::remove_file(&filler).expect("the filler is removed");
     assert_eq!(eventually("room is reserved", || reserved_bytes(&node.data)), 16 * MIB);
     eventually("changes are taken", || set(&node).is_ok().then_some(()));

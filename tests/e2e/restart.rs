@@ -1,4 +1,4 @@
-//! What was acknowledged is there after a crash, and a folder has one daemon.
+//! Acknowledged jobs survive a crash, and only one daemon can use a data directory.
 
 use serde_json::{Value, json};
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ type Acknowledged = Mutex<Vec<(String, Value)>>;
 
 /// Sets values on a path of its own until the node is gone.
 fn write_until_the_crash(node: &TestNode, writer: usize, acknowledged: &Acknowledged) {
-    // Who comes late finds it gone already.
+    // A writer that starts late may find the node already killed.
     let Ok(mut wire) = Wire::tls(node.address, &node.ca_file, None) else { return };
     let begun = Instant::now();
     for value in 0.. {
@@ -75,7 +75,7 @@ fn the_published_file_is_the_newest_revision_after_a_crash() {
     }
     node.kill9();
     node.run();
-    // The crash may have come before the first one was published.
+    // The file may be missing, because the crash may precede the first publication.
     let file = node.data.join("config/cluster.yaml");
     let published = || std::fs::read_to_string(&file).unwrap_or_default();
     let head = eventually("revision 11 is published", || {
@@ -109,7 +109,7 @@ fn data_files_are_accessible_only_to_their_owner() {
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder).expect("a folder") {
             let entry = entry.expect("an entry");
-            // What is replaced by a rename may be gone by now.
+            // A file that is replaced by a rename may have disappeared since the listing.
             let Ok(about) = entry.metadata() else { continue };
             let mode = about.permissions().mode() & 0o777;
             let path = entry.path();

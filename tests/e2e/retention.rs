@@ -1,11 +1,12 @@
-//! What a node keeps of the past: all revisions, over full trees, and a history within its bound.
+//! Retention: old revisions stay readable through full-tree records, and the history stays within
+//! its size limit.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::{Options, TestNode, gauge};
 
-/// Sets values in batches of calls until a revision is reached; gives what each revision wrote.
+/// Sets values in batches until `revision` is reached. Returns each revision's path and value.
 fn write_until(node: &TestNode, revision: u64) -> BTreeMap<u64, (String, u64)> {
     let (mut wire, mut written) = (node.connect(), BTreeMap::new());
     let mut value = 0;
@@ -64,7 +65,7 @@ fn old_revisions_are_readable_across_full_tree_records() {
     assert!(node.check().ok().contains("the chain is unbroken"));
 }
 
-/// 60 KB that do not compress to much less.
+/// Returns 60 KB of pseudo-random text that compresses poorly.
 pub fn incompressible_text(mut seed: u64) -> String {
     let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+-";
     let letter = |_| {
@@ -90,7 +91,7 @@ fn oversized_history_warns_and_drops_its_oldest_records() {
     let first = first["result_jobid"].as_str().expect("an id").to_owned();
     let mut warned = false;
     let mut wire = node.connect();
-    // It is cut some seconds after it has its bound, which takes about 1,500 jobs.
+    // The history reaches its limit after about 1,500 jobs and is truncated some seconds later.
     for seed in 1..10_000 {
         let params = json!({"path": "app/noise", "value": incompressible_text(seed)});
         let set = wire.call(&node.admin(), "job_exec", json!(["config_set", {"params": params}]));
@@ -106,7 +107,7 @@ fn oversized_history_warns_and_drops_its_oldest_records() {
     }
     assert!(warned, "there was a warning before");
     eventually("the files are gone", || {
-        // They go with a snapshot, and that comes with an entry.
+        // Run a job, because the files are deleted at a snapshot, which only a new entry triggers.
         node.output("node_list", json!({}));
         (gauge(&node, "tiebeam_history_bytes") < 64 << 20).then_some(())
     });

@@ -1,9 +1,10 @@
-//! Security, tested on a running node through the wire alone.
+//! Black-box security tests against a running node.
 //!
-//! `table` asks every method and job as every kind of caller in every form, and `endpoints` every
-//! path; `hostile` sends what no client should; `canaries` plants secrets and looks for them;
-//! `visibility` holds users' jobs apart; `login` is about passwords and tokens; `scaling`
-//! holds that finished jobs cost nothing. `protocols` and `principals` are what they share.
+//! `table` calls every method and job as every kind of caller in every protocol form, and
+//! `endpoints` does so for every HTTP path. `hostile` sends malicious input. `canaries` plants
+//! secrets and searches for leaks. `visibility` checks that users' jobs are isolated. `login`
+//! covers passwords and tokens. `scaling` checks that finished jobs add no cost. `protocols` and
+//! `principals` are shared helpers.
 
 pub(crate) mod canaries;
 mod endpoints;

@@ -1,4 +1,4 @@
-//! The node's own settings while it runs: what SIGHUP changes.
+//! Reloading the node settings on SIGHUP.
 
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -13,7 +13,8 @@ fn sighup_reloads_the_log_level() {
     let with = |level: &str| format!("{text}\nlog:\n  level: {level}\n");
     std::fs::write(&file, with("error")).expect("a file of the node");
     node.run();
-    // It serves before it listens for signals; a job takes longer than what lies between.
+    // The node serves requests just before it installs signal handlers. Running a job covers that
+    // gap.
     node.output("node_list", json!({}));
     std::fs::write(&file, with("info")).expect("a file of the node");
     node.signal(Signal::SIGHUP);

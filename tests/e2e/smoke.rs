@@ -1,4 +1,4 @@
-//! The harness itself: a node starts, answers, restarts and ends.
+//! Smoke test of the harness: a node starts, responds, restarts and stops.
 
 use serde_json::json;
 use tiebeam_tests::{Login, Options, TestNode};

@@ -1,4 +1,4 @@
-//! A node whose background task fails does not live on.
+//! The daemon exits if one of its background tasks fails.
 
 use serde_json::json;
 use tiebeam_tests::node::read;

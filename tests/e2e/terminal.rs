@@ -1,4 +1,4 @@
-//! What a person sees: the programs on a pseudo terminal.
+//! Interactive behaviour of the CLI, tested on a pseudo terminal.
 
 use super::command_line::Shell;
 use serde_json::json;
@@ -8,9 +8,9 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{ProgramOutput, TestNode, client_program, need, options_allowing_sleep, run};
 
-/// Runs a program on a pseudo terminal of so many columns and prints the bytes that it sent there.
-/// A question is answered with yes, after the call in `MEANWHILE` was made; Ctrl-C is typed when
-/// the text in `INTERRUPT_AT` was shown.
+/// Script that runs a program on a pseudo terminal of a given width and prints its raw output. At a
+/// `[y/N]` prompt, it runs the call in `MEANWHILE` and then answers yes. It sends Ctrl-C when the
+/// string in `INTERRUPT_AT` appears.
 const PTY_SCRIPT: &str = r#"
 import fcntl, os, pty, struct, subprocess, sys, termios
 columns, arguments = int(sys.argv[1]), sys.argv[2:]
@@ -40,12 +40,12 @@ sys.stdout.flush()
 sys.exit(os.waitstatus_to_exitcode(status))
 "#;
 
-/// A terminal, as far as the programs use one.
+/// A minimal terminal emulator that supports only the escape sequences that the CLI uses.
 #[derive(Default)]
 struct Terminal {
-    /// What stands there at the end.
+    /// The final screen contents.
     lines: Vec<String>,
-    /// Every state of a line that was drawn over.
+    /// The contents of each line that was erased for redrawing.
     drawn: Vec<String>,
     column: usize,
 }
@@ -111,7 +111,7 @@ pub fn screen(node: &TestNode, arguments: &[&str]) -> Vec<String> {
     Terminal::render(&on_terminal(node, 120, "xterm", arguments).ok()).lines
 }
 
-/// Starts a job; it runs and says what it is at.
+/// Starts a sleep job and waits until it reports progress.
 fn start_sleep(node: &TestNode) -> String {
     let started = Shell::new(node).run(&["start", "command_run", "argv:", "[/bin/sleep, '3']"], "");
     let id = started.ok().trim().to_owned();
@@ -133,7 +133,7 @@ fn follow_shows_a_progress_bar_and_erases_it_at_the_end() {
         let ended = on_terminal(&node, columns, "xterm", &["follow", &id]);
         assert_eq!(ended.code, 0, "{ended:?}");
         let rendered = Terminal::render(&ended.out);
-        // A look may fall between the command's end and the job's.
+        // Skip bars from a poll between the end of the command and the end of the job.
         let runs = |line: &&String| line.contains(&id) && !line.contains("1 done");
         let bars: Vec<&String> = rendered.drawn.iter().filter(runs).collect();
         assert!(!bars.is_empty(), "{:?}", rendered.drawn);
@@ -214,7 +214,8 @@ fn ctrl_c_during_output_does_not_report_a_running_job() {
     let writer = std::thread::spawn({
         let pipe = pipe.clone();
         move || {
-            // It opens when the command does; by then a person would see the bar.
+            // `open` blocks until the command opens the FIFO. Then the progress bar has time to
+            // appear.
             let mut pipe = std::fs::File::options().write(true).open(pipe).expect("a reader");
             std::thread::sleep(Duration::from_secs(3));
             pipe.write_all("a line of the output\n".repeat(2_500).as_bytes()).expect("a reader");

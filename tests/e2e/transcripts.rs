@@ -1,4 +1,4 @@
-//! The curl transcripts in `transcripts/`: documents for people that are run word for word.
+//! Runs the curl transcripts in `transcripts/` verbatim. They also serve as documentation.
 
 use tiebeam_tests::{Options, TestNode, need, transcript};
 
@@ -30,7 +30,7 @@ fn rest_transcript_replays() {
     replay("rest.md", include_str!("transcripts/rest.md"));
 }
 
-/// What somebody writes a client by.
+/// Client authors rely on the examples in the API manual.
 #[test]
 fn api_manual_examples_replay() {
     replay("api.md", include_str!("../../daemon/docs/api.md"));

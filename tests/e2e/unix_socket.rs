@@ -1,12 +1,11 @@
-//! The unix socket: the kernel says who is calling.
+//! Authentication on the unix socket by the peer credentials that the kernel reports.
 
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Login, Options, TestNode, Wire, need, run};
 
-/// A call over the socket, by a process that first becomes the user with this id. Prints the
-/// status and the body.
+/// Script that switches to the given uid, calls over the socket, and prints the status and body.
 const CALL: &str = r#"
 import os, socket, sys
 path, uid, body = sys.argv[1], int(sys.argv[2]), sys.argv[3].encode()
@@ -52,14 +51,14 @@ fn unix_socket_authenticates_by_peer_credentials() {
     let health = wire.request("GET", "/health/ready", &Login::None, &[], b"").expect("an answer");
     assert_eq!((health.status, health.json()["ready"].clone()), (200, json!(true)));
 
-    // The modes keep others out; with the way open, the daemon still does.
+    // File modes normally keep other users out. Relax them to check that the daemon does too.
     for (path, mode) in [(&node.data, 0o711), (&node.socket(), 0o666)] {
         std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).expect("root may");
     }
     let ask = r#"{"jsonrpc":"2.0","id":1,"method":"user_state"}"#;
     let stranger = call_as(&node, 65534, ask);
     assert!(stranger.starts_with("403 "), "{stranger}");
-    // A cluster user with that id but another name is a stranger too; with the name it is he.
+    // A cluster user must match both the uid and the name of the operating system user.
     node.create_user("somebody_else", 65534, "exausers");
     assert!(call_as(&node, 65534, ask).starts_with("403 "));
     node.output("user_delete", json!({"username": "somebody_else"}));

@@ -1,5 +1,4 @@
-//! A few crash rounds of each kind; `tiebeam-tests kill`, `power` and `flip` make as many as one
-//! wants.
+//! Runs a few crash rounds of each kind. For more, use `tiebeam-tests kill`, `power` or `flip`.
 
 use tiebeam_tests::crash::{Options, bit_flips, kill, kill_rounds, power, power_rounds};
 use tiebeam_tests::prerequisites::not_run;

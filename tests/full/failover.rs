@@ -1,4 +1,4 @@
-//! A few failover rounds; `tiebeam-tests failover` makes as many as one wants.
+//! Runs a few failover rounds. `tiebeam-tests failover` runs any number of them.
 
 use tiebeam_tests::failover::{Options, rounds};
 

@@ -1,14 +1,12 @@
-//! The commands of the manual are run, as they stand, on machines that boot.
+//! Runs the manual's commands verbatim on booted machines.
 //!
-//! A page says where a block of commands is run, by a comment that a reader does not see:
+//! HTML comments in a page control the run. `<!-- on n11 n12 -->` before a block runs the block on
+//! these machines. `<!-- on n11: COMMAND -->` sets up a precondition of the page. `<!-- copy
+//! n11:FILE n12:FILE -->` performs a step that the page describes without a command. `<!-- let WORD
+//! on n11: COMMAND -->` replaces the word with the command's output from then on.
 //!
-//! - `<!-- on n11 n12 -->` before a block: it is run on these machines;
-//! - `<!-- on n11: COMMAND -->`: something that the page takes for granted;
-//! - `<!-- copy n11:FILE n12:FILE -->`: a step that the text names without a command;
-//! - `<!-- let WORD on n11: COMMAND -->`: what the command prints stands for the word from then on.
-//!
-//! `workstation` is this machine, with a folder and a home of its own; `checkout` is this
-//! repository. Every command must end with 0.
+//! `workstation` is this machine, with a temporary working and home directory. `checkout` is this
+//! repository. Every command must exit with 0.
 
 use crate::full::systemd::lock_machines;
 use crate::full::systemd::machine::{DATA, Machine};
@@ -19,12 +17,12 @@ use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::prerequisites::not_run;
 use tiebeam_tests::program::{command, profile_folder, run};
 
-/// How machines are called before their number.
+/// Number in the first machine's name.
 const FIRST_NODE_ID: usize = 11;
-/// Where the checkout is on a machine.
+/// Path of the checkout on a machine.
 const CHECKOUT: &str = "root/tiebeam";
 
-/// What a page wants done.
+/// An action that a page of the manual specifies.
 #[derive(Debug, PartialEq, Eq)]
 enum ManualStep {
     Run { on: Vec<String>, script: String },
@@ -32,7 +30,7 @@ enum ManualStep {
     Let { word: String, on: String, script: String },
 }
 
-/// The steps of a page; an error names the line of a block that is run nowhere.
+/// Parses the steps of a page. The error is the line number of a block without an `on` directive.
 fn parse_steps(text: &str) -> Result<Vec<ManualStep>, usize> {
     let (mut steps, mut place, mut block) = (Vec::new(), None, None::<String>);
     for (at, line) in text.lines().enumerate() {
@@ -109,7 +107,7 @@ impl ManualRunner {
         machine.unwrap_or_else(|| panic!("there is no machine {name}"))
     }
 
-    /// Where a file of the manual is here; on the workstation it is in the folder.
+    /// Resolves `MACHINE:FILE` to a local path. Workstation paths are relative to its directory.
     fn local_path(&self, place: &str) -> PathBuf {
         let (name, path) = place.split_once(':').expect("MACHINE:FILE");
         match name {
@@ -118,7 +116,7 @@ impl ManualRunner {
         }
     }
 
-    /// The text with this network's addresses and the words that were learned.
+    /// Substitutes this network's addresses and the values of `let` directives.
     fn substitute(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for (nth, _) in self.machines.iter().enumerate() {
@@ -128,7 +126,7 @@ impl ManualRunner {
         self.substitutions.iter().fold(text, |text, (word, value)| text.replace(word, value))
     }
 
-    /// Runs a script: what it printed.
+    /// Runs a script and returns its standard output.
     fn run(&self, on: &str, script: &str) -> String {
         let script = format!("set -e\n{}", self.substitute(script));
         let ended = match on {
@@ -144,8 +142,8 @@ impl ManualRunner {
                 // The machines get the tests' own programs, and a release build takes ten minutes.
                 let script = script.replace("--release", TEST_BUILD);
                 let mut shell = command("sh", &["-c", &script]);
-                // Cargo sets these for tests, and ring's build script watches them. With them, all
-                // that needs TLS would be built again here, and once more afterwards.
+                // Cargo sets these variables for tests, and ring's build script watches them.
+                // Keeping them would rebuild every crate that needs TLS, here and again afterwards.
                 for (name, _) in std::env::vars() {
                     if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
                         shell.env_remove(name);
@@ -194,7 +192,7 @@ impl Drop for ManualRunner {
     }
 }
 
-/// Puts what somebody has who built the programs on a machine.
+/// Creates a checkout with built programs on the machine, and installs the programs.
 fn check_out(machine: &Machine) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let target = machine.path(CHECKOUT).join("target/release");
@@ -210,7 +208,7 @@ fn check_out(machine: &Machine) {
     }
 }
 
-/// Follows pages on so many machines that are a cluster already, or bare ones.
+/// Runs the pages' commands on `count` machines, which are either bare or already a cluster.
 fn run_pages(count: u8, is_cluster: bool, pages: &[&str]) {
     let _turn = lock_machines();
     let Some(net) = TestNetwork::new("manual", count) else { return };

@@ -5,7 +5,7 @@ use tiebeam_tests::sim::{InjectedBug, Settings, run};
 /// Seeds within which a planted fault must be caught.
 const SEEDS_OF_A_PLANT: u64 = 400;
 
-/// What catches each planted fault: numbers of invariants.
+/// Each planted fault, with the numbers of the invariants that may catch it.
 const CAUGHT_BY: [(InjectedBug, &[u32]); 14] = [
     (InjectedBug::AcknowledgeBeforeSync, &[1, 12, 18]),
     (InjectedBug::ForgetAppliedIndex, &[1, 13, 18]),
@@ -36,9 +36,10 @@ fn every_planted_fault_is_caught_by_its_invariants() {
     }
 }
 
-/// What catches the faults that only a cluster has, or that it has in another way. The search
-/// begins at a seed that caught the fault, because most seeds do not meet the rare ones.
-/// If this test has become slow, `tiebeam-tests sim --plant NAME --from SEED` finds the new seed.
+/// Faults that occur only, or differently, in a cluster, with the invariants that may catch them
+/// and the first seed to try. That seed is known to catch the fault, because most seeds miss the
+/// rare ones. If this test becomes slow, find a new seed with `tiebeam-tests sim --plant NAME
+/// --from SEED`.
 const CAUGHT_IN_A_CLUSTER: [(InjectedBug, &[u32], u64); 13] = [
     (InjectedBug::SkipTermCheck, &[1, 2, 6], 280),
     (InjectedBug::ReadWithoutWait, &[2, 9], 0),

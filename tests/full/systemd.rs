@@ -1,7 +1,7 @@
-//! Services and commands under a real systemd: the unit as it is shipped, in a container.
+//! Tests services and commands under a real systemd, with the shipped unit in a container.
 //!
-//! One machine is booted and lived on from top to bottom, so this is one story of many chapters.
-//! What commands do without systemd is in `commands`; here is what only systemd can show.
+//! One test boots a machine and runs many steps on it in order. Behaviour that does not need
+//! systemd is tested in `commands`.
 
 pub mod machine;
 
@@ -13,11 +13,11 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::prerequisites::not_run;
 
-/// Values that must stand nowhere in the machine's journal.
+/// Values that must not appear in the machine's journal.
 const SECRETS: [&str; 4] = [PASSWORD, "canary-in-stdin", "canary-in-env", "oper-has-a-password"];
 
-/// A host without systemd gives all machines the same control groups: those of one test would take
-/// away the processes of another's.
+/// Serializes the tests that boot machines. On a host without systemd all machines share their
+/// cgroups, so one test would kill the processes of another.
 pub fn lock_machines() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -55,7 +55,7 @@ fn the_unit_starts_the_daemon(machine: &Machine) {
     eventually("READY=1 was seen", || {
         (machine.property("tiebeamd", "ActiveState") == "active").then_some(())
     });
-    // It is told behind READY=1.
+    // The daemon sends its status after READY=1.
     eventually("the status says what the node is", || {
         let status = machine.property("tiebeamd", "StatusText");
         status.starts_with("master of one voter, term ").then_some(())
@@ -73,7 +73,7 @@ fn a_rolling_restart_stops_at_the_first_node_that_fails() {
         Err(reason) => return not_run("systemd", &reason),
     };
     for machine in &machines {
-        // It reads its configuration for a second and gives up.
+        // Simulates a service that reads its configuration for a second and then fails.
         install_unit(machine, "late", "ExecStart=/bin/sh -c 'sleep 1; exit 3'\n");
     }
     let one_by_one =
@@ -228,7 +228,7 @@ fn call_as(machine: &Machine, user: &str, job: &str, params: Value) -> Value {
     if answer["result"].is_null() { answer["error"].clone() } else { answer["result"].clone() }
 }
 
-/// Whoever is root on the node says what runs as whom; nobody else does.
+/// Only the node settings, which root controls, decide which programs run and as which user.
 fn exec_restrictions_apply_to_an_ordinary_user(machine: &Machine) {
     for (name, userid, group) in [("oper", 2001, "exaadm"), ("guest", 2002, "exausers")] {
         let password = format!("{name}-has-a-password");
@@ -254,7 +254,8 @@ fn exec_restrictions_apply_to_an_ordinary_user(machine: &Machine) {
     assert_eq!(machine.property("probe", "ActiveState"), "active", "nobody stopped it");
 }
 
-/// A shell script, marked, with secrets where secrets belong.
+/// Parameters for a shell script with a process marker and with canary secrets in its environment
+/// and stdin.
 fn script(mark: &ProcessTag, text: &str) -> Value {
     let mut env = mark.env();
     env["TOKEN"] = json!("canary-in-env");
@@ -279,7 +280,8 @@ fn stopping_a_command_kills_its_process_tree(machine: &Machine) {
     assert_eq!(mark.processes(), [0; 0], "the whole family has gone");
 }
 
-/// Begins a command that counts its starts and runs until it is let go; waits until it runs.
+/// Starts a command that logs each start and blocks until its gate file exists. Waits until it
+/// runs.
 fn start_gated_command(machine: &Machine, mark: &ProcessTag, name: &str) -> String {
     let wait = format!("while [ ! -e /tmp/{name}.gate ]; do sleep 0.1; done");
     let text = format!("echo started >> /tmp/{name}; {wait}; echo done");
@@ -292,7 +294,7 @@ fn assert_ran_once(machine: &Machine, name: &str) {
     assert_eq!(machine.run(&["cat", &format!("/tmp/{name}")]).ok(), "started\n", "it ran once");
 }
 
-/// Lets the command go; then it must have run once.
+/// Releases the command and asserts that it succeeds after running exactly once.
 fn assert_done_once(machine: &Machine, id: &str, name: &str) {
     machine.run(&["touch", &format!("/tmp/{name}.gate")]).ok();
     let result = machine.wait_for_job(id);
@@ -328,7 +330,7 @@ fn a_command_outlives_a_restart_of_the_unit(machine: &Machine) {
     assert_done_once(machine, &id, "restart");
 }
 
-/// The command that restarts the daemon is the daemon's own, and outlives it like all others.
+/// The daemon itself runs the command that restarts it. Like any command, it survives the restart.
 fn the_daemon_restarts_its_own_service(machine: &Machine) {
     let before = machine.property("tiebeamd", "MainPID");
     let id = machine.start_job("service_restart", json!({"service": "tiebeamd"}));
@@ -352,7 +354,8 @@ fn a_command_whose_shim_was_killed_is_indeterminate(machine: &Machine) {
     assert_ran_once(machine, "doubt");
 }
 
-/// The other unit on the same folder: what it does without root, and what it says that it may not.
+/// Runs the unprivileged unit on the same data directory. Checks the jobs that work without root
+/// and the errors of those that need it.
 fn the_unprivileged_unit_serves_the_same_folder(machine: &Machine) {
     let unit = "tiebeamd-unprivileged";
     machine
@@ -397,7 +400,8 @@ fn the_unprivileged_unit_serves_the_same_folder(machine: &Machine) {
 }
 
 fn no_cgroup_is_left(machine: &Machine) {
-    // A shim removes it last; `find` fails where one of the system's own goes meanwhile.
+    // Retry, because a shim removes its cgroup last, and `find` fails if a system cgroup disappears
+    // during the search.
     eventually("each command's cgroup goes with it", || {
         let find = ["find", "/sys/fs/cgroup", "-type", "d", "-name", "tiebeam-11.*"];
         let found = machine.run(&find);

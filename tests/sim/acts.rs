@@ -1,9 +1,8 @@
-//! Random acts on devices never take two voters of three down.
+//! Checks that random acts on devices never take down two of three voters.
 //!
-//! State, admission, the job functions and the executor's decisions are the daemon's own. There is
-//! one State and no raft. `master` and `world` stand in for the daemon's drivers, `member` for the
-//! agents and probes, `machine` for the hardware, and `callers` for the people. `ledger` has the
-//! invariants.
+//! State, admission, the job functions and the executor are the daemon's real code. There is one
+//! State and no raft. `master` and `world` simulate the daemon's drivers, `member` the agents and
+//! probes, `machine` the hardware, and `callers` the users. `ledger` checks the invariants.
 
 mod callers;
 mod clock;
@@ -20,7 +19,7 @@ use ledger::Counts;
 use site::{ActFault, Sim};
 use std::time::{Duration, Instant};
 
-/// What must have happened, so that a run cannot pass by declining everything.
+/// Events that must occur, so that a run cannot pass by declining everything.
 const REQUIRED_EVENTS: &[&str] = &[
     "cycle died",
     "declined: acts on it already",
@@ -47,10 +46,10 @@ const REQUIRED_EVENTS: &[&str] = &[
     "run again after a request",
     "voter went down",
 ];
-/// Acts that cover all of that, however slow the test's machine is.
+/// Minimum number of acts, enough to cover all required events on a machine of any speed.
 const ACTS_MIN: u64 = 1000;
 
-/// Plays one seed. The error is the first broken invariant, with what led to it.
+/// Runs one seed. The error is the first violated invariant, with its trace.
 fn run_seed(seed: u64, plant: Option<ActFault>) -> Result<Counts, String> {
     let sim = Sim::new(setup::state(), seed, plant);
     sim.run(callers::run_workload(sim.clone()));

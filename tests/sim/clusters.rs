@@ -1,8 +1,8 @@
-//! Simulated clusters: fixed seeds hold, and a seed repeats its whole run.
+//! Simulated clusters: invariants hold for fixed seeds, and a seed reproduces its run.
 
 use tiebeam_tests::sim::{Pace, Settings, run, script};
 
-/// Seeds of this test; many more are run by the command.
+/// Number of seeds in this test. `tiebeam-tests sim` runs many more.
 const SEEDS: u64 = 300;
 
 #[test]
@@ -24,7 +24,7 @@ fn a_seed_gives_the_same_run_again() {
     }
 }
 
-/// Seeds of the cluster's test, and the seconds that they run: the command runs more, for longer.
+/// Number of seeds in the cluster test. `tiebeam-tests sim` runs more seeds, for longer.
 const CLUSTER_SEEDS: u64 = 8;
 const CLUSTER_SECONDS: u64 = 15;
 

@@ -1,8 +1,8 @@
-//! Two changes that each take an administrator away, in every order in which a master can plan
-//! and apply them: at least one administrator is left, always.
+//! Runs two changes that each remove an administrator, in every order in which a master can plan
+//! and apply them. At least one administrator must remain.
 //!
-//! Real jobs are planned against real States; only what is outside of a job is made up. The race
-//! over the wire is `e2e/last_admin.rs`; here no order is left to chance.
+//! Real jobs are planned against real States, with a stubbed environment. `e2e/last_admin.rs` tests
+//! the same race over the network. This test enumerates all orders.
 
 use serde_json::{Value, json};
 use std::future::Future;
@@ -58,7 +58,8 @@ impl stub::StubSecrets for PasswordOnlyWorld {
 
 impl stub::StubHistory for PasswordOnlyWorld {
     fn tree_at(&self, _: u64) -> Result<Tree, JobError> {
-        // Before the second administrator was made: a rollback to it takes that one away.
+        // The configuration before the second administrator existed. A rollback to it removes that
+        // user.
         Ok(fixture::state().config)
     }
 }
@@ -69,7 +70,7 @@ impl stub::StubCluster for PasswordOnlyWorld {
     }
 }
 
-/// A job as somebody asks for it.
+/// A user's request to run a job.
 #[derive(Clone, Debug)]
 struct AdminJobCall {
     user: &'static str,
@@ -77,7 +78,7 @@ struct AdminJobCall {
     params: Value,
 }
 
-/// The clock of the tests' jobs: block on a future that is never pending.
+/// Returns the output of a future that is never pending.
 fn poll_ready<T>(future: impl Future<Output = T>) -> T {
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     match std::pin::pin!(future).poll(&mut context) {
@@ -86,7 +87,7 @@ fn poll_ready<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Plans as the master does: against the State that is newest for it now.
+/// Plans the job against `state`, as the master does with its latest State.
 fn plan(state: &State, ask: &AdminJobCall) -> (Params, Plan) {
     let job = tiebeam_jobs::find_job(ask.job).expect("a job");
     let given = ask.params.as_object().expect("parameters");
@@ -97,7 +98,7 @@ fn plan(state: &State, ask: &AdminJobCall) -> (Params, Plan) {
     (params, run.into_plan(result, false))
 }
 
-/// Applies a plan; true if it is to be made again. `seen` is the State of the admission.
+/// Applies a plan and returns true if it was stale. `admitted` is the State at admission.
 fn apply(
     state: &mut State,
     admitted: &State,
@@ -154,7 +155,7 @@ fn administrators(state: &State) -> Vec<String> {
     schema::administrators(&state.config, &state.credentials)
 }
 
-/// Every way in which `by` can take the administrator `whom` away.
+/// Returns every call with which `by` can remove the administrator `whom`.
 fn removal_calls(by: &'static str, whom: &'static str) -> Vec<AdminJobCall> {
     let ask = |job, params| AdminJobCall { user: by, job, params };
     let mut ways = vec![
@@ -169,7 +170,7 @@ fn removal_calls(by: &'static str, whom: &'static str) -> Vec<AdminJobCall> {
     ways
 }
 
-/// What can happen to each of the two calls, in order.
+/// A step of one of the two calls, with the call's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Plan(usize),

@@ -1,19 +1,18 @@
-//! A cluster of nodes as its users have it: processes on loopback addresses of their own, made with
-//! `tiebeamd init` and `tiebeamd join`.
+//! A cluster of real processes, each on its own loopback address, created with `tiebeamd init` and
+//! `tiebeamd join`.
 //!
-//! Calls go to whoever is the master and follow it; that is what clients have to do, written out
-//! so that a test sees where an answer came from.
+//! Calls follow the current master, as clients must. The logic is explicit here so that a test can
+//! see which node responded.
 
 use crate::node::{Options, TestNode};
 use crate::wire::{Login, Wire};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// How long the cluster gets for anything: far above what it needs on a busy machine.
+/// Timeout for every wait. It is far above the time needed on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a node may take to say whether it is the master.
 const IS_MASTER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Nodes of one cluster, the first one made by `init`.
@@ -23,10 +22,10 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// A cluster of `count` nodes that all run and, up to three, vote.
+    /// Starts a cluster of `count` nodes, of which up to three are voters.
     ///
     /// # Panics
-    /// It does not come up.
+    /// If the cluster does not start.
     #[track_caller]
     pub fn start(count: usize, options: &Options) -> TestCluster {
         let mut cluster = TestCluster { nodes: vec![TestNode::start(options.clone())] };
@@ -36,20 +35,20 @@ impl TestCluster {
         cluster
     }
 
-    /// Adds a node and waits until it is ready and, of up to three, a voter.
+    /// Adds a node and waits until it is ready. The first three nodes also become voters.
     ///
     /// # Panics
-    /// It cannot be added.
+    /// If the node cannot be added.
     #[track_caller]
     pub fn add_node(&mut self, options: &Options) {
         let id = 11 + u32::try_from(self.nodes.len()).expect("a handful of nodes");
         self.add_node_with_id(id, options);
     }
 
-    /// As [`TestCluster::add_node`], with this id: one of a removed node is not used again.
+    /// Like `add_node`, with an explicit id, to avoid reusing the id of a removed node.
     ///
     /// # Panics
-    /// It cannot be added.
+    /// If the node cannot be added.
     #[track_caller]
     pub fn add_node_with_id(&mut self, id: u32, options: &Options) {
         let master = self.master();
@@ -60,7 +59,7 @@ impl TestCluster {
         self.wait_for("a voter more", |cluster| cluster.voters().len() >= voters);
     }
 
-    /// The node ids that vote, by the master.
+    /// Returns the voters' node ids, as the master reports them.
     pub fn voters(&self) -> Vec<u64> {
         let info = self.output("cluster_info", json!({}));
         let members = info["members"].as_object().cloned().unwrap_or_default();
@@ -68,10 +67,10 @@ impl TestCluster {
         members.iter().filter(|(_, m)| votes(m)).filter_map(|(id, _)| id.parse().ok()).collect()
     }
 
-    /// Waits until something holds.
+    /// Waits until the condition holds.
     ///
     /// # Panics
-    /// It does not.
+    /// On timeout.
     #[track_caller]
     pub fn wait_for(&self, what: &str, mut holds: impl FnMut(&TestCluster) -> bool) {
         let until = Instant::now() + WAIT_TIMEOUT;
@@ -81,11 +80,11 @@ impl TestCluster {
         }
     }
 
-    /// The place in [`TestCluster::nodes`] of the node that a quorum confirmed as master; waits
-    /// for one.
+    /// Waits for a master that a quorum has confirmed, and returns its index in
+    /// [`TestCluster::nodes`].
     ///
     /// # Panics
-    /// There is none.
+    /// If there is no master within the timeout.
     #[track_caller]
     pub fn master(&self) -> usize {
         let until = Instant::now() + WAIT_TIMEOUT;
@@ -98,8 +97,7 @@ impl TestCluster {
         }
     }
 
-    /// A call to whoever is the master, again until there is an answer: it must be one that may
-    /// be repeated.
+    /// Calls the current master and retries until there is a response. The call must be idempotent.
     ///
     /// # Errors
     /// The error object of the answer.
@@ -125,7 +123,8 @@ impl TestCluster {
         self.nodes[0].admin()
     }
 
-    /// A job to its end as `admin`, run once however often the master moves: the result object.
+    /// Runs a job to completion as `admin` and returns its result object. The job runs once, even
+    /// if the master changes.
     ///
     /// # Panics
     /// There is no result object.
@@ -145,7 +144,7 @@ impl TestCluster {
     /// The result of a job, once it has one.
     ///
     /// # Panics
-    /// It has none.
+    /// If the job has no result within the timeout.
     #[track_caller]
     pub fn result(&self, id: &str) -> Value {
         let until = Instant::now() + WAIT_TIMEOUT;
@@ -160,10 +159,10 @@ impl TestCluster {
         }
     }
 
-    /// A job that must end with `ok`: its output, null if it has none.
+    /// Runs a job that must succeed. Returns its output, or null if it has none.
     ///
     /// # Panics
-    /// It ends otherwise.
+    /// If the job does not succeed.
     #[track_caller]
     pub fn output(&self, job: &str, params: Value) -> Value {
         let result = self.exec(job, params);
@@ -172,7 +171,7 @@ impl TestCluster {
     }
 }
 
-/// A short number for a text, so that two calls of a test have two keys.
+/// Hashes a string, to give each call a short, distinct request id.
 fn hash_string(text: &str) -> u64 {
     use std::hash::{DefaultHasher, Hash, Hasher};
     let mut hasher = DefaultHasher::new();
@@ -180,8 +179,8 @@ fn hash_string(text: &str) -> u64 {
     hasher.finish()
 }
 
-/// Whether a node says, confirmed by a quorum, that it is the master; one that stands still does
-/// not.
+/// Whether the node reports that it is the master, confirmed by a quorum. False for a suspended
+/// node.
 pub fn is_confirmed_master(node: &TestNode) -> bool {
     if !node.is_running() {
         return false;

@@ -1,9 +1,9 @@
-//! The harness of the suites: real nodes as processes, and clients that see the wire as it is.
+//! Test harness with real node processes and clients that expose the wire protocol.
 //!
-//! Owns starting and stopping of `tiebeamd` on loopback addresses ([`TestNode`]), plain HTTP over
-//! TLS or the unix socket ([`Wire`]), and the list of what could not be run ([`need()`]). It
-//! asserts hard: a test that cannot be prepared panics with what to do about it. It must not touch
-//! a process that it did not start. Called by the modules of `tests/main.rs` only.
+//! [`TestNode`] starts and stops `tiebeamd` on loopback addresses, [`Wire`] speaks HTTP over TLS or
+//! the unix socket, and [`need()`] records skipped tests. A failed setup panics with advice on how
+//! to fix it. The harness must not touch a process that it did not start. Only the modules of
+//! `tests/main.rs` call it.
 
 pub mod cluster;
 pub mod crash;

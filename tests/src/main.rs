@@ -1,10 +1,10 @@
-//! `tiebeam-tests`: what of the suites is run by hand or by CI, beside `cargo test`.
+//! `tiebeam-tests` runs the long suites, manually or in CI, outside `cargo test`.
 
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
 use tiebeam_tests::{Options, TestNode, crash, failover, scaling, sim};
 
-/// As in the daemon; the simulation is a tenth faster with it.
+/// The daemon's allocator. It also makes the simulation about 10% faster.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,9 +1,9 @@
-//! A network of the test's own: each node in a network namespace, the clients in another one, all
-//! on a bridge in a third kind; with partitions, loss and narrow links between the nodes.
+//! An isolated test network with partitions, packet loss and bandwidth limits. Each node, the
+//! clients and the connecting bridge have their own network namespaces.
 //!
-//! Owns the namespaces, which have names of this process and go when the network is dropped, also
-//! by a panic. The network of the machine is not touched. Clients reach every node whatever is cut
-//! between nodes. Faults are rules of nftables at the bridge.
+//! The namespaces are named after this process and are removed on drop, even during a panic. The
+//! host's network is not changed. Clients reach every node regardless of partitions. Faults are
+//! nftables rules on the bridge.
 
 use crate::prerequisites::need;
 use crate::program::{command, run};
@@ -31,11 +31,12 @@ pub struct TestNetwork {
 }
 
 impl TestNetwork {
-    /// A network for so many nodes. The calling thread, and what it starts from now on, is on the
-    /// clients' side. `None` if the machine does not permit it; then that is noted for `group`.
+    /// Creates a network for `nodes` nodes and moves the calling thread, and anything it starts,
+    /// into the clients' namespace. If the machine does not permit this, records `group` as skipped
+    /// and returns `None`.
     ///
     /// # Panics
-    /// The machine permits it, and it does not work.
+    /// If namespaces are permitted but the setup fails.
     #[track_caller]
     pub fn new(group: &str, nodes: u8) -> Option<TestNetwork> {
         let probe = "n=tiebeam-probe-$$; ip netns add $n && \
@@ -92,7 +93,7 @@ impl TestNetwork {
         run(&mut nft, "").ok();
     }
 
-    /// Does something in the network that the thread came from, such as fetching packages.
+    /// Runs `act` in the thread's original namespace, for example to download packages.
     pub fn outside<T>(&self, act: impl FnOnce() -> T) -> T {
         setns(&self.outside, CloneFlags::CLONE_NEWNET).expect("root may enter a network namespace");
         let done = act();
@@ -107,17 +108,17 @@ impl TestNetwork {
         setns(file, CloneFlags::CLONE_NEWNET).expect("root may enter a network namespace");
     }
 
-    /// Where a node listens.
+    /// Returns a node's listen address.
     pub fn address(&self, node: usize) -> SocketAddr {
         SocketAddr::from((address(host_of(node)), PORT))
     }
 
-    /// The file that is a node's side of the network.
+    /// Returns the path of a node's network namespace.
     pub fn namespace_path(&self, node: usize) -> PathBuf {
         PathBuf::from("/run/netns").join(self.namespace(host_of(node)))
     }
 
-    /// Does something, such as starting a process, on the side of a node.
+    /// Runs `act` in a node's namespace, for example to start a process.
     #[track_caller]
     pub fn in_namespace<T>(&self, node: usize, act: impl FnOnce() -> T) -> T {
         self.enter(&self.namespace(host_of(node)));
@@ -126,14 +127,14 @@ impl TestNetwork {
         done
     }
 
-    /// Nothing goes from `from` to `to` any more; the other way stays open.
+    /// Drops all packets from `from` to `to`. The reverse direction stays open.
     #[track_caller]
     pub fn cut(&self, from: usize, to: usize) {
         let (from, to) = (address(host_of(from)), address(host_of(to)));
         self.nft(&format!("add rule bridge faults way ip saddr {from} ip daddr {to} drop"));
     }
 
-    /// Nothing goes between this node and the other nodes.
+    /// Drops all packets between this node and the other nodes.
     #[track_caller]
     pub fn isolate(&self, node: usize) {
         for other in (0..usize::from(self.nodes)).filter(|other| *other != node) {
@@ -142,7 +143,7 @@ impl TestNetwork {
         }
     }
 
-    /// This share of the packets between nodes is lost.
+    /// Drops this percentage of the packets between nodes.
     #[track_caller]
     pub fn drop_packets(&self, percent: u32) {
         let nodes = format!("{}-{}", address(1), address(self.nodes));
@@ -151,13 +152,13 @@ impl TestNetwork {
         self.nft(&rule);
     }
 
-    /// All ways between nodes are open and nothing is lost.
+    /// Removes all partitions and packet loss.
     #[track_caller]
     pub fn heal(&self) {
         self.nft("flush chain bridge faults way");
     }
 
-    /// The link of every node carries so much and delays what comes faster, up to `latency_ms`.
+    /// Limits each node's link to `kbit` and queues excess traffic for up to `latency_ms`.
     #[track_caller]
     pub fn limit_bandwidth(&self, kbit: u32, latency_ms: u32) {
         let (rate, latency) = (format!("{kbit}kbit"), format!("{latency_ms}ms"));
@@ -171,7 +172,7 @@ impl TestNetwork {
 
 impl Drop for TestNetwork {
     fn drop(&mut self) {
-        // It runs while a test panics, and goes as far as it gets.
+        // Ignore errors, because this may run during a panic.
         let _ = setns(&self.outside, CloneFlags::CLONE_NEWNET);
         let names = self.hosts().map(|host| self.namespace(host)).chain([self.hub()]);
         for name in names.collect::<Vec<_>>() {

@@ -1,8 +1,8 @@
-//! A node as its users have it: `tiebeamd init` and `tiebeamd run`, as processes.
+//! A real node, run as `tiebeamd init` and `tiebeamd run` processes.
 //!
-//! Every node has a folder and a loopback address of its own, so tests run side by side. A node is
-//! stopped when it is dropped: SIGTERM to its process id, then SIGKILL. The folder goes with it,
-//! unless the test failed; then its path and the end of the node's log are printed.
+//! Each node has its own directory and loopback address, so tests can run in parallel. Dropping a
+//! node sends SIGTERM, then SIGKILL, and removes its directory. If the test failed, the directory
+//! stays, and its path and the end of the log are printed.
 
 use crate::os_user::command_user;
 use crate::program::{ProgramOutput, daemon_command_for, run, tiebeamd_command};
@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 
 /// The port of every node; the addresses differ.
 const PORT: u16 = 20003;
-/// How long a node may take to be ready, and to end: far above what it needs on a busy machine.
+/// Timeout for a node to become ready or to exit. It is far above the time needed on a busy
+/// machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The password of `admin`.
 const PASSWORD: &str = "correct-horse-battery";
@@ -29,7 +30,7 @@ const LOG_LINES: usize = 30;
 /// Counts the nodes of this process.
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// What a node is started with beyond the defaults.
+/// Overrides for starting a test node.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Settings, as `--set KEY=VALUE` takes them.
@@ -38,7 +39,7 @@ pub struct Options {
     pub environment: Vec<(String, String)>,
     /// The daemon's program, if it is not the one under test.
     pub program: Option<PathBuf>,
-    /// Where it listens, if that must not be a loopback address of its own.
+    /// Listen address to use instead of an allocated loopback address.
     pub listen: Option<SocketAddr>,
 }
 
@@ -79,21 +80,21 @@ pub fn gauge(node: &TestNode, name: &str) -> u64 {
     line.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name} in\n{text}"))
 }
 
-/// A node of its own cluster.
+/// A `tiebeamd` process with its directory.
 pub struct TestNode {
     /// `https://ADDRESS:PORT`, without a path.
     pub url: String,
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
     /// The cluster's CA certificate.
     pub ca_file: PathBuf,
     /// The data folder.
     pub data: PathBuf,
-    /// The folder around it, for files of the test.
+    /// The parent of the data directory, for the test's own files.
     pub folder: PathBuf,
     /// The password of `admin`.
     pub password: String,
-    /// A file with it.
+    /// A file that contains the password.
     pub password_file: PathBuf,
     options: Options,
     child: Option<Child>,
@@ -145,8 +146,7 @@ impl TestNode {
         }
     }
 
-    /// Makes a node that joins the cluster of `master`, which is the master and runs. It does not
-    /// run yet.
+    /// Joins a new node to the cluster of the running `master`, without starting it.
     ///
     /// # Panics
     /// There is no token, or `tiebeamd join` fails.
@@ -185,8 +185,8 @@ impl TestNode {
         }
     }
 
-    /// Makes a one-node cluster from a backup, for whoever could log in at `like`. It does not run
-    /// yet.
+    /// Restores a one-node cluster from a backup, without starting it. Copies the password and
+    /// options from `like`.
     ///
     /// # Panics
     /// `tiebeamd restore` fails.
@@ -213,7 +213,7 @@ impl TestNode {
         }
     }
 
-    /// Runs another program from its next start on.
+    /// Sets the executable for the node's next start.
     pub fn set_program(&mut self, program: &Path) {
         self.options.program = Some(program.to_owned());
     }
@@ -232,7 +232,7 @@ impl TestNode {
         self.spawn();
     }
 
-    /// Waits until a node that was begun is ready.
+    /// Waits until the started node is ready.
     ///
     /// # Panics
     /// It does not become ready.
@@ -251,10 +251,10 @@ impl TestNode {
         self.wait_until("ready", is_ready);
     }
 
-    /// Starts the stopped node, which must find damage; returns when it tells so.
+    /// Starts a node with damaged data and waits until it reports the damage.
     ///
     /// # Panics
-    /// It does not.
+    /// If the node does not report damage.
     #[track_caller]
     pub fn run_damaged(&mut self) {
         self.spawn();
@@ -342,7 +342,7 @@ impl TestNode {
         kill(pid, signal).expect("a child that was not waited for can be signalled");
     }
 
-    /// SIGTERM, and the exit status.
+    /// Sends SIGTERM and returns the exit status.
     ///
     /// # Panics
     /// It does not end.
@@ -379,7 +379,7 @@ impl TestNode {
         self.wait_for_exit();
     }
 
-    /// SIGTERM, an exit with 0, and a start.
+    /// Sends SIGTERM, asserts exit status 0, and starts the node again.
     ///
     /// # Panics
     /// One of them fails.
@@ -395,8 +395,7 @@ impl TestNode {
         run(tiebeamd_command().arg("check").arg("--data").arg(&self.data), "")
     }
 
-    /// From its next start on, the daemon has this variable in its environment; an empty value
-    /// takes it away.
+    /// Sets an environment variable for the daemon's next starts. An empty value removes it.
     pub fn set_env(&mut self, name: &str, value: &str) {
         self.options.environment.retain(|(known, _)| known != name);
         if !value.is_empty() {
@@ -404,7 +403,7 @@ impl TestNode {
         }
     }
 
-    /// Leaves the folder behind, for whoever looks into a failure.
+    /// Preserves the directory on drop, for debugging.
     pub fn preserve_files(&mut self) {
         self.keep = true;
     }
@@ -433,7 +432,7 @@ impl TestNode {
     /// A new TLS connection.
     ///
     /// # Panics
-    /// There is none.
+    /// If the connection fails.
     #[track_caller]
     pub fn connect(&self) -> Wire {
         Wire::tls(self.address, &self.ca_file, None)
@@ -462,7 +461,7 @@ impl TestNode {
         self.connect().call(login, method, params)
     }
 
-    /// A job with these parameters, to its end, as `admin`: the result object.
+    /// Runs a job to completion as `admin` and returns its result object.
     ///
     /// # Panics
     /// There is no result object.
@@ -471,7 +470,7 @@ impl TestNode {
         self.exec_as(&self.admin(), job, params)
     }
 
-    /// A job with these parameters, to its end: the result object.
+    /// Runs a job to completion and returns its result object.
     ///
     /// # Panics
     /// There is no result object.
@@ -483,10 +482,10 @@ impl TestNode {
         }
     }
 
-    /// A job that must end with `ok`: its output, null if it has none.
+    /// Runs a job that must succeed. Returns its output, or null if it has none.
     ///
     /// # Panics
-    /// It ends otherwise.
+    /// If the job does not succeed.
     #[track_caller]
     pub fn output(&self, job: &str, params: Value) -> Value {
         let result = self.exec(job, params);
@@ -494,7 +493,7 @@ impl TestNode {
         result["result_output"].clone()
     }
 
-    /// Makes a user who may log in, and gives the login.
+    /// Creates a user with login enabled and returns the credentials.
     ///
     /// # Panics
     /// It cannot be made.
@@ -524,7 +523,7 @@ impl Drop for TestNode {
     }
 }
 
-/// SIGTERM, ten seconds, SIGKILL. Never panics: it runs while a test panics.
+/// Sends SIGTERM, then SIGKILL after ten seconds. Never panics, because it may run during a panic.
 fn stop(child: &mut Child) {
     if let Ok(pid) = i32::try_from(child.id()) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -550,10 +549,10 @@ fn reports_damage(wire: &mut Wire) -> bool {
         .is_ok_and(|reply| reply.status == 200 && reply.json()["damage"].is_string())
 }
 
-/// A loopback address on which nobody listens, and a new folder.
+/// Returns a free loopback address and a new directory.
 ///
 /// # Panics
-/// There is none.
+/// If no address is free.
 pub fn allocate_address_and_dir() -> (SocketAddr, PathBuf) {
     let process = std::process::id();
     for _ in 0..254 {

@@ -1,8 +1,8 @@
-//! What a test needs from the machine, and the list of tests that did not run for the lack of it.
+//! Checks for a test's prerequisites, and lists the tests that were skipped for lack of one.
 //!
-//! A test asks [`need`] first and returns if it says no. The list, `target/tiebeam-not-run.txt`
-//! with lines `group | reason`, is read by the command that runs everything. With
-//! `TIEBEAM_TESTS=all` nothing may be missing: then a lack is a failure.
+//! A test calls [`need`] first and returns early on false. The full test run reads the list,
+//! `target/tiebeam-not-run.txt`, whose lines are `group | reason`. With `TIEBEAM_TESTS=all`, a
+//! missing prerequisite fails the test.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -11,14 +11,14 @@ use std::process::{Command, Stdio};
 
 /// The name of the list, in the target folder.
 const LIST: &str = "tiebeam-not-run.txt";
-/// The variable that makes a lack a failure, and its value.
+/// The environment variable and value that turn a missing prerequisite into a failure.
 const DEMAND: (&str, &str) = ("TIEBEAM_TESTS", "all");
 
-/// Whether the machine has it: `probe` is a program with arguments that then exits with 0, such as
-/// `["perl", "-MRPC::XML", "-e1"]`. If not, `group` and the reason are written to the list.
+/// Runs `probe`, a program with arguments such as `["perl", "-MRPC::XML", "-e1"]`, and returns
+/// whether it exits with 0. Otherwise adds `group` and the reason to the list of skipped tests.
 ///
 /// # Panics
-/// It is missing and `TIEBEAM_TESTS=all`, or the list cannot be written.
+/// The probe fails and `TIEBEAM_TESTS=all`, or the list cannot be written.
 pub fn need(group: &str, probe: &[&str]) -> bool {
     let [program, arguments @ ..] = probe else { panic!("{group}: an empty probe") };
     let mut command = Command::new(program);

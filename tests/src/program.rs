@@ -1,4 +1,4 @@
-//! The programs under test: where they are, and running one to its end.
+//! Locates the programs under test and runs them to completion.
 
 use std::ffi::OsStr;
 use std::io::{ErrorKind, Read};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// The deadline of [`run`].
 const RUN_LIMIT: Duration = Duration::from_secs(600);
-/// Timeout for reaping a killed program. One that hangs on a frozen disk does not die.
+/// Timeout for reaping a killed program. A process blocked on a frozen disk does not exit.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
 
 /// How a program ended.
@@ -76,7 +76,7 @@ pub fn tiebeamd_command() -> Command {
     daemon_command_for(&tiebeamd_program())
 }
 
-/// The same of another build.
+/// Like `tiebeamd_command`, for the build at `program`.
 pub fn daemon_command_for(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
@@ -199,7 +199,7 @@ fn wait_for_exit(child: &mut Child, deadline: Instant) -> Option<ExitStatus> {
 pub fn command<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, arguments: &[S]) -> Command {
     let mut command = Command::new(&program);
     if Path::new(&program).file_name().is_some_and(|name| name == "tiebeam") {
-        // It keeps no list of members in the cache folder of whoever runs the tests.
+        // Keeps the client from caching the member list in the user's cache directory.
         command.env("XDG_CACHE_HOME", "/dev/null");
     }
     command.args(arguments);

@@ -1,7 +1,7 @@
-//! The ways into a node that a decent client does not take: from another source address, with a
-//! certificate of a node, for another protocol than HTTP; and WebSocket frames on a connection.
+//! Low-level connections to a node: from a chosen source address, with a node certificate, or with
+//! a protocol other than HTTP. Also sends and receives WebSocket frames.
 //!
-//! It adds to [`crate::wire`] what the suites of security need and owns nothing else.
+//! Extends [`crate::wire`] for the security suites.
 
 use crate::tls::{self, Certificate};
 use crate::wire::{Login, Reply, Wire};
@@ -12,21 +12,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where and how to connect.
+/// A node's address and the options for connecting to it.
 #[derive(Clone, Debug)]
 pub struct RawEndpoint {
     /// The node's address.
     pub address: SocketAddr,
-    /// From which address of the loopback network; the system's choice if none.
+    /// Loopback source address. With `None`, the system chooses.
     pub source: Option<Ipv4Addr>,
-    /// How long a read waits.
+    /// Read and write timeout.
     pub timeout: Duration,
     tls: Arc<ClientConfig>,
 }
 
 impl RawEndpoint {
-    /// The door of a node whose certificate leads to the authority in `ca_file`: `alpn` is the
-    /// protocol that is asked for, usually `http/1.1`; `own` the client's certificate.
+    /// Creates an endpoint for a node whose certificate is signed by the CA in `ca_file`. `alpn` is
+    /// the requested protocol, usually `http/1.1`, and `own` is the client certificate.
     ///
     /// # Errors
     /// A certificate cannot be read or used.
@@ -40,13 +40,13 @@ impl RawEndpoint {
         Ok(RawEndpoint { address, source: None, timeout: Duration::from_secs(90), tls })
     }
 
-    /// The same door, entered from this address.
+    /// Returns a copy that connects from `source`.
     #[must_use]
     pub fn with_source(&self, source: Ipv4Addr) -> RawEndpoint {
         RawEndpoint { source: Some(source), ..self.clone() }
     }
 
-    /// The same door, with another patience.
+    /// Returns a copy with a different timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> RawEndpoint {
         RawEndpoint { timeout, ..self.clone() }
@@ -55,7 +55,7 @@ impl RawEndpoint {
     /// A TCP connection without TLS.
     ///
     /// # Errors
-    /// There is none.
+    /// The connection fails.
     pub fn tcp(&self) -> io::Result<TcpStream> {
         let stream = match self.source {
             None => TcpStream::connect(self.address)?,
@@ -70,7 +70,7 @@ impl RawEndpoint {
     /// A connection whose handshake is done.
     ///
     /// # Errors
-    /// There is none, or the node refused the handshake.
+    /// The connection fails, or the node rejects the handshake.
     pub fn open(&self) -> io::Result<Wire> {
         Wire::handshake(self.tls.clone(), self.tcp()?, self.address)
     }
@@ -128,7 +128,7 @@ impl Wire {
         self.send_raw(&frame)
     }
 
-    /// The text of the next frame that has one.
+    /// Reads the next text frame, skipping other frames.
     ///
     /// # Errors
     /// The connection is gone, or the node closed it.
@@ -149,7 +149,7 @@ impl Wire {
         }
     }
 
-    /// Reads until the node closes; whether it did within the connection's patience.
+    /// Reads until the node closes the connection. Returns false if a read times out first.
     pub fn wait_for_close(&mut self) -> bool {
         loop {
             if let Err(error) = self.take(1) {

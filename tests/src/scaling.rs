@@ -1,8 +1,8 @@
-//! Does the past slow the node down? Many jobs are started and never waited for; a call afterwards
-//! must cost what it cost before.
+//! Measures whether past jobs slow a node down. Starts many jobs without waiting for them, and
+//! compares the latency of a call before and after.
 //!
-//! Run by hand with a release build (the figures are wall-clock times), and small as a test that
-//! only holds that everything is answered. It measures and judges nothing.
+//! Run it manually with a release build, because the figures are wall-clock times. A small version
+//! runs as a test and only checks that every call is answered. This module applies no threshold.
 
 use crate::wire::{Login, Wire};
 use serde_json::{Value, json};
@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Calls before the first that is measured: caches are warm then.
+/// Unmeasured calls that warm the caches.
 pub const WARM_UP: usize = 1_000;
-/// Calls whose median counts, before and after.
+/// Number of calls in each of the two measurements.
 pub const MEASURED: usize = 1_000;
 /// The most that a call may cost afterwards, as a multiple of what it cost before.
 pub const RATIO_MAX: f64 = 1.3;
@@ -25,11 +25,11 @@ pub struct MeasuredNode<'a> {
     pub address: SocketAddr,
     /// The cluster's CA certificate.
     pub ca_file: &'a Path,
-    /// Who calls.
+    /// The caller's credentials.
     pub login: &'a Login,
 }
 
-/// What was measured.
+/// The results of one measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct ScalingReport {
     /// Jobs that were started and never waited for.

@@ -1,5 +1,5 @@
-//! The TLS of a client that trusts one authority: the one piece that [`crate::wire`] and
-//! [`crate::raw_connection`] connect with.
+//! Client TLS configuration that trusts one CA, shared by [`crate::wire`] and
+//! [`crate::raw_connection`].
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -17,8 +17,8 @@ pub struct Certificate<'a> {
     pub key: &'a str,
 }
 
-/// What a client is that trusts the authorities in `ca_file` alone: `alpn` is the protocol that it
-/// asks for, usually `http/1.1`; `own` its certificate.
+/// Builds a client configuration that trusts only the CAs in `ca_file`. `alpn` is the requested
+/// protocol, usually `http/1.1`, and `own` is the client certificate.
 ///
 /// # Errors
 /// A certificate cannot be read or used.

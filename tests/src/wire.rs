@@ -20,10 +20,10 @@ use std::time::Duration;
 /// The longest wait for bytes; no call of a test takes as long.
 const READ_LIMIT: Duration = Duration::from_secs(90);
 
-/// How a request says who sends it.
+/// The credentials of a request.
 #[derive(Clone, Debug)]
 pub enum Login {
-    /// Not at all.
+    /// No credentials.
     None,
     /// Name and password.
     Basic(String, String),
@@ -74,7 +74,7 @@ impl Reply {
     /// The body as JSON.
     ///
     /// # Panics
-    /// It is none.
+    /// The body is not JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
@@ -108,8 +108,7 @@ impl Wire {
         Wire::tls_within(address, ca_file, certificate, READ_LIMIT)
     }
 
-    /// As [`Wire::tls`], with another limit for the connection and for every read: of a node that
-    /// may not answer.
+    /// Like [`Wire::tls`], with a custom connect and read timeout, for a node that may not respond.
     ///
     /// # Errors
     /// No connection within the limit, or the handshake fails.

@@ -1,12 +1,12 @@
 //! The command line `tiebeam`.
 //!
-//! A command is a file of its own: what it takes (clap's derive, whose texts are the manual), what
-//! it asks the cluster, and how it renders the replies. Asking and rendering are separate
-//! functions, so that rendering is tested against golden files without a network. Everything a
-//! command prints on standard output goes through [`Screen`], which neutralises control
-//! characters on a terminal. [`commands::COMMANDS`] is the one list of commands.
+//! Each command has its own file, with its arguments (a clap derive, whose doc comments are the
+//! manual), its calls to the cluster, and the rendering of the responses. Rendering is a separate
+//! function, so that it can be tested against golden files without a network. All standard output
+//! goes through [`Screen`], which escapes control characters on a terminal. [`commands::COMMANDS`]
+//! is the only list of commands.
 
-// Doc comments of commands are their help text: brackets there are brackets, not links.
+// The doc comments of commands are help text, so their brackets are not links.
 #![allow(rustdoc::broken_intra_doc_links)]
 
 pub mod args;
@@ -24,7 +24,7 @@ use session::Session;
 use std::process::ExitCode;
 use tiebeam_proto::nearest::nearest;
 
-/// The whole program: arguments in, exit status out.
+/// Parses the arguments, runs the command and returns the exit status.
 pub fn main() -> ExitCode {
     // Installing a second provider would make rustls panic, so an existing one is kept.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -59,7 +59,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Somebody who types `tiebeam nodelist` means a job: at a terminal the cluster is asked which.
+/// Suggests the closest job name for an unknown subcommand such as `nodelist`. The cluster is
+/// queried only on a terminal.
 fn suggest_job(error: &clap::Error) {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::{GENESIS, Hash};
 
-/// Lines of one file that follow each other.
+/// Lines of one file with consecutive record indexes.
 struct ChainRun {
     path: PathBuf,
     first_line: u64,
@@ -13,7 +13,7 @@ struct ChainRun {
     this: Hash,
 }
 
-/// All lines of a chain.
+/// All lines of a chain, grouped into runs.
 #[derive(Default)]
 pub(super) struct ChainRuns {
     runs: Vec<ChainRun>,
@@ -21,7 +21,7 @@ pub(super) struct ChainRuns {
     same_file: bool,
 }
 
-/// A problem with a line: its record, its file and place there, and what is wrong.
+/// A problem with a line: the record index, the file, the line number and a description.
 pub(super) type ChainBreak = (u64, PathBuf, u64, String);
 
 /// The runs of a chain, joined.
@@ -37,12 +37,13 @@ pub(super) struct JoinedChain {
 }
 
 impl ChainRuns {
-    /// A new file begins.
+    /// Marks the start of a new file, so that the next line opens a new run.
     pub(super) fn begin_file(&mut self) {
         self.same_file = false;
     }
 
-    /// Puts a line behind the one before it; says what is wrong if it does not belong there.
+    /// Appends a line. Returns a description of the problem if it does not follow the previous
+    /// line.
     pub(super) fn add(
         &mut self,
         (path, line): (&Path, u64),

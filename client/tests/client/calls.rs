@@ -1,4 +1,4 @@
-//! Calls over real TLS: redirects, lost answers, other members, logins, events.
+//! Tests of calls over real TLS: redirects, lost responses, failover, logins and events.
 
 use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix, temp_dir};
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ fn ok(output: Value) -> Value {
            "result_jobid": "11.7", "result_output": output})
 }
 
-/// Answers the first `count` calls otherwise.
+/// Returns a handler that uses `otherwise` for the first `count` calls and `then` for the rest.
 fn switch_after(
     count: usize,
     otherwise: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
@@ -77,7 +77,7 @@ async fn http_2_is_spoken_with_a_member_that_offers_it() {
     let (one, two) = tokio::join!(client.job_list(), client.job_list());
     assert_eq!((one.unwrap(), two.unwrap()), (vec!["node_list".into()], vec!["node_list".into()]));
     assert!(member.calls().iter().all(|call| call.version == hyper::Version::HTTP_2));
-    // A lost answer is a lost answer here too.
+    // A lost response is also reported as `AnswerLost` over HTTP/2.
     let error = client.call("job_start", json!(["x"]), false).await.unwrap_err();
     assert!(matches!(error, Error::AnswerLost { .. }), "{error:?}");
 }
@@ -175,7 +175,7 @@ async fn a_start_whose_answer_was_lost_is_sent_again_with_the_same_key() {
     let keys: Vec<_> = calls.iter().map(|c| c.params()[1]["request_id"].clone()).collect();
     assert_eq!(keys.len(), 3);
     assert!(keys.iter().all(|key| key == &keys[0] && key.is_string()), "{keys:?}");
-    // The next start is another one.
+    // A new start gets a new request id.
     client.start("node_label", json!({"nid": 11}), &StartOptions::default()).await.unwrap();
     assert_ne!(member.calls()[3].params()[1]["request_id"], keys[0]);
 }
@@ -192,7 +192,7 @@ async fn a_start_that_may_have_arrived_fails_with_answer_lost() {
         let error = client.start("x", Value::Null, &start).await.unwrap_err();
         assert!(matches!(error, Error::AnswerLost { .. }), "{after}: {error:?}");
         assert_eq!(error.request_id(), Some("mine"));
-        // Of a read nothing is in doubt.
+        // A read has no side effects, so its lost response is reported as `Unreachable`.
         let gone = ca.start(|_| Reply::Disconnect).await;
         let error = client_without_retry(&ca, &gone.url).job_list().await.unwrap_err();
         assert!(matches!(error, Error::Unreachable { .. }), "{error:?}");
@@ -244,7 +244,7 @@ async fn an_expired_request_id_is_replaced_once() {
     assert_eq!(keys.len(), 2);
     assert!(uuid::Uuid::parse_str(keys[0].as_str().unwrap()).is_ok());
     assert!(uuid::Uuid::parse_str(keys[1].as_str().unwrap()).is_err(), "no time is in it");
-    // What may have begun is not begun again under another key.
+    // A job that may have started is not resubmitted with a new request id.
     let member = ca.start(switch_after(1, |_| Reply::Disconnect, expired)).await;
     let error = client(&ca, &[&member]).start("x", Value::Null, &StartOptions::default()).await;
     assert!(matches!(error, Err(Error::AnswerLost { .. })), "{error:?}");
@@ -367,7 +367,7 @@ async fn exec_returns_the_job_id_when_waiting_for_the_result_fails() {
     assert!(matches!(error, Error::Job(_)), "{error:?}");
 }
 
-/// A member whose second poll for events comes to this.
+/// Starts a stub that replies to the second event poll with `second()`.
 async fn member_with_events(ca: &Ca, second: fn() -> Reply) -> Stub {
     let polls = AtomicUsize::new(0);
     let event = |n: usize| json!([{"cursor": format!("{n}.0"), "kind": "stage", "job": "11.2"}]);
@@ -458,7 +458,7 @@ async fn events_missed_before_there_was_a_cursor_are_a_gap() {
         assert!(matches!(missed, Error::EventGap { .. }), "{missed:?}");
     }
     assert!(matches!(events.next().await, Err(Error::AnswerLost { .. })));
-    // An error is not the stream's end.
+    // An error does not end the stream.
     assert_eq!(events.next().await.unwrap().cursor.as_deref(), Some("7.0"));
 }
 
@@ -477,7 +477,7 @@ async fn a_wait_is_retried_when_a_draining_node_ends_it_early() {
 async fn losing_the_master_late_in_a_wait_gets_the_full_retry_period() {
     let ca = Ca::new("late");
     let held = |_: &RecordedRequest| {
-        // Longer than the client's patience, which is for what comes after it.
+        // Sleep for longer than the client's retry period, which must start only at the failure.
         std::thread::sleep(Duration::from_millis(2_100));
         Reply::Disconnect
     };

@@ -1,4 +1,4 @@
-//! One golden file per command and kind of output. `UPDATE_GOLDEN=1` writes them anew.
+//! One golden file per command and output format. `UPDATE_GOLDEN=1` regenerates them.
 
 use crate::replies;
 use clap_complete::Shell;
@@ -15,7 +15,7 @@ use tiebeam::{Cancelled, Error, ErrorCode, RpcError};
 
 type Rendering = fn(&Screen) -> String;
 
-/// Output, and behind a rule what goes to standard error.
+/// Renders standard output, then a separator line, then standard error.
 fn render_both_streams(result: &tiebeam::ResultObject, screen: &Screen) -> String {
     let notes = job_result::render_notes(result, &Screen { json: false, ..*screen });
     format!("{}-- standard error --\n{notes}", job_result::render_output(result, screen))
@@ -95,7 +95,8 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("devices", |s| devices::render(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render(&replies::report(), s)),
     ("verify", |s| verify::render(&replies::folder_report(), s)),
-    // The scripts do not depend on the screen; our own parts of them are what can break.
+    // The completion scripts do not depend on the screen. Only our additions to them are compared,
+    // because only those can break.
     ("completion", |s| s.safe_text(completion::job_script(Shell::Bash)).into_owned()),
     ("completion-zsh", |s| s.safe_text(completion::job_script(Shell::Zsh)).into_owned()),
     ("completion-fish", |s| s.safe_text(completion::job_script(Shell::Fish)).into_owned()),

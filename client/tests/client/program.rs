@@ -1,4 +1,4 @@
-//! The program itself, as a process: what it prints where, and its exit status.
+//! Runs the CLI as a process and checks its standard output, standard error and exit status.
 
 use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix, temp_dir};
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ fn cluster(
     behaviour: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
 ) -> Cluster {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    // Its folder is not that of a test in `calls` which runs beside this one.
+    // The suffix keeps the CA's directory distinct from those of concurrent tests in `calls`.
     let ca = Ca::new(&format!("{name}-program"));
     let stub = runtime.block_on(ca.start(behaviour));
     let home = temp_dir(&format!("{name}-home"));
@@ -37,7 +37,7 @@ impl Cluster {
             .stdin(Stdio::null())
             .env_clear()
             .env("HOME", &self.home)
-            // No calls but those of the command.
+            // Disable the cache, so that the CLI makes only the command's own calls.
             .env("XDG_CACHE_HOME", "/dev/null")
             .env("TIEBEAM_URL", &self.stub.url)
             .env("TIEBEAM_CA", &self.ca.file)
@@ -227,7 +227,7 @@ fn login_stores_a_token_for_later_calls() {
         .unwrap();
     assert_eq!(decode_output(output), ("true\n".to_owned(), String::new(), 0));
     assert_eq!(cluster.stub.calls()[2].authorization.as_deref(), Some("Bearer tb1.z"));
-    // Whoever the variables name, with a password: it is the token that ends.
+    // Logout revokes the stored token, even if the environment sets a user and a password.
     assert_eq!(cluster.run(&["logout"]), ("logged out\n".to_owned(), String::new(), 0));
     assert_eq!(cluster.stub.calls()[3].params(), &json!(["tb1.z"]));
 }
@@ -251,7 +251,8 @@ fn a_login_is_not_sent_to_another_cluster() {
     let sent: Vec<_> = other.stub.calls().into_iter().map(|call| call.authorization).collect();
     assert_eq!(sent, [None::<String>]);
 
-    // Whom a local node does not know is not told to log in: its socket takes no login.
+    // A caller that the local node rejects gets no login hint, because the unix socket accepts no
+    // credentials.
     let socket = own.home.join("socket");
     let _inside = own._runtime.enter();
     start_unix(&socket, |_| Reply::Status(401));
@@ -305,7 +306,7 @@ fn an_import_with_an_empty_config_log_does_not_conflict() {
 fn login_stores_the_certificate_and_logout_clears_an_expired_token() {
     let cluster = cluster("logout", |request| match request.method() {
         "user_login" => Reply::Result(json!({"token": "tb1.z", "expires": "2026-11-20T04:05:06Z"})),
-        // The token has ended by itself.
+        // The token has already expired.
         _ => Reply::Status(401),
     });
     let file = |name: &str, text: String| {
@@ -326,14 +327,14 @@ fn login_stores_the_certificate_and_logout_clears_an_expired_token() {
             command.args(arguments).env_clear().env("HOME", &cluster.home).output().unwrap(),
         )
     };
-    // The certificate that the cluster asks for is not another login.
+    // Passing the client certificate that the cluster requires does not select a different login.
     let logout = ["logout", "--cert", &cert, "--key", &key];
     assert_eq!(at_home(&logout), ("logged out\n".to_owned(), String::new(), 0));
     let (_, err, status) = at_home(&["wait", "11.2"]);
     assert!(status == 3 && err.contains("`tiebeam login`"), "{err}");
 }
 
-/// A folder with two job files and an audit line, chained.
+/// Creates a directory with two job files and an audit record in one hash chain.
 fn create_archive(name: &str) -> PathBuf {
     let top = temp_dir(name);
     let day = top.join("2026/11/20");

@@ -1,5 +1,5 @@
-//! Replies as a cluster gives them, for the golden files. Some carry what an attacker would put
-//! into them: an escape sequence, a tab, a line end.
+//! Sample cluster replies for the golden files. Some contain hostile characters: an escape
+//! sequence, a tab or a newline.
 
 use serde_json::{Value, json};
 

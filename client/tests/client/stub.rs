@@ -1,4 +1,4 @@
-//! A cluster member made of one closure: TLS from a CA of its own, HTTP/1.1, answers as told.
+//! A stub cluster member. It serves HTTP over TLS with a test CA, and a closure decides each reply.
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
-/// What a stub does with a request.
+/// A stub's response to a request.
 pub enum Reply {
     /// JSON-RPC `result`.
     Result(Value),
@@ -21,7 +21,7 @@ pub enum Reply {
     Redirect(String),
     /// A bare status.
     Status(u16),
-    /// Closes the connection: the answer is lost.
+    /// Closes the connection without a response.
     Disconnect,
 }
 
@@ -61,7 +61,7 @@ impl Stub {
     }
 }
 
-/// A CA, and the file a client is given.
+/// A test CA and the path of its certificate, which clients trust.
 pub struct Ca {
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
     pub file: PathBuf,
@@ -97,7 +97,7 @@ impl Ca {
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// Starts a stub whose certificate is of this CA.
+    /// Starts a stub with a certificate signed by this CA.
     pub async fn start(
         &self,
         behaviour: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
@@ -105,7 +105,7 @@ impl Ca {
         self.start_with_alpn(&[b"http/1.1"], behaviour).await
     }
 
-    /// Starts a stub that offers these protocols.
+    /// Starts a stub that offers these ALPN protocols.
     pub async fn start_with_alpn(
         &self,
         protocols: &[&[u8]],
@@ -148,7 +148,7 @@ pub fn start_unix(
     stub
 }
 
-/// A fresh folder below the system's temporary one.
+/// Creates an empty directory in the system's temporary directory.
 pub fn temp_dir(name: &str) -> PathBuf {
     let path = std::env::temp_dir().join(format!("tiebeam-client-{}-{name}", std::process::id()));
     let _ = std::fs::remove_dir_all(&path);
@@ -182,7 +182,7 @@ async fn handle_request(
     let call = serde_json::from_slice(&body).unwrap_or(Value::Null);
     let recorded = RecordedRequest { verb, version, authorization, call };
     requests.lock().unwrap().push(recorded.clone());
-    // A time far from this machine's, so that a test sees whose time a key carries.
+    // Send a date far from the local clock, so that tests can check which clock a request id uses.
     let head = Response::builder().header("date", "Fri, 20 Nov 2099 04:05:06 GMT");
     if recorded.verb == "GET" {
         return Ok(head.body(Full::default()).unwrap());

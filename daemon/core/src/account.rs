@@ -1,22 +1,23 @@
 //! Accounts, as opposed to user names.
 //!
-//! A name can be given to somebody else after `user_delete`, and a rollback can swap the account
-//! behind a name. Nothing of the former account passes to the new one. An account begins with the
-//! revision that wrote its user id, which no job changes afterwards.
+//! A name can be reused after `user_delete`, and a rollback can swap the account behind a name. The
+//! new account inherits nothing from the former one. An account begins with the revision that wrote
+//! its user id, which no job changes afterwards.
 
 use crate::job::{Job, parse_job_id};
 use crate::state::{AccessDenied, AccessRule, State};
 use crate::tree::Tree;
 use std::sync::Arc;
 
-/// A caller as far as the visibility of jobs is concerned.
+/// A caller's identity, for deciding which jobs the caller may see.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobViewer {
     /// The user's name.
     pub user: String,
     /// Whether the user sees the jobs of everybody.
     pub sees_all: bool,
-    /// Jobs of this name with a lower sequence number are those of a former account.
+    /// The sequence number at which this account's jobs begin. Earlier jobs under the same name
+    /// belong to a former account.
     pub first_job: u64,
 }
 
@@ -26,7 +27,7 @@ impl JobViewer {
         JobViewer { user: user.to_owned(), sees_all: state.can_see_all_jobs(user), first_job }
     }
 
-    /// Whether the job with this user and id is one of the viewer's account.
+    /// Whether the job with this owner and id belongs to the viewer's account.
     pub fn owns(&self, owner: &str, job: &str) -> bool {
         owner == self.user && parse_job_id(job).is_some_and(|(_, number)| number >= self.first_job)
     }
@@ -42,7 +43,8 @@ pub fn creation_revision(config: &Tree, user: &str) -> Option<u64> {
     config.at(&["users", user, "id"]).map(|id| id.revision())
 }
 
-/// The names whose account ends or begins with a change. A name that is swapped is in both lists.
+/// The user names whose account is deleted or created by a change. A name whose account is swapped
+/// is in both lists.
 #[derive(Debug, Default)]
 pub(crate) struct AccountChanges {
     pub ended: Vec<Arc<str>>,
@@ -76,7 +78,8 @@ impl State {
         self.authorize(&job.record.user, &job.needs)
     }
 
-    /// Notes where the jobs of new accounts begin, and marks the live jobs of ended ones.
+    /// Records the first job number of each new account, and marks the live jobs of deleted
+    /// accounts.
     pub(crate) fn apply_account_changes(
         &mut self,
         AccountChanges { ended, begun }: &AccountChanges,
@@ -118,7 +121,8 @@ mod tests {
         Write::Set { path: "users/kim".into(), value: user_entry(id, "exaadm", &[]) }
     }
 
-    /// kim has a password, a permit, a join token and a waiting job.
+    /// Builds a state in which the user `kim` has a password, a permit, a join token and a waiting
+    /// job.
     fn with_kim(feature_level: u32) -> State {
         let mut state = State { feature_level, ..state() };
         let permit = Permit { to: "kim".into(), by: "admin".into(), ..Permit::default() };

@@ -9,15 +9,16 @@ use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
 
-/// Acts that State keeps of each device.
+/// The number of past actions that State retains per device.
 pub const PAST_ACTS_MAX: usize = 8;
 /// A day of cluster time.
 pub const DAY_US: u64 = 86_400_000_000;
-/// Time between the end of a request's own time and its expiry: clocks of members differ in speed.
+/// Margin between a request's deadline and its expiry. It allows for node clocks that run at
+/// different speeds.
 pub const EXPIRY_MARGIN_US: u64 = 10_000_000;
-/// A request may still take a member down for this long after its job has stopped watching.
+/// The time after its job has ended during which a request may still take a node down.
 const RISK_WINDOW_US: u64 = 900_000_000;
-/// The result of a request of which nothing is known but that it sends nothing any more.
+/// The result of an expired request. Its effect is unknown, but it sends nothing further.
 pub const EXPIRED: &str = "expired";
 /// The key under which a job records the name of the advice that it follows.
 pub const ADVICE_KEY: &str = "advice";
@@ -28,7 +29,7 @@ pub struct DeviceScope {
     pub permits: Vec<u64>,
     /// The job's own action; `None` if it only reads, or leaves actions to its child jobs.
     pub aim: Option<ActTarget>,
-    /// The permit of which an earlier part of the same whole has used this device's use.
+    /// The permit that an earlier child job of the same parent has already charged for this device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paid: Option<u64>,
 }
@@ -36,11 +37,11 @@ pub struct DeviceScope {
 /// One act on one device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActTarget {
-    /// The device's own name.
+    /// The device's canonical name.
     pub device: String,
-    /// `reboot`, `off`, the name of a program.
+    /// The action, such as `reboot`, `off` or the name of a program.
     pub verb: String,
-    /// Whether the act counts for `per_day`.
+    /// Whether the action counts towards the `per_day` limit.
     pub restarts: bool,
     /// The member that the act may take down.
     pub member: Option<u32>,
@@ -48,11 +49,12 @@ pub struct ActTarget {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestPolicy {
-    /// Nothing stops the command once it has begun, and after its time it sends nothing.
+    /// The command cannot be stopped once it has started, and it sends nothing after its deadline.
     pub expires: bool,
-    /// The command goes to the device itself. The first such command uses a permit.
+    /// The command is sent to the device itself. The job's first such command consumes a use of a
+    /// permit.
     pub counts: bool,
-    /// The command takes back what the job has begun, and so runs although the job is to stop.
+    /// The command undoes an earlier step of the job, so it runs even if the job is being stopped.
     pub restores: bool,
 }
 
@@ -73,7 +75,7 @@ pub struct PastAct {
     pub outcome: Outcome,
     /// Cluster time of the end.
     pub ended_us: u64,
-    /// The same by the wall clock, for display.
+    /// Wall-clock time of the end, for display.
     pub time: Time,
     /// The advice that the act followed.
     pub advice: Option<String>,
@@ -92,7 +94,7 @@ impl PastAct {
     }
 }
 
-/// The lock of the job that acts on a device.
+/// The lock that a job holds while it acts on a device.
 pub fn lock(device: &str) -> Lock {
     Lock::write(format!("acts/{device}"))
 }
@@ -105,17 +107,17 @@ impl Command {
 }
 
 impl Job {
-    /// The act that this job does itself.
+    /// The action that this job performs itself, not through a child job.
     pub fn act_target(&self) -> Option<&ActTarget> {
         self.needs.scope.as_ref()?.aim.as_ref()
     }
 
-    /// Whether a request to the device has an intent.
+    /// Whether the job has recorded the intent to send a request to the device.
     pub fn has_acted(&self) -> bool {
         self.commands.iter().any(|command| command.terms.counts)
     }
 
-    /// The key of this job among the child jobs of `whole`, if it is one of them.
+    /// This job's key among the child jobs of `parent`, if it is one of them.
     pub fn child_key(&self, parent: &Job) -> Option<&str> {
         self.record.part_of().filter(|(id, _)| **id == *parent.record.job).map(|(_, key)| key)
     }
@@ -152,7 +154,7 @@ impl State {
         })
     }
 
-    /// The part of a job with this key, if that part is live.
+    /// The live child job of `parent` with this key, if any.
     pub fn live_child(&self, parent: &Job, key: &str) -> Option<&Arc<Job>> {
         self.jobs.values().find(|job| job.child_key(parent) == Some(key))
     }

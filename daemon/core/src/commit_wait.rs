@@ -5,13 +5,14 @@ use crate::state::State;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberProgress {
-    /// The index that it reported as applied, to this master in its own term; 0 before a report.
+    /// The applied index that the member reported to this master in the current term, or 0 before
+    /// its first report.
     pub applied: u64,
-    /// Whether anything came from it within the last election timeout.
+    /// Whether a message from the member arrived within the last election timeout.
     pub online: bool,
 }
 
-/// The awaited members of a change, parted.
+/// The nodes that a change waits for, split into applied and pending.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommitStatus {
     /// The ids of the nodes that have applied the change.
@@ -21,8 +22,9 @@ pub struct CommitStatus {
 }
 
 impl State {
-    /// Parts the members that are awaited for a change at `index`: those that were members then,
-    /// are still, and have a snapshot. `own` is the master, which shows only what it has applied.
+    /// Splits the members into those that have applied the change at `index` and those that have
+    /// not. A member counts only if it had joined by `index` and has a snapshot. `own` is the
+    /// master, which always counts as applied because it reports only changes that it has applied.
     pub fn commit_status(
         &self,
         own: u32,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Change;
 
-/// A plan in the making.
+/// A transaction on the configuration, from which a job's plan is built.
 #[derive(Clone, Debug)]
 pub struct Draft {
     base: Arc<State>,
@@ -40,7 +40,7 @@ impl Draft {
         }
     }
 
-    /// Takes what was drafted and leaves an empty draft against the same State.
+    /// Returns the draft and leaves an empty one that is based on the same State.
     #[must_use]
     pub fn take(&mut self) -> Draft {
         let empty = Draft::new(self.base.clone());
@@ -58,7 +58,7 @@ impl Draft {
         &self.config
     }
 
-    /// Changes a member of the group along with the writes. One change at most.
+    /// Adds a raft membership change to the writes. A draft holds at most one.
     pub fn change_member(&mut self, change: MemberChange) {
         self.member = Some(change);
     }
@@ -73,44 +73,45 @@ impl Draft {
         self.reads.entry(path.as_str().to_owned()).or_insert(revision);
     }
 
-    /// The value at `path`, secrets as commitments; remembered as read.
+    /// Returns the value at `path`, with secrets replaced by their commitments, and records the
+    /// read.
     pub fn get(&mut self, path: &Path) -> Option<Value> {
         self.record_read(path);
         self.config.value(path)
     }
 
-    /// Whether there is something at `path`; remembered as read.
+    /// Returns whether `path` exists, and records the read.
     pub fn has(&mut self, path: &Path) -> bool {
         self.record_read(path);
         self.config.get(path).is_some()
     }
 
-    /// The revision of the last change at or below `path` in the base; remembered as read.
+    /// Returns the base's revision of the last change at or below `path`, and records the read.
     pub fn revision_at(&mut self, path: &Path) -> Option<u64> {
         self.record_read(path);
         self.base.config.revision_at(path)
     }
 
-    /// Puts a value at `path`. `$sealed` may only come from [`tree::sealed`].
+    /// Sets the value at `path`. `$sealed` may only come from [`tree::sealed_value`].
     pub fn set(&mut self, path: &Path, value: Value) -> Result<(), TreeError> {
         self.config = self.base.set_within_limit(&self.config, path, &value)?;
         self.writes.push(Write::Set { path: path.as_str().to_owned(), value });
         Ok(())
     }
 
-    /// Takes `path` out.
+    /// Removes `path` from the configuration.
     pub fn remove(&mut self, path: &Path) -> Result<(), TreeError> {
         self.config = self.config.remove(path, self.base.revision + 1)?;
         self.writes.push(Write::Remove { path: path.as_str().to_owned() });
         Ok(())
     }
 
-    /// Adds a change of what is not in the configuration tree.
+    /// Adds a write to State outside the configuration tree.
     pub fn write(&mut self, write: Write) {
         self.writes.push(write);
     }
 
-    /// Notes a secret of the output that can be derived again.
+    /// Registers a secret in the output that can be derived again.
     pub fn add_derived_secret(&mut self, derived: DerivedSecretRef) {
         self.derived.push(derived);
     }
@@ -125,7 +126,7 @@ impl Draft {
         diff::between(&self.base.config, &self.config, &Path::root())
     }
 
-    /// The quick check of what apply will check: the schema and the rules across sections.
+    /// Runs apply's validation in advance: the schema and the rules that span sections.
     pub fn check(&self) -> Result<(), ConfigViolation> {
         if self.writes.is_empty() {
             return Ok(());
@@ -159,12 +160,12 @@ impl Draft {
         }
     }
 
-    /// The plan of a job that ended well.
+    /// Converts the draft into the plan of a successful job.
     pub fn into_ok_plan(self, output: Option<Value>) -> Plan {
         self.into_plan(Outcome::Ok, None, output)
     }
 
-    /// The plan of a job that did not: nothing is changed.
+    /// Converts the draft into the plan of an unsuccessful job, and discards the writes.
     pub fn into_failed_plan(self, outcome: Outcome, error: String) -> Plan {
         self.into_plan(outcome, Some(error), None)
     }

@@ -1,7 +1,7 @@
 //! A job's declaration: the one source of its help, schema, rights, locks and secrets.
 //!
-//! A declaration is static. Nothing of it is needed by apply: what depends on it is evaluated at
-//! submission and travels in the entry.
+//! A declaration is static, and apply never reads it. Values that depend on it are computed at
+//! submission and stored in the log entry.
 
 use crate::act::DeviceScope;
 use crate::lock::Lock;
@@ -21,9 +21,9 @@ pub enum ParamType {
     Text,
     /// A user's or group's name.
     Name,
-    /// A place in the configuration.
+    /// A path in the configuration.
     Path,
-    /// An integer; a text of digits is taken as one.
+    /// An integer, or a string of digits.
     Int,
     /// An integer or one line of text; the job gets it as text.
     IntOrLine,
@@ -35,11 +35,11 @@ pub enum ParamType {
     List,
     /// A list of lines.
     Lines,
-    /// A list of texts, with whatever a program's argument may hold.
+    /// A list of strings, which may contain any character that a program's argument can.
     Texts,
     /// A map.
     Dict,
-    /// A map of texts; numbers and booleans are taken as such.
+    /// A map of strings. Numbers and booleans are converted to strings.
     TextDict,
     /// Anything.
     Object,
@@ -94,25 +94,23 @@ impl ParamType {
 /// The extent to which a record hides a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Secrecy {
-    /// Its value.
+    /// The record shows the value.
     Open,
-    /// `{"secret": "withheld"}`.
+    /// The record shows `{"secret": "withheld"}`.
     Password,
-    /// A salted commitment.
+    /// The record shows a salted commitment.
     Secret,
 }
 
-/// One parameter.
+/// The declaration of a job parameter.
 #[derive(Clone, Copy, Debug)]
 pub struct Param {
-    /// Its name.
     pub name: &'static str,
-    /// Its type.
     pub kind: ParamType,
     /// Whether it must be given.
     pub mandatory: bool,
     pub secrecy: Secrecy,
-    /// Parameters that may be given in its place.
+    /// Parameters that may be given instead of this one.
     pub substitutes: &'static [&'static str],
     /// The help text.
     pub about: &'static str,
@@ -145,13 +143,13 @@ impl Param {
         Param { strings, ..self }
     }
 
-    /// The same with a secrecy.
+    /// Sets how records hide the parameter's value.
     #[must_use]
     pub const fn secret(self, secrecy: Secrecy) -> Param {
         Param { secrecy, ..self }
     }
 
-    /// The same with substitutes.
+    /// Sets the parameters that may be given instead of this one.
     #[must_use]
     pub const fn with_substitutes(self, substitutes: &'static [&'static str]) -> Param {
         Param { substitutes, ..self }
@@ -160,41 +158,39 @@ impl Param {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExecutionMode {
-    /// Its function runs before anything is proposed, then everything is one entry.
+    /// The job function runs before anything is proposed, and the entire job is one log entry.
     Once,
     /// The job may run commands. It is submitted and scheduled first, and then run.
     Long,
 }
 
-/// A caller at one moment.
+/// The calling user and the time of the call.
 #[derive(Clone, Copy, Debug)]
 pub struct Principal<'a> {
-    /// The user.
     pub user: &'a str,
-    /// State's own clocks stand still while the cluster is idle, and permits expire.
+    /// The current time, for checking permit expiry. State's own clocks do not advance while the
+    /// cluster is idle.
     pub now: crate::expiry::Now,
 }
 
 /// A job's declaration.
 #[derive(Clone, Copy)]
 pub struct Declaration {
-    /// Its name.
     pub name: &'static str,
-    /// Its group in listings.
+    /// The group under which the job is listed.
     pub group: &'static str,
     pub kind: Kind,
     pub execution: ExecutionMode,
-    /// One line.
+    /// A one-line description.
     pub summary: &'static str,
-    /// Everything else, Markdown.
+    /// The full description, in Markdown.
     pub description: &'static str,
-    /// Its parameters.
     pub params: &'static [Param],
     /// The users who may run the job.
     pub users: &'static [&'static str],
     /// The groups that may run the job.
     pub groups: &'static [&'static str],
-    /// The parameter that names the user whom it is about, where a user may do it for themself.
+    /// The parameter that names the target user, if users may run the job on their own account.
     pub self_param: Option<&'static str>,
     /// Whether every user may run the job.
     pub everyone: bool,
@@ -204,9 +200,10 @@ pub struct Declaration {
     pub locks: fn(&State, &Params) -> Vec<Lock>,
     /// Seconds from submission to its deadline; `None`: the setting jobs.deadline_s.
     pub deadline_s: Option<u64>,
-    /// Whether it must leave a record (`audit: always`): then `volatile` is refused.
+    /// Whether the job must leave a record (`audit: always`). If so, `volatile` is refused.
     pub always_recorded: bool,
-    /// Names of parameters whose value is secret because of what State says, e.g. a schema.
+    /// Returns the names of further parameters that are secret because of State, such as by a
+    /// schema.
     pub extra_secrets: fn(&State, &Params) -> Vec<&'static str>,
     /// Further validation, from the parameters alone.
     pub precheck: fn(&Params) -> Result<(), RpcError>,
@@ -215,27 +212,27 @@ pub struct Declaration {
     pub state_check: fn(&State, Principal<'_>, &Params) -> Result<(), RpcError>,
     /// For a job that permits can allow: finds the permits that cover a call.
     pub scope: Option<fn(&State, Principal<'_>, &Params) -> DeviceScope>,
-    /// Whether a job that acts knows `dry_run`. Any other one would act.
+    /// Whether an `act` job supports `dry_run`. An `act` job without this support would really run.
     pub supports_dry_run: bool,
-    /// Whether the job waits for its turn without using up its deadline.
+    /// Whether the job's deadline starts only when it leaves the queue.
     pub is_patient: bool,
-    /// The version that brought it.
+    /// The version that introduced the job.
     pub since: &'static str,
-    /// The feature level from which on it is there.
+    /// The lowest feature level at which the job is available.
     pub since_level: u32,
 }
 
-/// Locks of a job that changes nothing that others could see half done.
+/// The `locks` function of a job whose changes others cannot observe half done.
 pub fn no_locks(_: &State, _: &Params) -> Vec<Lock> {
     Vec::new()
 }
 
-/// No parameter is secret beyond what the declaration says.
+/// The default `extra_secrets` function, which marks no further parameter as secret.
 pub fn no_extra_secrets(_: &State, _: &Params) -> Vec<&'static str> {
     Vec::new()
 }
 
-/// Nothing is wrong beyond what the parameters' types say.
+/// The default `precheck` function, which accepts all parameters.
 pub fn no_precheck(_: &Params) -> Result<(), RpcError> {
     Ok(())
 }
@@ -271,7 +268,7 @@ impl Declaration {
     /// The base of declarations that change the configuration.
     pub const MODIFY: Declaration = Declaration { kind: Kind::Modify, ..Declaration::READ };
 
-    /// The same for a job that acts on nodes.
+    /// The base of declarations of jobs that act on nodes.
     pub const ACT: Declaration = Declaration {
         kind: Kind::Act,
         execution: ExecutionMode::Long,
@@ -284,7 +281,7 @@ impl Declaration {
         self.params.iter().find(|param| param.name == name)
     }
 
-    /// `job_help(name)`: one text.
+    /// The help text that `job_help(name)` returns.
     pub fn help(&self) -> String {
         let mut text = format!("Description: {}\n", self.summary);
         for (title, mandatory) in [("Mandatory", true), ("Optional", false)] {
@@ -313,7 +310,8 @@ impl Declaration {
         text
     }
 
-    /// Allowed users as help and description show them: with `self` and `all` where they hold.
+    /// The allowed users as shown in help and description, including `self` and `all` if they
+    /// apply.
     pub fn allowed_users(&self) -> Vec<&'static str> {
         if self.everyone {
             return vec!["all"];
@@ -322,7 +320,7 @@ impl Declaration {
         self.users.iter().copied().chain(own).collect()
     }
 
-    /// `job_desc(name)[1]`: the 12 details.
+    /// The array of 12 details that `job_desc(name)[1]` returns.
     pub fn details(&self) -> Value {
         let listed = |mandatory: bool| -> Map<String, Value> {
             self.params
@@ -389,7 +387,7 @@ impl Declaration {
             "required": required,
             "additionalProperties": false,
         });
-        // For forms: JSON has no order of keys.
+        // Forms need the parameter order, and JSON objects are unordered.
         schema["x-order"] = self.params.iter().map(|param| param.name).collect();
         if self.supports_dry_run {
             schema["x-previews"] = json!(true);

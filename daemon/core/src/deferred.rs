@@ -6,9 +6,9 @@ use crate::state::State;
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::time::Time;
 
-/// Seconds after `not_before` in which a job may begin, unless the call says otherwise.
+/// The default length, in seconds, of the window after `not_before` in which a job may start.
 pub const START_WINDOW_S: u64 = 3600;
-/// A job waits for its turn for at most a year.
+/// The longest time that a job waits in the queue: one year.
 pub const QUEUE_WAIT_MAX_US: u64 = 365 * crate::act::DAY_US;
 /// The limit of one user's deferred jobs. They stay in State, whose memory all users share.
 pub const DEFERRED_MAX: usize = 1000;
@@ -22,14 +22,16 @@ pub struct StartCondition {
     pub within_us: u64,
     /// Microseconds from the job's beginning to its deadline.
     pub lasts_us: u64,
-    /// Whether the job waits for a device that is taken, where an act would be declined.
+    /// Whether the job waits for a busy device. An ordinary action would be declined.
     pub is_patient: bool,
-    /// The revision of the user's entry at the call. A deferred job ends with the user's tokens.
+    /// The revision of the user's entry at submission. Any change that invalidates the user's
+    /// tokens also ends the deferred job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_revision: Option<u64>,
 }
 
-/// The master's word that the time of a deferred job has come. Apply compares no wall clock.
+/// The master's proposal to queue a deferred job that is due. The master decides this because apply
+/// must not read the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enqueue {
     /// The job's sequence number.
@@ -39,14 +41,14 @@ pub struct Enqueue {
 }
 
 impl Job {
-    /// Whether the job waits for its turn.
+    /// Whether the job's deadline starts only when it leaves the queue.
     pub fn deadline_starts_at_run(&self) -> bool {
         self.start.is_some_and(|start| start.is_patient)
     }
 }
 
 impl State {
-    /// The deferred jobs whose time has come by this wall clock, the earliest first.
+    /// The deferred jobs that are due at the wall time `now`, earliest first.
     pub fn due_deferred(&self, now: Time) -> Vec<Enqueue> {
         let due = self.deferred.iter().filter_map(|job| {
             let time = self.jobs[job].start?.not_before?;

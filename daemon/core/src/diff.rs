@@ -1,7 +1,8 @@
 //! Computes the difference between two configurations, and reverts one.
 //!
-//! Equal subtrees are recognised by hash, so a diff costs what changed. A subtree that appears or
-//! goes is one line; inside maps that stay, each leaf is a line of its own.
+//! Equal subtrees are recognised by hash, so the cost depends only on the size of the change. An
+//! added or removed subtree is one change. In a map that exists on both sides, each changed leaf is
+//! a separate change.
 
 use crate::path::Path;
 use crate::tree::{Node, Tree, TreeError};

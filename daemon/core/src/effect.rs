@@ -1,5 +1,5 @@
-//! The side effects that apply asks the daemon to perform. An effect may be lost in a crash: due
-//! work follows from State, and replay archives records again.
+//! The side effects that apply asks the daemon to perform. Losing an effect in a crash is harmless,
+//! because due work is derived from State and replay archives records again.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -12,18 +12,18 @@ use tiebeam_proto::{Outcome, RpcError, Stage, time::Time};
 pub enum Effect {
     /// A record is final: append it to the history.
     Archive(Archived, Option<Arc<JobRecord>>),
-    /// There is a new revision: publish it, coalesced.
+    /// Publish a new revision. Several revisions may be coalesced.
     Revision(u64),
-    /// Tell the subscribers.
+    /// Send the event to the subscribers.
     Event(Event),
-    /// [`crate::State::due`] may have something new.
+    /// [`crate::State::due`] may return new work.
     Due,
 }
 
-/// An event, as every node makes it.
+/// An event for subscribers. Every node derives the same events from the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// `index` of the entry that made it, and its number within that entry.
+    /// The log index of the entry that caused the event, and the event's number within that entry.
     pub cursor: (u64, u32),
     pub body: EventBody,
 }
@@ -35,17 +35,16 @@ pub enum EventBody {
     Stage {
         /// The job's id.
         job: Arc<str>,
-        /// Its name.
+        /// The job's name.
         name: Arc<str>,
         /// The user who started the job, and who may see the event.
         #[serde(skip)]
         user: Arc<str>,
-        /// The stage.
         stage: Stage,
-        /// The outcome, from the stage finished on.
+        /// The outcome, once the job has reached the stage `finished`.
         #[serde(skip_serializing_if = "Option::is_none")]
         outcome: Option<Outcome>,
-        /// When.
+        /// The time at which the stage was reached.
         time: Time,
     },
     /// A command began or ended.
@@ -57,12 +56,11 @@ pub enum EventBody {
         /// The command's key.
         command: Arc<str>,
         node: u32,
-        /// `open`, or how it ended.
+        /// `open`, or the command's result.
         result: Arc<str>,
     },
     /// A node joined, left, changed its role, or reported its status.
     Node {
-        /// The node.
         node: u32,
         /// `added`, `joined`, `promoted`, `demoted` or `removed`; for a status notice,
         /// `clock_suspect`, `clock_trusted` or `report_hand_edit`.
@@ -77,18 +75,18 @@ pub enum EventBody {
         /// The new level, or the number of the key.
         number: u64,
     },
-    /// There is a new master, and it has been heard of by what it put into the log first.
+    /// A new master was elected, and its first log entry has been applied.
     Master {
-        /// The node.
+        /// The new master's node id.
         node: u32,
-        /// Its term.
+        /// The new master's term.
         term: u64,
     },
     /// The configuration changed.
     Config {
         /// The new revision.
         revision: u64,
-        /// The job that did it.
+        /// The id of the job that made the change.
         job: Arc<str>,
         #[serde(skip)]
         user: Arc<str>,
@@ -96,7 +94,7 @@ pub enum EventBody {
 }
 
 impl EventBody {
-    /// Something that happened to a node.
+    /// Creates an event about a node.
     pub fn node_event(node: u32, change: &str, detail: Option<String>) -> EventBody {
         EventBody::Node { node, change: change.into(), detail: detail.map(Arc::from) }
     }
@@ -120,7 +118,7 @@ impl Event {
         }
     }
 
-    /// The id of the job that it is about; empty if it is about none.
+    /// The id of the event's job, or an empty string if there is none.
     pub fn job(&self) -> &str {
         match &self.body {
             EventBody::Stage { job, .. }
@@ -134,23 +132,22 @@ impl Event {
 /// The result that an entry's proposer gets after apply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApplyResult {
-    /// The entry did what it says and there is nothing to tell.
+    /// The entry was applied and has no result to report.
     Done,
-    /// The job has an id; `record` is there if it ended in this entry.
+    /// The job was assigned an id. `record` is set if the job also ended in this entry.
     Job {
-        /// The id.
         id: String,
         /// The record, if the job ended.
         record: Option<Arc<JobRecord>>,
     },
-    /// The plan's reads have changed: nothing was kept.
+    /// A path that the plan read has changed since, so nothing was stored.
     Stale,
     /// The same call was made before.
     Existing {
         /// The first job's id.
         id: String,
     },
-    /// Nothing was kept, and why.
+    /// The entry was refused with this error, and nothing was stored.
     Refused(RpcError),
     /// Whether a job could be stopped: `cancelled`, `stopping` or `too_late`.
     Cancel(&'static str),

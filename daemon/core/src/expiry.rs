@@ -1,14 +1,14 @@
 //! Decides whether a permit, token or one-time secret has expired, by cluster time and by the wall
 //! clock.
 //!
-//! Cluster time stands still while the cluster is off, and a wall clock can be set back. So each of
-//! them has an end on both clocks, and the first end that passes counts.
+//! Cluster time stops while the cluster is off, and a wall clock can be set back. Each item
+//! therefore has an expiry time on both clocks, and expires when the first of them passes.
 
 use crate::level;
 use crate::state::State;
 use tiebeam_proto::time::Time;
 
-/// One moment on both clocks.
+/// A point in time, as both cluster time and wall time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// Cluster time in microseconds.
@@ -18,19 +18,22 @@ pub struct Now {
 }
 
 impl Now {
-    /// A moment at which only cluster time ends anything.
+    /// A point in time whose wall time is the minimum, so that only cluster time can expire
+    /// anything.
     pub const fn from_cluster_time(clock_us: u64) -> Now {
         Now { clock_us, wall: Time(i64::MIN) }
     }
 
-    /// Whether neither end has passed. What was issued before feature level 9 may lack `until`.
+    /// Whether neither expiry time has passed. Items issued before feature level 9 may lack
+    /// `until`.
     pub fn is_before(self, expires_us: u64, until: Option<Time>) -> bool {
         self.clock_us < expires_us && until.is_none_or(|until| self.wall < until)
     }
 }
 
 impl State {
-    /// The moment of the last entry. The wall clock is in the entry, so all nodes agree on it.
+    /// The time of the last applied entry. The entry carries the wall time, so all nodes agree on
+    /// it.
     pub(crate) fn now(&self) -> Now {
         if !self.trusts_wall_clock() {
             return Now::from_cluster_time(self.clock_us);
@@ -38,13 +41,14 @@ impl State {
         Now { clock_us: self.clock_us, wall: self.wall }
     }
 
-    /// The end by the wall clock of something that the last entry issued.
+    /// The wall-clock expiry time of an item that the last entry issued.
     pub(crate) fn wall_expiry(&self, lasts_us: u64) -> Option<Time> {
         let until = Time(self.wall.0.saturating_add_unsigned(lasts_us));
         self.trusts_wall_clock().then_some(until)
     }
 
-    /// While a clock is suspect, only the check at admission counts, which compares the voters'.
+    /// Apply ignores the wall clock while any node's clock is suspect. Only the check at admission,
+    /// which compares the voters' clocks, uses wall time then.
     fn trusts_wall_clock(&self) -> bool {
         let is_suspect = self.clocks.values().any(|note| note.suspect_s.is_some());
         self.feature_level >= level::ACCOUNTS && !is_suspect

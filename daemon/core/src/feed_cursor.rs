@@ -4,10 +4,10 @@ use crate::effect::ApplyResult;
 use crate::state::State;
 use serde::{Deserialize, Serialize};
 
-/// The section of the configuration.
+/// The configuration section that defines the feeds.
 pub const SECTION: &str = "feeds";
 
-/// The master's word that a feed's receiver has taken records.
+/// The master's report that a feed's receiver has accepted records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedCursorMoved {
     /// The feed's name.
@@ -17,7 +17,8 @@ pub struct FeedCursorMoved {
 }
 
 impl State {
-    /// A feed's cursor. The entry's `after` outweighs the cursor of an earlier feed of that name.
+    /// A feed's cursor. The feed's configured `after` overrides a lower cursor that an earlier feed
+    /// of the same name left.
     pub fn feed_cursor(&self, feed: &str) -> u64 {
         let after = self.config.at(&[SECTION, feed, "after"]).and_then(|n| n.to_value().as_u64());
         after.max(self.fed.get(feed).copied()).unwrap_or(0)

@@ -1,6 +1,6 @@
-//! A first State, a submission and single entries, for tests: of this crate, and, behind the
-//! feature `fixture`, of those above it. A build of the whole workspace turns the feature on for
-//! all of it; no program calls anything here.
+//! Test fixtures: an initial State, a submission and single entries. Dependent crates get them
+//! through the feature `fixture`. A workspace build enables that feature for all crates, but no
+//! production code calls this module.
 
 use crate::effect::{ApplyResult, Effect};
 use crate::genesis::Genesis;
@@ -27,7 +27,7 @@ pub fn genesis() -> Genesis {
 /// A cluster of node 11 at revision 1.
 ///
 /// # Panics
-/// Never: the first State is small.
+/// Only if the initial State exceeded the size limit, which it does not.
 pub fn state() -> State {
     State::genesis(&genesis()).expect("the first State is small")
 }
@@ -35,7 +35,7 @@ pub fn state() -> State {
 /// A call of `config_set` by admin, without locks and sealed parameters.
 ///
 /// # Panics
-/// There is no user admin.
+/// If the user `admin` does not exist.
 pub fn submission(state: &State) -> Submission {
     Submission {
         start: None,

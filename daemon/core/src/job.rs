@@ -1,4 +1,4 @@
-//! A live job: its record so far and what the pipeline needs beside it.
+//! A running or waiting job: its partial record and its state in the pipeline.
 
 use crate::act::RequestPolicy;
 use crate::lock::Lock;
@@ -17,7 +17,7 @@ pub const DERIVED_US: u64 = 600 * 1_000_000;
 /// A job that is not yet in the history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Job {
-    /// The number behind the dot of its id.
+    /// The number after the dot in the job's id.
     pub sequence: u64,
     /// The record so far, which is archived at the end.
     pub record: Arc<JobRecord>,
@@ -25,7 +25,7 @@ pub struct Job {
     pub needs: Arc<RequiredRights>,
     /// The locks that the job holds or waits for.
     pub locks: Arc<[Lock]>,
-    /// Its parameters for the job function, sealed; only on the long path.
+    /// The sealed parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
     pub inputs: Option<String>,
     /// Cluster time of its submission.
     pub submitted_us: u64,
@@ -35,14 +35,14 @@ pub struct Job {
     pub change_index: Option<u64>,
     /// The user who cancelled the job.
     pub cancel: Option<String>,
-    /// Its commands that have an intent, in the order of their intents.
+    /// The commands that have an intent in the log, in log order.
     pub commands: Vec<Command>,
     /// Recorded inputs of the job function.
     pub recorded: OrdMap<String, Value>,
     /// When the job may begin, if its deadline counts from then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start: Option<crate::deferred::StartCondition>,
-    /// Whether the account that started the job has ended. Its name may be another's by now.
+    /// Whether the account that started the job was deleted. Its name may have been reused since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_account_deleted: bool,
 }
@@ -60,11 +60,11 @@ pub struct Command {
     pub spec: String,
     /// Cluster time of its deadline.
     pub deadline_us: u64,
-    /// The term of the intent: the epoch under which it may start.
+    /// The raft term of the intent, which is the epoch in which the command may start.
     pub epoch: u64,
-    /// Whether it ended; its result is in the record.
+    /// Whether the command has ended. Its result is in the job's record.
     pub ended: bool,
-    /// Whether its node was removed before its end was known.
+    /// Whether the command's node was removed before the result was known.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
     #[serde(default, skip_serializing_if = "RequestPolicy::are_usual")]
@@ -73,11 +73,11 @@ pub struct Command {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandRefusal {
-    /// Its node was offline for as long as it was waited for: the command never began.
+    /// The node stayed offline for the entire wait, so the command never started.
     NotRun(String),
-    /// Its node fell silent after the intent, and nobody knows what became of the command there.
+    /// The node stopped responding after the intent, so the command's result is unknown.
     Silent(String),
-    /// The caller has lost the right.
+    /// The caller is not authorized any more.
     Denied(String),
     /// The job was cancelled.
     Cancelled(String),
@@ -92,7 +92,7 @@ pub fn job_id(master: u32, sequence: u64) -> String {
     format!("{master}.{sequence}")
 }
 
-/// The sequence number of a job id; `None` if the text is no job id.
+/// Parses a job id into the master's node id and the sequence number.
 pub fn parse_job_id(id: &str) -> Option<(u32, u64)> {
     let (node, sequence) = id.split_once('.')?;
     let canonical = |text: &str| {
@@ -159,7 +159,7 @@ impl Job {
         Arc::make_mut(&mut self.record)
     }
 
-    /// Moves the job on and stamps the stage's time.
+    /// Advances the job to its next stage and records the time.
     pub fn advance(&mut self, by: Move, time: Time) -> Result<Stage, IllegalMove> {
         let next = self.stage.next(by)?;
         self.stage = next;
@@ -175,7 +175,7 @@ impl Job {
         Ok(next)
     }
 
-    /// Notes how the job ended.
+    /// Records the job's outcome and error.
     pub fn end(&mut self, outcome: Outcome, error: Option<String>) {
         let record = self.record_mut();
         record.outcome = Some(outcome);
@@ -183,7 +183,7 @@ impl Job {
         record.result.result_desc = error;
     }
 
-    /// Whether nothing but the committed stamp can still be added.
+    /// Whether the job has finished. Only the commit time can still be added to its record.
     pub fn has_ended(&self) -> bool {
         self.stage >= Stage::Finished
     }
@@ -193,19 +193,19 @@ impl Job {
         self.commands.iter().find(|command| command.key == key)
     }
 
-    /// Whether a node stopped one of its commands on request. If nobody cancelled the job, the
+    /// Whether a node cancelled one of the job's commands. If no user cancelled the job, the
     /// deadline had passed by that node's clock.
     pub fn was_stopped(&self) -> bool {
         self.record.commands.iter().any(|command| command.result == "cancelled")
     }
 
-    /// Commands that expire and have no definite end yet, each with its place.
+    /// The expiring commands that have no definite result yet, each with its index.
     pub fn unresolved_requests(&self) -> impl Iterator<Item = (usize, &Command)> {
         let expiring = self.commands.iter().enumerate().filter(|(_, one)| one.terms.expires);
         expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())
     }
 
-    /// Commands that have an intent and no end.
+    /// The commands that have an intent and have not ended.
     pub fn open_commands(&self) -> impl Iterator<Item = &Command> {
         self.commands.iter().filter(|command| !command.ended)
     }

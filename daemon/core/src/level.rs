@@ -1,9 +1,9 @@
 //! Feature levels, which let two versions apply the same log alike during an upgrade.
 //!
-//! A version may bring jobs, rules of the configuration and ways to apply an entry that an older
-//! one does not know. All of them ask [`State::feature_level`], which the master raises by an entry
-//! once every member has reported that it supports more. It must never fall. The schema's rules
-//! that are newer than level 1 are here too.
+//! A new version may add jobs, configuration rules and apply behavior that an older one lacks. All
+//! of these are gated on [`State::feature_level`]. The master raises the level with a log entry
+//! once every member has reported support for it. The level must never decrease. This module also
+//! holds the schema rules that are newer than level 1.
 
 use crate::lock::Lock;
 use crate::path::path;
@@ -11,8 +11,8 @@ use crate::schema::ConfigViolation;
 use crate::state::State;
 use crate::tree::Tree;
 
-/// From this level on a job that ended in doubt holds a service on the nodes in doubt only, and a
-/// command may leave processes behind.
+/// From this level on, an indeterminate job keeps a service lock only on the nodes whose result is
+/// unknown, and a command may leave processes running.
 pub const PER_NODE: u32 = 2;
 /// From this level on the history has a second chain, and events are records.
 pub const RECORDED: u32 = 3;
@@ -22,29 +22,30 @@ pub const DEVICES: u32 = 4;
 pub const ACTS: u32 = 5;
 /// From this level on there is firmware, jobs hold devices, and a job may begin later.
 pub const FIRMWARE: u32 = 6;
-/// From this level on there are feeds, and members restart by a job.
+/// From this level on, there are feeds, and a job can restart nodes.
 pub const FEEDS: u32 = 7;
-/// From this level on devices and images have the fields for makers' PDUs and catalogs.
+/// From this level on, devices and images have the fields for vendors' PDUs and catalogs.
 pub const MAKERS: u32 = 8;
-/// From this level on rights end with their account and by the wall clock, holds and members have
-/// room in a full configuration, and a hand edit names its paths.
+/// From this level on, rights end when their account is deleted and also expire by the wall clock.
+/// A full configuration still accepts holds and members, and a hand edit lists its paths.
 pub const ACCOUNTS: u32 = 9;
-/// One level more than the newest: that of the build for tests of upgrades.
+/// The level after the newest. Only the build for upgrade tests supports it.
 pub const NEXT: u32 = ACCOUNTS + 1;
 
-/// The newest feature level that this version supports. The feature `next-level` makes a build that
-/// stands for the next version, so that tests can upgrade to it. The shipped program has no such
-/// switch, as it would have with an environment variable.
+/// The newest feature level that this version supports. The cargo feature `next-level` simulates
+/// the next version for upgrade tests. It is not an environment variable, because the shipped
+/// program must not contain the switch.
 pub const SUPPORTED: u32 = if cfg!(feature = "next-level") { NEXT } else { NEXT - 1 };
 
 impl State {
-    /// The newest level that a member reported. Without a report it is the cluster's own level,
-    /// which the member follows.
+    /// The highest feature level that a member reported. Defaults to the cluster's level, which the
+    /// member already runs at.
     pub fn supported_level(&self, raft_id: u64) -> u32 {
         self.supported.get(&raft_id).copied().unwrap_or(self.feature_level)
     }
 
-    /// The level that every member supports, offline ones included, if it is a new one.
+    /// The highest level that all members support, including offline ones, if it is above the
+    /// current level.
     pub fn next_level(&self) -> Option<u32> {
         let levels = self.members.values().map(|member| self.supported_level(member.raft_id));
         levels.min().filter(|level| *level > self.feature_level)
@@ -59,7 +60,7 @@ impl State {
     }
 }
 
-/// Validates `app` by a test rule that represents one of the next version.
+/// Validates `app` with a test-only rule, which simulates a rule of the next version.
 pub(crate) fn check_app(tree: &Tree, level: u32) -> Result<(), ConfigViolation> {
     if !cfg!(feature = "next-level") || level < NEXT {
         return Ok(());

@@ -1,14 +1,13 @@
-//! Tiebeam's pure core: the replicated State and everything that decides.
+//! Tiebeam's pure core: the replicated State and the logic that operates on it.
 //!
 //! [`State`] is what all nodes have in common; [`State::apply`] changes it, one raft entry
 //! ([`proposal::Proposal`]) at a time, and answers with an [`effect::ApplyResult`] for the proposer
 //! and [`effect::Effect`]s for the daemon. Here are also the configuration tree, locks and
 //! scheduler, rights, idempotency keys and snapshots.
 //!
-//! What is deliberately absent: clocks, randomness, files, threads, async, hash maps, the
-//! catalogue of jobs. Time, ids and random values arrive inside entries. `clippy.toml` beside
-//! this crate's manifest bans the ways around that. Within apply a broken assumption panics: the
-//! node stops rather than diverge.
+//! This crate deliberately has no clocks, randomness, files, threads, async, hash maps or job
+//! catalogue. Time, ids and random values arrive inside entries. The crate's `clippy.toml` enforces
+//! this. Apply panics on a broken invariant, so that the node stops rather than diverges.
 
 pub mod account;
 pub mod act;

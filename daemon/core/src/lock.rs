@@ -1,8 +1,8 @@
 //! Read and write locks on paths, which jobs hold while they run.
 //!
-//! Two locks conflict if one path is a prefix of the other and one of them is `write`. `LockSet` is
-//! the one table of this; State keeps one for running and waiting jobs, the master a second one for
-//! plans in flight.
+//! Two locks conflict if one path is a prefix of the other and one of them is `write`. `LockSet`
+//! implements this rule as a table. State has tables for running and waiting jobs, and the master
+//! has another for plans in flight.
 
 use crate::path::is_prefix;
 use imbl::OrdMap;
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// The prefix of locks on services. A unit follows, and perhaps a node.
+/// The path prefix of service locks. It is followed by a unit and an optional node id.
 const SERVICES: &str = "services/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Access {
-    /// Others may read it meanwhile.
+    /// Shared access.
     Read,
     /// Exclusive access.
     Write,
@@ -47,8 +47,8 @@ impl Lock {
             && (is_prefix(&self.path, &other.path) || is_prefix(&other.path, &self.path))
     }
 
-    /// The lock on a service of one node; without a node, on the service of all nodes, those that
-    /// join meanwhile included.
+    /// The lock on a service of one node. Without `node`, it covers the service on all nodes,
+    /// including those that join while it is held.
     pub fn service(unit: &str, node: Option<u32>) -> Lock {
         match node {
             Some(node) => Lock::write(format!("{SERVICES}{unit}/{node}")),
@@ -131,7 +131,7 @@ impl LockSet {
             .any(|(_, held)| blocks(held))
     }
 
-    /// Notes that `locks` are held once more.
+    /// Increments the holder count of each lock.
     pub fn acquire(&mut self, locks: &[Lock]) {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().unwrap_or_default();
@@ -143,7 +143,8 @@ impl LockSet {
         }
     }
 
-    /// Notes that `locks` are held once less. Panics if they were not held: the table is wrong.
+    /// Decrements the holder count of each lock. Panics if a lock is not held, because the table is
+    /// then corrupt.
     pub fn release(&mut self, locks: &[Lock]) {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().expect("a released lock is held");

@@ -1,24 +1,23 @@
 //! Membership changes, roles and join tokens.
 //!
-//! A change of membership travels as the context of raft's own entry: the proposal there and the
-//! change of the group take effect together or not at all. Jobs decide whether a change is wise,
-//! and apply decides whether it is possible.
+//! The proposal of a membership change is stored as the context of raft's conf change entry, so
+//! both take effect atomically. Jobs decide whether a change is advisable, and apply decides
+//! whether it is possible.
 
 use crate::state::{Member, State};
 use serde::{Deserialize, Serialize};
 
-/// A place in the raft group.
+/// A member's role in the raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberRole {
-    /// It votes.
     Voter,
-    /// It follows.
+    /// Receives the log but does not vote.
     Learner,
-    /// It has none.
+    /// Removed from the group.
     Removed,
 }
 
-/// One change of one member.
+/// A membership change that affects one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum MemberChange {
@@ -45,7 +44,7 @@ pub enum MemberChange {
         /// Its raft id.
         raft_id: u64,
     },
-    /// A member goes.
+    /// A member is removed.
     Remove {
         /// Its node id.
         node: u32,
@@ -54,30 +53,26 @@ pub enum MemberChange {
     },
 }
 
-/// A step in a member's life that the master proposes without a job.
+/// A change of a member's status that the master proposes without a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum MemberStep {
-    /// A joining member has a snapshot: it is awaited from now on.
+    /// A joining member has received a snapshot, so later changes wait for it.
     Joined {
         /// Its node id.
         node: u32,
         /// Its raft id.
         raft_id: u64,
     },
-    /// A member reported which feature level it supports, and it is not what was known.
+    /// A member reported a supported feature level that differs from the stored one.
     Supports {
         /// Its raft id.
         raft_id: u64,
         /// The newest level that its version supports.
         level: u32,
     },
-    /// A learner that is to be a voter has caught up. Only as the context of a change of the
-    /// group.
-    Seated {
-        /// The change.
-        change: MemberChange,
-    },
+    /// A learner with `role: voter` has caught up. Valid only as the context of a raft conf change.
+    Seated { change: MemberChange },
 }
 
 /// A token that lets one node join. Its text is derived, never stored.
@@ -90,16 +85,16 @@ pub struct JoinToken {
     /// The role that the node gets; `None` for what the cluster's size suggests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
-    /// The node id that it is for; `None` for any.
+    /// The node id that may use the token; `None` for any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u32>,
-    /// Cluster time at which it ends.
+    /// The expiry time in cluster time.
     pub expires_us: u64,
-    /// The same by the wall clock. Apply sets it.
+    /// The expiry time by the wall clock. Apply sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<tiebeam_proto::time::Time>,
-    /// SHA-256 of the public key of the node that was added by it: the answer to a join that got
-    /// lost is given again, to that node alone.
+    /// SHA-256 of the public key of the node that joined with this token. If the join response is
+    /// lost, only that node may request it again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_by: Option<String>,
 }
@@ -112,7 +107,7 @@ impl JoinToken {
 }
 
 impl MemberChange {
-    /// Raft id and role that the change gives.
+    /// The member's raft id, and its role after the change.
     pub fn role(&self) -> (u64, MemberRole) {
         match self {
             MemberChange::Add { raft_id, .. } | MemberChange::Demote { raft_id, .. } => {
@@ -123,7 +118,7 @@ impl MemberChange {
         }
     }
 
-    /// The node and the word for what happens to it.
+    /// The node id and the change's name in events, such as `added`.
     pub fn describe(&self) -> (u32, &'static str) {
         match self {
             MemberChange::Add { node, .. } => (*node, "added"),
@@ -134,7 +129,7 @@ impl MemberChange {
     }
 }
 
-/// Raft's name of a member: its node, and which of that node's memberships this one is.
+/// A member's id in raft, which combines its node id and its incarnation.
 ///
 /// Raft requires that a node never forgets what it acknowledged. So a node that lost its log
 /// returns with the next incarnation.
@@ -142,17 +137,17 @@ impl MemberChange {
 pub struct RaftId(pub u64);
 
 impl RaftId {
-    /// The name of this node's membership.
+    /// Combines a node id and an incarnation.
     pub fn new(node: u32, incarnation: u16) -> RaftId {
         RaftId(u64::from(node) << 16 | u64::from(incarnation))
     }
 
-    /// The node's id. A number that names no member gives one that no node has.
+    /// The node id. An out-of-range raft id yields `u32::MAX`, which no node has.
     pub fn node(self) -> u32 {
         u32::try_from(self.0 >> 16).unwrap_or(u32::MAX)
     }
 
-    /// The number of this membership among those of its node id.
+    /// The incarnation, which rises each time the node id joins.
     pub fn incarnation(self) -> u16 {
         (self.0 & 0xFFFF) as u16
     }
@@ -178,7 +173,8 @@ impl State {
         self.members.iter().filter(|(_, member)| member.voter).map(|(node, m)| (*node, m))
     }
 
-    /// The voters that joined before this one. A node that was offline since may still know them.
+    /// The voters that joined before this member. A node that has been offline since then may still
+    /// know them.
     pub fn earlier_voters(&self, raft_id: u64) -> impl Iterator<Item = u64> {
         let since = self.member_by_raft_id(raft_id).map_or(0, |(_, member)| member.since);
         self.voters().filter(move |(_, voter)| voter.since < since).map(|(_, voter)| voter.raft_id)
@@ -207,7 +203,7 @@ impl State {
         }
     }
 
-    /// Makes the change; it was found possible.
+    /// Applies a membership change. The caller has checked that it is possible.
     pub(crate) fn change_member(&mut self, change: &MemberChange, index: u64) {
         match change {
             MemberChange::Add { node, raft_id, key_hash } => {
@@ -250,16 +246,16 @@ impl State {
 /// A member's liveness as one node sees it. Suspension is in the configuration instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// It was heard within an election timeout.
+    /// A message from the node arrived within the last election timeout.
     Online,
-    /// It was not heard, or it is no member.
+    /// No message arrived within the last election timeout, or the node is not a member.
     Offline,
-    /// It is still catching up after its join.
+    /// The node has joined and is still catching up.
     Joining,
 }
 
 impl NodeState {
-    /// The word in the outputs of jobs.
+    /// The state's name in job output.
     pub const fn as_str(self) -> &'static str {
         match self {
             NodeState::Online => "online",

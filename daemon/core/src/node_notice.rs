@@ -10,23 +10,22 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "notice", rename_all = "snake_case")]
 pub enum Notice {
-    /// Its wall clock became suspect, or agrees again.
+    /// The node's wall clock became suspect, or agrees with the cluster again.
     Clock {
-        /// The node.
         node: u32,
-        /// By how many seconds it is off; `None` if it agrees again.
+        /// The clock's offset in seconds; `None` if the clock agrees again.
         off_s: Option<i64>,
-        /// Whether the clock is right without an offset. That ends an offset from `clock_accept`.
+        /// Whether the clock is correct without any offset. If so, an offset from `clock_accept` is
+        /// cleared.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         right: bool,
     },
     /// The published configuration was edited by hand.
     HandEdit {
-        /// The node.
         node: u32,
-        /// The revision that was published there.
+        /// The revision that the file held before the edit.
         revision: u64,
-        /// The name under which the edit is kept; `None` if the file was gone.
+        /// The name of the saved copy of the edited file; `None` if the file was deleted.
         kept: Option<String>,
         /// The first paths whose values differ in the edit.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -34,9 +33,9 @@ pub enum Notice {
     },
 }
 
-/// Bytes of the name of a kept file, and of each path of a hand edit.
+/// The maximum length in bytes of a hand edit's file name and of each of its paths.
 pub const NAME_BYTES_MAX: usize = 255;
-/// Paths that a hand edit names.
+/// The maximum number of paths that a hand edit lists.
 pub const PATHS_MAX: usize = 8;
 
 impl Notice {
@@ -51,7 +50,7 @@ impl Notice {
         }
     }
 
-    /// The node that it is about.
+    /// The node that sent the notice.
     pub fn node(&self) -> u32 {
         match self {
             Notice::Clock { node, .. } | Notice::HandEdit { node, .. } => *node,
@@ -64,7 +63,7 @@ pub struct ClockOffsets {
     /// The clock's reported offset in seconds, while it is suspect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspect_s: Option<i64>,
-    /// By how many microseconds it was off when `clock_accept` took it as right.
+    /// The clock's offset in microseconds that `clock_accept` accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_us: Option<i64>,
 }

@@ -1,35 +1,34 @@
 //! Observations that a node reports to the cluster: logins, its own start and stop, problems.
 //!
-//! The node keeps its rows in a file of its own until State has them. Each row has a number, so one
-//! that comes twice counts once. The file has a name made at random: after it was lost, numbers
-//! begin anew under another name.
+//! A node spools its observations in a local file until State has them. Rows are numbered so that
+//! duplicates can be dropped. The file has a random name, so if it is lost, numbering restarts
+//! under a new name.
 
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
 
-/// Clocks that differ by less count as the same: messages take time.
+/// The tolerance for comparing two nodes' clocks, which allows for message delay.
 pub const CLOCK_SLACK_US: i64 = 2_000_000;
 
-/// Rows of one node's file, in the order of their numbers.
+/// Rows from one node's spool file, in ascending order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ObservationBatch {
-    /// The node.
+    /// The reporting node.
     pub node: u32,
-    /// The file's name.
+    /// The name of the spool file.
     pub file: String,
-    /// The rows.
     pub rows: Vec<ObservationRow>,
     /// The node's clock when it sent the rows.
     pub sent: Time,
 }
 
-/// Something that a node saw.
+/// A numbered observation in a node's spool file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ObservationRow {
-    /// Higher than that of the row before.
+    /// The row's number, which increases within a file.
     pub number: u64,
-    /// The last entry of the raft log that the node had applied by then.
+    /// The node's applied index at the time of the observation.
     pub after: u64,
     #[serde(flatten)]
     pub fact: Observation,
@@ -38,9 +37,9 @@ pub struct ObservationRow {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Observation {
-    /// Something about access.
+    /// An access record, such as a login or a denied call.
     Access(AuditRecord),
-    /// Something that happened without a job.
+    /// An event that happened without a job.
     Event(ObservedEvent),
 }
 
@@ -49,10 +48,10 @@ pub enum Observation {
 pub struct ObservedEvent {
     /// The event's name, in one word.
     pub event: String,
-    /// The node that it is about.
+    /// The node that the event is about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<u32>,
-    /// Another node that has to do with it: of a new master, the one before.
+    /// A second node involved in the event. For a new master, this is the previous master.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other: Option<u32>,
     /// A machine-readable detail.
@@ -61,24 +60,24 @@ pub struct ObservedEvent {
     /// A detail for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
-    /// When, by the node's clock.
+    /// The time of the event, by the observing node's clock.
     pub time: Time,
 }
 
 /// The last observation of a node that State has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObservationCursor {
-    /// The file's name.
+    /// The name of the spool file.
     pub file: String,
     /// The number of the last row.
     pub number: u64,
 }
 
-/// Bytes of a file's name: it stays in State.
+/// The maximum length of a spool file's name. It is limited because State stores the name.
 const NAME_BYTES_MAX: usize = 32;
 
 impl ObservationBatch {
-    /// Whether the file's name is one: it comes from another member.
+    /// Validates the spool file's name, which is input from a peer.
     pub fn has_valid_file_name(&self) -> bool {
         self.file.len() <= NAME_BYTES_MAX && self.file.bytes().all(|b| b.is_ascii_alphanumeric())
     }

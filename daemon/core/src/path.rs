@@ -12,12 +12,12 @@ use std::fmt;
 /// Longest path in bytes: deep enough for 32 names of ordinary length.
 pub const PATH_BYTES_MAX: usize = 1024;
 
-/// A name that nothing may have. `serde_json` takes an object that begins with it for the JSON in
-/// its text: an entry of the log with such an object would be another when it is read, or none.
+/// A forbidden key. `serde_json` parses an object with this first key as embedded raw JSON, so a
+/// log entry that contained it would decode to a different value or not at all.
 pub const UNREADABLE: &str = "$serde_json::private::RawValue";
 
-/// Whether what is written of a value can be read back: nothing in it has the name [`UNREADABLE`],
-/// and it has no more than so many levels below it.
+/// Whether a value survives serialization: it contains no key [`UNREADABLE`] and is nested at most
+/// `levels` deep.
 pub(crate) fn can_round_trip(value: &Value, levels: usize) -> bool {
     let below = |value: &Value| levels > 0 && can_round_trip(value, levels - 1);
     match value {
@@ -36,24 +36,24 @@ pub struct Path(String);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
-    /// It is longer than [`PATH_BYTES_MAX`].
+    /// The path is longer than [`PATH_BYTES_MAX`].
     #[error("the path has {0} bytes; at most {PATH_BYTES_MAX} are allowed")]
     TooLong(usize),
-    /// One of its names is empty.
+    /// A path segment is empty.
     #[error("the path has an empty name; write `a/b`, without a slash at either end")]
     EmptyName,
-    /// It holds a control character.
+    /// The path contains a control character.
     #[error("the path holds a control character")]
     Control,
     /// A `~` is not followed by `0` or `1`.
     #[error("a `~` in a path must be written `~0` (and a `/` in a name `~1`)")]
     Tilde,
-    /// One of its names is [`UNREADABLE`].
+    /// A path segment is [`UNREADABLE`].
     #[error("the path holds the reserved name {UNREADABLE}")]
     Reserved,
 }
 
-/// Whether a name of a path is written as it must be.
+/// Checks that a path segment is not reserved and is escaped correctly.
 fn check_name(name: &str) -> Result<(), PathError> {
     if name == UNREADABLE {
         return Err(PathError::Reserved);
@@ -74,7 +74,7 @@ impl Path {
         Path(String::new())
     }
 
-    /// Checks a path as a user writes it. A single leading slash is forgiven.
+    /// Parses a path from user input. A single leading slash is ignored.
     pub fn parse(text: &str) -> Result<Path, PathError> {
         let text = text.strip_prefix('/').unwrap_or(text);
         if text.len() > PATH_BYTES_MAX {
@@ -83,7 +83,7 @@ impl Path {
         if text.is_empty() {
             return Ok(Path::root());
         }
-        // Nearly every path is plain, and apply reads several for each job.
+        // Fast path for plain ASCII. Apply parses several paths per job, and nearly all are plain.
         let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'~' | b'$');
         let special = !text.bytes().all(is_plain);
         if special && text.chars().any(char::is_control) {
@@ -100,8 +100,8 @@ impl Path {
         Ok(Path(text.to_owned()))
     }
 
-    /// The path of a line in a diff. It is made of names that stood in a tree, so it may be longer
-    /// than one that a user can write.
+    /// Wraps the path of a diff line without validation. It is built from keys of a tree, so it may
+    /// exceed the length limit for user input.
     pub fn from_change(text: &str) -> Path {
         Path(text.to_owned())
     }
@@ -157,7 +157,7 @@ impl fmt::Display for Path {
     }
 }
 
-/// A path of names that the program itself made; panics on an empty name (a bug, not input).
+/// Builds a path from trusted segments. Panics on an empty segment, which is a programming error.
 pub fn path(names: &[&str]) -> Path {
     names.iter().fold(Path::root(), |at, name| {
         assert!(!name.is_empty(), "a path of the program's own has no empty names");

@@ -1,8 +1,8 @@
-//! Permits: rights to do some acts on some devices.
+//! Permits, which authorize specific actions on specific devices.
 //!
-//! Which permits cover a call is decided at admission and travels in the call's
-//! [`DeviceScope`]; a permit never changes what it covers. Apply decides whether one
-//! of them still holds, and counts its uses, so two masters cannot spend one use twice.
+//! Admission finds the permits that cover a call and stores them in the call's [`DeviceScope`]. A
+//! permit's coverage never changes. Apply checks that one of them is still valid and counts its
+//! uses, so two masters cannot spend one use twice.
 
 use crate::act::DeviceScope;
 use crate::expiry::Now;
@@ -14,31 +14,32 @@ use tiebeam_proto::time::Time;
 /// The groups whose members act without a permit, and issue permits.
 pub const ISSUERS: &[&str] = &["root", "exaadm"];
 
-/// One permit.
+/// A right to perform specific actions on specific devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
     /// A user, or `group:` and a group of users.
     pub to: String,
-    /// Jobs, each perhaps with a verb: `device_power/cycle`.
+    /// The allowed jobs, each with an optional verb, such as `device_power/cycle`.
     pub may: Vec<String>,
     /// Selectors of devices.
     pub devices: Vec<String>,
     /// The issuer.
     pub by: String,
-    /// Cluster time of its end. In a plan: the microseconds that it lasts.
+    /// The expiry time in cluster time. In a plan, this holds the lifetime in microseconds instead.
     pub expires_us: Option<u64>,
-    /// The same by the wall clock.
+    /// The expiry time by the wall clock.
     pub until: Option<Time>,
-    /// Devices that may still be acted on.
+    /// The number of remaining uses. An action on one device is one use.
     pub uses: Option<u64>,
 }
 
 /// The permits of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Permits {
-    /// The number of the last one. Records name permits, so no number is used twice.
+    /// The number of the last issued permit. Numbers are never reused, because records refer to
+    /// them.
     pub last: u64,
-    /// By number.
+    /// The permits by number.
     pub issued: OrdMap<u64, Permit>,
 }
 
@@ -47,7 +48,7 @@ impl Permits {
         self.last == 0
     }
 
-    /// Keeps a new permit.
+    /// Stores a new permit.
     pub(crate) fn issue(&mut self, id: u64, permit: &Permit, clock_us: u64) -> Result<(), String> {
         if id <= self.last {
             return Err("another permit was issued at the same moment; call again".to_owned());
@@ -97,14 +98,16 @@ impl State {
         self.permits.issued.iter().filter(move |(_, one)| one.is_valid(now) && is_held(one))
     }
 
-    /// The permit that allows a call. One without a count comes first, which saves the others.
+    /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited
+    /// ones.
     pub(crate) fn permit_for(&self, user: &str, scope: &DeviceScope) -> Option<u64> {
         let covering = self.permits_of(user, self.now());
         let covering = covering.filter(|(id, _)| scope.permits.contains(id));
         scope.paid.or(covering.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id))
     }
 
-    /// Drops the permits that have ended. A later user of the same name must not inherit one.
+    /// Removes permits that are expired or used up, or whose holder or issuer is gone. A later user
+    /// of the same name must not inherit one.
     pub(crate) fn prune_permits(&mut self) {
         // A wall clock that is ahead for a moment must not destroy a permit.
         let now = Now::from_cluster_time(self.clock_us);

@@ -6,8 +6,8 @@
 //! the proposer and travels here as plain values: apply never looks into a catalogue. Secrets are
 //! sealed or hashed before they come here.
 //!
-//! The log has JSON: values are JSON already, fields can be added with defaults, and a person can
-//! read an entry.
+//! Bodies are encoded as JSON, because the values are already JSON, fields can be added with
+//! defaults, and entries stay readable.
 
 use crate::act::{DeviceScope, RequestPolicy};
 use crate::lock::Lock;
@@ -56,7 +56,7 @@ pub struct RequiredRights {
     /// Groups by name.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// The user whom the job is about, where a user may do it for themself.
+    /// The target user, if users may run the job on their own account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub self_user: Option<String>,
     /// Whether every user may run the job.
@@ -67,7 +67,7 @@ pub struct RequiredRights {
     pub scope: Option<Box<DeviceScope>>,
 }
 
-/// An idempotency key and what it was used for.
+/// An idempotency key and the digest of the call that used it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
     /// The caller's key.
@@ -76,15 +76,15 @@ pub struct RequestKey {
     pub digest: String,
 }
 
-/// A job as it is asked for.
+/// A request to run a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Submission {
     /// The job's name.
     pub name: Arc<str>,
     pub kind: Kind,
     pub user: Arc<str>,
-    /// The revision of the user's entry when the call was admitted. Not at the login: the second
-    /// call of a multicall that changes the caller's own entry would be declined then.
+    /// The revision of the user's entry at admission. The revision at login would not work, because
+    /// a multicall that changes the caller's own entry would have its next call declined.
     pub credential_revision: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -96,10 +96,10 @@ pub struct Submission {
     /// later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
-    /// The parameters as the job gets them, sealed; only on the long path.
+    /// The sealed parameters for the job function. Set only for jobs with `ExecutionMode::Long`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inputs: Option<String>,
-    /// The request.
+    /// Metadata of the request, for the record.
     pub request: Arc<RequestFacts>,
     /// The idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -107,9 +107,9 @@ pub struct Submission {
     pub needs: Arc<RequiredRights>,
     /// The locks that the job holds while it runs.
     pub locks: Arc<[Lock]>,
-    /// The master that took it.
+    /// The node id of the master that accepted the submission.
     pub master: u32,
-    /// Its term.
+    /// That master's term.
     pub term: u64,
     /// Microseconds of cluster time from submission to the deadline.
     pub deadline_us: u64,
@@ -120,58 +120,56 @@ pub struct Submission {
     pub start: Option<crate::deferred::StartCondition>,
 }
 
-/// One thing a plan looked at.
+/// A path that a plan read, for conflict detection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanRead {
-    /// The path.
     pub path: String,
-    /// The revision seen there; `None` if there was nothing.
+    /// The path's revision when it was read; `None` if the path did not exist.
     pub seen: Option<u64>,
 }
 
-/// One thing a plan changes.
+/// A single change to State in a plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Write {
     /// Puts a value into the configuration.
     Set { path: String, value: Value },
-    /// Takes a path out of the configuration.
+    /// Removes a path from the configuration.
     Remove { path: String },
     /// Sets a user's password hash or one-time secret.
     Credential {
         user: String,
         /// The PHC string; `None` leaves the user without a password.
         hash: Option<String>,
-        /// Hash of a one-time secret, and microseconds of cluster time it stays good.
+        /// The hash of a one-time secret, and its lifetime in microseconds of cluster time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         one_time: Option<(String, u64)>,
     },
-    /// Forgets a user's password.
+    /// Deletes a user's password.
     CredentialRemove { user: String },
-    /// Keeps a token with which a node may join.
+    /// Stores a join token.
     JoinToken {
         /// Its id.
         id: String,
         /// The stored token. `expires_us` is its lifetime in microseconds.
         token: JoinToken,
     },
-    /// Binds a token to the node that was added by it.
+    /// Binds a token to the node that joined with it.
     JoinTokenUsed {
         /// Its id.
         id: String,
         /// SHA-256 of the node's public key.
         key_hash: String,
     },
-    /// Lets go of locks that a job left in doubt.
+    /// Releases the locks that an indeterminate job kept.
     LockRelease {
         /// The job's id.
         job: String,
     },
-    /// Takes a node's wall clock as right, although it is off.
+    /// Accepts a node's wall clock despite its offset.
     ClockAccept {
-        /// The node.
         node: u32,
-        /// By how many microseconds it is off.
+        /// The clock's offset in microseconds.
         off_us: i64,
     },
     /// Issues a permit.
@@ -180,7 +178,7 @@ pub enum Write {
         id: u64,
         permit: Box<Permit>,
     },
-    /// Ends a permit.
+    /// Revokes a permit.
     PermitRevoke {
         /// Its number.
         id: u64,
@@ -197,7 +195,8 @@ pub struct DerivedSecretRef {
     pub subject: String,
     /// The nonce it was derived with.
     pub nonce: String,
-    /// The text around it, with `{}` where it stands; without one it stands alone.
+    /// A template in which `{}` is replaced by the secret. Without a template, the bare secret is
+    /// shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub form: Option<String>,
 }
@@ -212,21 +211,20 @@ impl DerivedSecretRef {
 /// The result of a job function: its reads, writes and output.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
-    /// The revision it looked at.
+    /// The revision on which the plan is based.
     pub base_revision: u64,
-    /// Every path it looked at.
+    /// Every path that the job function read.
     #[serde(default)]
     pub reads: Vec<PlanRead>,
     /// The writes; empty unless the outcome is ok.
     #[serde(default)]
     pub writes: Vec<Write>,
     pub outcome: Outcome,
-    /// The text of every outcome but ok.
+    /// The error message, for every outcome except ok.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Arc<Value>>,
-    /// Warnings.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The plan of a dry run.
@@ -235,11 +233,11 @@ pub struct Plan {
     /// Secrets of the output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub derived: Vec<DerivedSecretRef>,
-    /// A change of membership; it makes the proposal the context of raft's own entry.
+    /// A membership change. If set, the proposal is stored as the context of a raft conf change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberChange>,
-    /// Keys of the commands whose end was not known when it was decided that it cannot be known how
-    /// the job ended; empty if that rests on something else.
+    /// The keys of the commands whose unknown results made the job indeterminate. Empty if the job
+    /// is indeterminate for another reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open: Vec<String>,
 }
@@ -272,7 +270,7 @@ pub struct RunOnce {
     pub times: Stages,
 }
 
-/// A command's intent: durable before anything outside can happen.
+/// The intent to run a command. It is durable before the command can have any external effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Intent {
     /// The job's sequence number.
@@ -285,9 +283,9 @@ pub struct Intent {
     pub digest: String,
     /// The command's specification, encrypted.
     pub spec: String,
-    /// Microseconds of cluster time it may take.
+    /// The command's time limit, in microseconds of cluster time.
     pub deadline_us: u64,
-    /// When it was decided.
+    /// The time at which the intent was proposed.
     pub time: Time,
     #[serde(default, skip_serializing_if = "RequestPolicy::are_usual")]
     pub terms: RequestPolicy,
@@ -299,11 +297,11 @@ pub struct CommandEnded {
     pub job: u64,
     /// The command's key.
     pub key: String,
-    /// Its part of the record.
+    /// The command's entry in the job's record.
     pub record: CommandRecord,
 }
 
-/// The end of a job on the long path.
+/// Finishes a job with `ExecutionMode::Long`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finish {
     /// The job's sequence number.
@@ -312,11 +310,11 @@ pub struct Finish {
     /// When the plan began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub executed: Option<Time>,
-    /// When it ended.
+    /// The time at which the job finished.
     pub finished: Time,
 }
 
-/// The committed stamp of changes.
+/// Moves finished jobs to the stage `committed`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Committed {
     /// Sequence numbers of the jobs.
@@ -369,25 +367,25 @@ bodies! {
     Intent(Intent) = 4,
     /// A command ended.
     CommandEnded(Box<CommandEnded>) = 5,
-    /// A job of the long path ended.
+    /// A job with `ExecutionMode::Long` finished.
     Finish(Box<Finish>) = 6,
-    /// Changes are applied by the awaited members.
+    /// The awaited members have applied these changes.
     Committed(Committed) = 7,
-    /// Somebody wants a job to stop.
+    /// A request to stop a job.
     Cancel(Cancel) = 8,
-    /// Facts about access.
+    /// Access records, such as logins and denied calls.
     Audit(Vec<AuditRecord>) = 9,
-    /// A bearer token ends before its time.
+    /// Revokes a bearer token before it expires.
     Revoke(RevokeToken) = 10,
     /// A migrated password hash is replaced after a login.
     Rehash(Rehash) = 11,
-    /// History below an index is given up.
+    /// Truncates the history below an index.
     Cut(TruncateHistory) = 12,
-    /// A job function asked for a value that is not a function of its inputs.
+    /// Records a nondeterministic input of a job function.
     Recorded(RecordedValue) = 13,
-    /// A step in a member's life.
+    /// A change of a member's status.
     Member(MemberStep) = 14,
-    /// An entry that could not be applied, and was taken out by hand on all members.
+    /// Replaces an entry that could not be applied. An operator skipped it on all members.
     Skipped(SkippedEntry) = 15,
     /// The cluster rises to a feature level that every member supports.
     Raise(RaiseLevel) = 16,
@@ -397,17 +395,17 @@ bodies! {
     Notice(Notice) = 18,
     /// A node's observations.
     Told(ObservationBatch) = 19,
-    /// The time of a request to a device is over.
+    /// A request to a device has expired.
     Expire(ExpireRequest) = 20,
     /// A running job takes one more lock, if that is free.
     Acquire(AcquireLock) = 21,
-    /// The time of a deferred job has come.
+    /// A deferred job is due.
     Enqueue(crate::deferred::Enqueue) = 22,
     /// A feed's cursor moves.
     Fed(crate::feed_cursor::FeedCursorMoved) = 23,
 }
 
-/// The end of a request that nobody has reported.
+/// Expires a device request whose result was never reported.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExpireRequest {
     /// The job's sequence number.
@@ -425,12 +423,12 @@ pub struct AcquireLock {
     pub lock: Lock,
 }
 
-/// The scheduler's decision.
+/// The scheduler's proposal to start a waiting job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Schedule {
     /// The job's sequence number.
     pub job: u64,
-    /// When.
+    /// The time at which the job was scheduled.
     pub time: Time,
 }
 
@@ -440,46 +438,48 @@ pub struct Cancel {
     /// The job's sequence number.
     pub job: u64,
     pub user: String,
-    /// When.
+    /// The time of the request.
     pub time: Time,
-    /// The job was not cancelled: its deadline passed while it waited.
+    /// Set if the job's deadline passed in the queue, rather than a user cancelling it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
 }
 
-/// Tokens whose early end is remembered; a limit against a caller who logs in and out for ever.
+/// The maximum number of stored token revocations. It guards against a caller that logs in and out
+/// endlessly.
 pub const REVOKED_MAX: usize = 100_000;
 
-/// The early end of a token.
+/// Revokes a bearer token before it expires.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RevokeToken {
     /// The token's id.
     pub token: String,
-    /// Cluster time at which it would have ended by itself.
+    /// The token's original expiry time, in cluster time.
     pub expires_us: u64,
 }
 
-/// A better hash of the same password.
+/// Replaces a password hash with a stronger hash of the same password.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Rehash {
     pub user: String,
     /// The hash that was verified.
     pub old: String,
-    /// The one that takes its place.
+    /// The replacement hash.
     pub new: String,
 }
 
-/// Drops all records below a floor, and reads below another index. An index that is not above
-/// State's changes nothing.
+/// Drops all records below `floor_index`, and the records of read jobs below `reads_below`. An
+/// index that is not above the current one in State has no effect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TruncateHistory {
     /// The lowest chain index that is kept.
     pub floor_index: u64,
-    /// The hash that the record at the floor follows: State does not know it, the history does.
+    /// The hash of the record before the floor. The proposer reads it from the history, because
+    /// State does not have it.
     #[serde(default)]
     pub floor_previous: Hash,
-    /// The link of the second chain that the record at the floor follows, if there is one and the
-    /// proposer could compute it.
+    /// The second chain's hash before the floor, if that chain exists and the proposer could
+    /// compute it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub floor_proof: Option<Hash>,
     /// Records of reads below this chain index are pruned; 0 leaves that as it is.
@@ -491,34 +491,34 @@ pub struct TruncateHistory {
 /// old entry alone, so it is the same in every member's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkippedEntry {
-    /// Number of the proposal that stood there; 0 if it could not be read.
+    /// The body number of the replaced entry; 0 if it could not be read.
     pub number: u16,
-    /// SHA-256 of the entry that stood there.
+    /// SHA-256 of the replaced entry.
     pub digest: String,
 }
 
-/// The number of [`Body::Raise`], for who looks for one in a log without reading it.
+/// The body number of [`Body::Raise`], for finding such an entry without decoding the log.
 pub const RAISE: u16 = 16;
 
 /// A new feature level.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseLevel {
-    /// The level; whether every member supports it is decided where it is applied.
+    /// The new level. Apply checks that every member supports it.
     pub level: u32,
 }
 
-/// A step of the rotation of the cluster key. The key is in none.
+/// A step of the cluster key's rotation. No step contains the key itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum KeyStep {
-    /// The master made one: members fetch it.
+    /// The master generated a new key, which the members fetch.
     Made {
-        /// Its number, above every one before.
+        /// The key's number, which is higher than all earlier ones.
         number: u32,
         /// Its fingerprint.
         print: String,
     },
-    /// Every member that is online has it: it is used from now on.
+    /// Every online member has the new key, so it becomes the active key.
     Used {
         /// Its number.
         number: u32,
@@ -532,13 +532,12 @@ pub struct RecordedValue {
     pub job: u64,
     /// The key of the recorded value.
     pub key: String,
-    /// The answer.
     pub value: Value,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes end early.
+    /// The entry is shorter than its header.
     #[error("the entry has only {0} bytes")]
     Short(usize),
     /// Written by a version that this one does not know.
@@ -547,13 +546,13 @@ pub enum DecodeError {
     /// A proposal that this version does not know.
     #[error("the entry holds proposal number {0}, which this version does not know")]
     UnknownNumber(u16),
-    /// The body is not what its number says.
+    /// The body does not decode as the type that its number denotes.
     #[error("the entry's body does not fit its number")]
     Body(#[source] serde_json::Error),
 }
 
 fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, DecodeError> {
-    // Whether all of it is text is cheaper to see at once than for each text in it.
+    // Validating UTF-8 once for the entire body is cheaper than once per string.
     let read = match std::str::from_utf8(json) {
         Ok(text) => serde_json::from_str(text),
         Err(_) => serde_json::from_slice(json),
@@ -588,7 +587,8 @@ impl Proposal {
 
     /// The bytes of the entry.
     pub fn encode(&self) -> Vec<u8> {
-        // Room for a usual job. Raft keeps entries in memory, so the rest is given back.
+        // The capacity fits a typical job. The buffer is shrunk afterwards, because raft keeps
+        // entries in memory.
         let mut out = Vec::with_capacity(2048);
         out.push(FORMAT);
         out.extend_from_slice(&self.body.number().to_le_bytes());

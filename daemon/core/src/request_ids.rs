@@ -1,8 +1,8 @@
 //! Idempotency keys, which map a `request_id` to the job that it started.
 //!
-//! The cluster keeps the newest [`REQUEST_IDS_MAX`] keys for 24 hours of cluster time. What falls
-//! out moves a floor up: a UUIDv7 made before the floor may have been used, so it is refused and
-//! never run. A wall clock that was off for a while leaves no floor in the future.
+//! The cluster keeps the newest [`REQUEST_IDS_MAX`] keys for 24 hours of cluster time. Evicting a
+//! key raises a time floor. An unknown UUIDv7 from before the floor may have been used already, so
+//! it is refused. A temporarily wrong wall clock cannot leave the floor in the future.
 
 use crate::proposal::RequestKey;
 use imbl::OrdMap;
@@ -26,18 +26,18 @@ pub struct RequestIds {
     used: OrdMap<Arc<str>, UsedRequestId>,
     order: OrdMap<u64, Arc<str>>,
     next: u64,
-    /// Wall-clock milliseconds of the newest key that fell out.
+    /// The wall time, in milliseconds, of the newest evicted key.
     floor_ms: i64,
-    /// Cluster time at which the last key that fell out was used.
+    /// The cluster time at which the last evicted key was used.
     #[serde(default, skip_serializing_if = "crate::state::is_zero")]
     floor_us: u64,
-    /// Keys that fell out before their 24 hours, for a metric.
+    /// The number of keys evicted before their 24 hours, for a metric.
     pub dropped_early: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestIdLookup {
-    /// It is not known.
+    /// The key is unknown.
     New,
     /// This call was made before and has this job.
     Same(String),
@@ -55,17 +55,19 @@ impl RequestIds {
         }
     }
 
-    /// Whether an unknown key is older than the stored ones, and so may have been used. Two
-    /// estimates of the newest dropped key's time exist: the wall clock when it was used, and
-    /// today's wall clock less half the cluster time since, which allows for masters' clocks to
-    /// differ. The earlier one counts, because either clock may have been years ahead.
+    /// Whether an unknown key is older than the stored ones, and so may have been used.
+    ///
+    /// There are two estimates of the newest evicted key's time. One is the wall time when it was
+    /// used. The other is the current wall time minus half the cluster time since then, which
+    /// allows for differences between masters' clocks. The earlier estimate is used, because either
+    /// wall time may be years ahead.
     pub fn is_expired(&self, key: &str, clock_us: u64, wall: Time) -> bool {
         let ago_ms = i64::try_from(clock_us.saturating_sub(self.floor_us) / 2000);
         let estimated_ms = (wall.0 / 1000).saturating_sub(ago_ms.unwrap_or(i64::MAX));
         uuid_v7_ms(key).is_some_and(|made| made <= self.floor_ms.min(estimated_ms))
     }
 
-    /// Notes that the key was used, and lets go of what is too old or too many.
+    /// Records that the key was used, and evicts keys that are too old or exceed the limit.
     pub fn insert(&mut self, user: &str, key: &RequestKey, job: String, clock_us: u64, wall: Time) {
         let name: Arc<str> = Arc::from(table_key(user, &key.key));
         let number = self.next;
@@ -110,12 +112,13 @@ impl RequestIds {
     }
 }
 
-/// The name of a user's key in the table: user names hold no space, so no two pairs meet.
+/// The table key for a user's request id. User names contain no space, so table keys cannot
+/// collide.
 fn table_key(user: &str, key: &str) -> String {
     format!("{user} {key}")
 }
 
-/// The time in a UUIDv7, in milliseconds since 1970; `None` if the text is no UUIDv7.
+/// The timestamp of a UUIDv7, in milliseconds since 1970; `None` if the string is not a UUIDv7.
 fn uuid_v7_ms(text: &str) -> Option<i64> {
     let dashes = [8, 13, 18, 23];
     let well_formed = text.len() == 36

@@ -4,8 +4,8 @@
 use crate::lock::{Lock, LockSet};
 use crate::state::State;
 
-/// Waiting jobs that are looked at in one round: a bound on the cost of a long queue. Jobs behind
-/// it are looked at once those before it have moved.
+/// The maximum number of waiting jobs examined per round, which bounds the cost of a long queue.
+/// Later jobs are examined once earlier ones have left the queue.
 pub const SCANNED_MAX: usize = 1_000;
 
 /// The work that is due, as a function of State.
@@ -13,15 +13,15 @@ pub const SCANNED_MAX: usize = 1_000;
 pub struct DueJobs {
     /// Waiting jobs that may be scheduled, in order.
     pub schedule: Vec<u64>,
-    /// Jobs that are scheduled or executed: each needs its function running somewhere.
+    /// Jobs in stage `scheduled` or `executed`, whose job function must be running.
     pub run: Vec<u64>,
-    /// Jobs that need a committed stamp, with the log index of their change.
+    /// Jobs that wait for the stage `committed`, each with the log index of its change.
     pub commit: Vec<(u64, u64)>,
 }
 
 impl State {
-    /// Waiting jobs whose deadline has passed at this cluster time, the first of them. Every job
-    /// that waits is looked at, so this is not asked with each entry.
+    /// The first waiting jobs whose deadline has passed at this cluster time. This scans the entire
+    /// queue, so do not call it for every entry.
     pub fn overdue_jobs(&self, clock_us: u64) -> Vec<u64> {
         let late = |sequence: &&u64| self.jobs[*sequence].deadline_us < clock_us;
         self.waiting.iter().filter(late).take(SCANNED_MAX).copied().collect()
@@ -49,7 +49,7 @@ impl State {
         due
     }
 
-    /// Whether a job that runs or waits has a lock in the way of these.
+    /// Whether a running or waiting job has a lock that conflicts with `locks`.
     pub fn has_lock_conflict(&self, locks: &[Lock]) -> bool {
         self.locks_held.conflicts(locks) || self.locks_waiting.conflicts(locks)
     }

@@ -1,8 +1,8 @@
 //! Validates a configuration: the built-in sections, the users' schemas under `app`, and the rules
 //! that span sections.
 //!
-//! Checked before a change is proposed, for a quick answer, and again in apply, for the truth.
-//! What is checked depends on what changed; the order of findings is that of paths.
+//! Validation runs before a change is proposed, to fail early, and again in apply, which is
+//! authoritative. Only the changed sections are validated. Violations are found in path order.
 
 use crate::path::{Path, path};
 use crate::section;
@@ -50,7 +50,7 @@ pub fn is_name(text: &str) -> bool {
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'_' || *b == b'-')
 }
 
-/// Checks what `changes` touched in the tree that they lead to, by the rules of a feature level.
+/// Validates the sections of `new` that `changes` touched, by the rules of feature level `level`.
 pub fn check(
     new: &Tree,
     changes: &[Change],
@@ -156,8 +156,8 @@ fn check_user(
 
 /// Users who can administer by logging in: enabled, in `exaadm`, with a password.
 ///
-/// `root` counts like everyone else: without a password it is reached only by who is uid 0 on a
-/// member, which is no way in for an operator.
+/// `root` gets no special treatment. Without a password it is usable only as uid 0 on a node, which
+/// does not give an operator a way to log in.
 pub fn administrators(tree: &Tree, credentials: &OrdMap<Arc<str>, Credential>) -> Vec<String> {
     let in_exaadm = |user: &Node| {
         let more = user.field("additional_groups").and_then(Value::as_array);
@@ -192,7 +192,7 @@ fn check_administrators(
     Ok(())
 }
 
-/// The schema that covers `at`, with the path it was registered for.
+/// The schemas registered at, above or below `at`, each with its path.
 pub fn overlapping_schemas(tree: &Tree, at: &Path) -> Vec<(Path, Value)> {
     children(tree, "schemas")
         .into_iter()
@@ -257,8 +257,8 @@ pub fn check_value(at: &Path, schema: &Value, value: &Value) -> Result<(), Confi
     }
 }
 
-/// Checks a secret that is to stand at `place`, before it is sealed, against what the schemas that
-/// mark it say of it: once it is sealed nobody can, apply included.
+/// Validates a secret for the path `place` against the schemas that mark that path as secret. Call
+/// this before sealing, because not even apply can validate a sealed secret.
 pub fn check_secret(tree: &Tree, place: &Path, secret: &Value) -> Result<(), ConfigViolation> {
     for (covered, schema) in overlapping_schemas(tree, place) {
         let pointer = covered
@@ -290,8 +290,8 @@ fn secret_schema_pointer(schema: &Value, covered: &Path, place: &Path) -> Option
     is_secret(part).then_some(pointer)
 }
 
-/// Checks a value against the part of a schema at `pointer`; references in it are those of the
-/// whole schema.
+/// Validates a value against the subschema at `pointer`. References resolve against the entire
+/// schema.
 fn check_subschema(
     at: &Path,
     schema: &Value,
@@ -313,7 +313,8 @@ pub fn is_secret(schema: &Value) -> bool {
     schema["secret"] == true || schema["writeOnly"] == true
 }
 
-/// The pointers below `at` that `schema` marks as secret and `value` fills, unescaped names.
+/// Appends to `out` the paths at or below `at` that exist in `value` and that `schema` marks as
+/// secret.
 pub fn collect_secret_paths(schema: &Value, value: &Value, at: &Path, out: &mut Vec<Path>) {
     if is_secret(schema) {
         out.push(at.clone());

@@ -12,7 +12,7 @@ pub struct Section {
     pub name: &'static str,
     /// The feature level from which apply accepts the section.
     pub since_level: u32,
-    /// The jobs that change the section, as a hint names them after "use".
+    /// The jobs that change the section, worded to follow "use" in an error hint.
     pub changed_by: Option<&'static str>,
     /// The rule for `config_rollback` and `config_undo`.
     pub rollback: Rollback,

@@ -17,9 +17,8 @@ pub enum SettingType {
 /// One setting.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
-    /// Its section.
     pub section: &'static str,
-    /// Its name in the section.
+    /// The setting's name within its section.
     pub key: &'static str,
     pub kind: SettingType,
     /// The default, as JSON text.
@@ -114,12 +113,11 @@ impl Setting {
         }
     }
 
-    /// Its default.
     pub fn default_value(&self) -> Value {
         serde_json::from_str(self.default).expect("defaults are JSON")
     }
 
-    /// Its value in a configuration.
+    /// The setting's value in `config`, or its default if it is not set.
     pub fn value_in(&self, config: &Tree) -> Value {
         config.value(&self.path()).unwrap_or_else(|| self.default_value())
     }
@@ -171,7 +169,7 @@ pub fn integer_setting(config: &Tree, section: &str, key: &str) -> u64 {
     value.or_else(|| setting.default_value().as_u64()).unwrap_or(0)
 }
 
-/// A word setting's value.
+/// The value of a setting of type `SettingType::Word`.
 pub fn string_setting(config: &Tree, section: &str, key: &str) -> String {
     let setting = Setting::find(section, key).expect("the program asks for its own settings");
     setting.value_in(config).as_str().unwrap_or_default().to_owned()

@@ -1,7 +1,7 @@
 //! The size limit of the configuration, and the reserve above it.
 //!
-//! Users have 4 MiB. Holds, members and logins have a reserve above that, because they must work in
-//! a full configuration.
+//! The limit for ordinary changes is 4 MiB. Holds, members and login fields may use a reserve above
+//! that, because they must still work when the configuration is full.
 
 use crate::level;
 use crate::path::Path;
@@ -10,11 +10,11 @@ use crate::tree::{Tree, TreeError};
 use serde_json::Value;
 use tiebeam_proto::limits::{CONFIG_LIMITS, CONFIG_RESERVE_BYTES};
 
-/// The way out of a full configuration.
+/// The hint that tells users how to shrink a full configuration.
 pub const FULL_CONFIG_HINT: &str =
     "delete values, or put the fields that devices share into a profile";
 
-/// From this share on, a configuration is a problem.
+/// The percentage of the size limit from which the configuration's size is reported as a problem.
 pub const WARN_PERCENT: usize = 80;
 
 fn may_use_reserve(path: &Path) -> bool {
@@ -30,7 +30,8 @@ fn may_use_reserve(path: &Path) -> bool {
 }
 
 impl State {
-    /// `config` with `value` at `path`, under the next revision, if there is room for it.
+    /// Returns `config` with `value` set at `path` under the next revision, unless that exceeds the
+    /// size limit.
     pub(crate) fn set_within_limit(
         &self,
         config: &Tree,

@@ -1,7 +1,7 @@
 //! Serializes State for a snapshot: one header line, then JSON.
 //!
-//! The header names the format, so that a later version can tell what it reads and an older one
-//! refuses what it cannot.
+//! The header carries the format number, so that a newer version knows which format it reads and an
+//! older one can refuse it.
 
 use crate::state::{FEATURE_LEVEL, FORMAT, State};
 
@@ -21,19 +21,19 @@ pub enum SnapshotError {
          install the newer version again"
     )]
     Level(u32),
-    /// The body is damaged or of another shape.
+    /// The body is corrupt or does not have the structure of a State.
     #[error("the snapshot's body is not a State")]
     Body(#[source] serde_json::Error),
 }
 
 impl SnapshotError {
-    /// Whether a newer version could read it: it is not damaged.
+    /// Whether the snapshot needs a newer version, as opposed to being corrupt.
     pub fn needs_newer_version(&self) -> bool {
         matches!(self, SnapshotError::Format(_) | SnapshotError::Level(_))
     }
 }
 
-/// The bytes of a State: the same State gives the same bytes.
+/// Serializes a State. The output is deterministic.
 pub fn encode(state: &State) -> Vec<u8> {
     let mut out = format!("{MAGIC}{FORMAT}\n").into_bytes();
     serde_json::to_writer(&mut out, state).expect("State has only types that JSON can hold");

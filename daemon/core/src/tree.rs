@@ -1,10 +1,11 @@
 //! The configuration: a persistent tree with a hash and a revision at every node.
 //!
-//! Cloning is a pointer copy and a change costs its path, not the tree: revisions share what they
-//! have in common. Maps are inner nodes; everything else, lists included, is a leaf. A leaf keeps
-//! the revision that wrote it, a map the revision of the last change at or below it, and that is
-//! what a plan's reads are compared with. A node's hash covers content only, never revisions, so
-//! a rollback has the hash of what it brings back.
+//! Revisions share unchanged subtrees, so cloning is a pointer copy and a change copies only the
+//! nodes on its path. Maps are inner nodes. All other values, including lists, are leaves.
+//!
+//! A leaf stores the revision that wrote it, and a map stores the revision of the last change at or
+//! below it. A plan's reads are compared with these revisions. A node's hash covers only its
+//! content, so a rollback restores the earlier hash.
 //!
 //! A map with more than [`NARROW_MAX`] children hashes them in 256 buckets by name, so that one
 //! change in a wide map re-hashes one bucket and not every child.
@@ -25,10 +26,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use tiebeam_proto::{canonical, limits::CONFIG_LIMITS};
 
-/// Children that a map hashes in one piece.
+/// The maximum number of children that a map hashes without buckets.
 pub const NARROW_MAX: usize = 64;
 
-/// The key of the one-member object that stands for a sealed secret: `{"$sealed": [text, digest]}`.
+/// The key of the JSON object that represents a sealed secret: `{"$sealed": [text, digest]}`.
 pub const SEALED: &str = "$sealed";
 
 /// A SHA-256.
@@ -37,27 +38,26 @@ pub type Hash = [u8; 32];
 /// A name in a map.
 pub type Name = Arc<str>;
 
-/// One node of the tree. Two are equal if content and last change are.
+/// A node of the configuration tree. Nodes are equal if their hashes and revisions are equal.
 #[derive(Clone, Debug)]
 pub enum Node {
-    /// A map.
     Map(MapNode),
-    /// Anything else.
+    /// Any value other than a map.
     Leaf(Leaf),
 }
 
-/// A value that is no map.
+/// A leaf of the configuration tree: any value other than a map.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Leaf {
     /// The value; a sealed secret keeps its `{"$sealed": …}` form here.
     pub value: Value,
-    /// The revision that wrote it.
+    /// The revision that wrote the value.
     pub revision: u64,
     hash: Hash,
     bytes: usize,
 }
 
-/// A map.
+/// An inner node of the configuration tree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MapNode {
     children: MapChildren,
@@ -91,7 +91,7 @@ impl PartialEq for Node {
     }
 }
 
-/// A child that differs between two maps: its name, and what it is in each.
+/// A child that differs between two maps: its name, its old node and its new node.
 pub type ChildDiff = (Name, Option<Arc<Node>>, Option<Arc<Node>>);
 
 impl Node {
@@ -138,7 +138,7 @@ impl Node {
         }
     }
 
-    /// The value in the child of this name, if that is no map.
+    /// The value of the child `name`, if that child is a leaf.
     pub fn field(&self, name: &str) -> Option<&Value> {
         match &**self.as_map()?.get(name)? {
             Node::Leaf(leaf) => Some(&leaf.value),
@@ -146,12 +146,11 @@ impl Node {
         }
     }
 
-    /// The text in the child of this name, if there is one.
+    /// The value of the child `name`, if it is a string.
     pub fn string_field(&self, name: &str) -> Option<&str> {
         self.field(name)?.as_str()
     }
 
-    /// The map, if it is one.
     pub fn as_map(&self) -> Option<&MapNode> {
         match self {
             Node::Map(map) => Some(map),
@@ -166,7 +165,7 @@ pub fn sealed_digest(value: &Value) -> Option<&str> {
     object.get(SEALED)?.as_array()?.get(1)?.as_str()
 }
 
-/// The sealed text of a secret, if `value` is one.
+/// The ciphertext, if `value` is a sealed secret.
 pub fn sealed_text(value: &Value) -> Option<&str> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     object.get(SEALED)?.as_array()?.first()?.as_str()
@@ -190,8 +189,7 @@ impl MapNode {
         }
     }
 
-    /// The children that are not the same in `other`, by name. What the two maps share is not
-    /// looked at.
+    /// The children that differ in `other`, sorted by name. Shared subtrees are skipped.
     pub fn differences(&self, other: &MapNode) -> Vec<ChildDiff> {
         let mut found = Vec::new();
         match (&self.children, &other.children) {
@@ -372,7 +370,8 @@ fn merge_buckets(buckets: &OrdMap<u8, ChildBucket>) -> MapChildren {
     )
 }
 
-/// FNV-1a of the name, folded to 8 bits: spread matters here, strength does not.
+/// FNV-1a of the name, folded to 8 bits. The hash needs an even distribution but no cryptographic
+/// strength.
 fn bucket_of(name: &str) -> u8 {
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -416,7 +415,7 @@ impl Tree {
         Tree { root: Arc::new(Node::Map(MapNode::from_children(OrdMap::new(), 0))) }
     }
 
-    /// The root's hash: the revision's.
+    /// The root's hash, which identifies the configuration's content.
     pub fn hash(&self) -> Hash {
         self.root.hash()
     }
@@ -426,7 +425,6 @@ impl Tree {
         self.root.bytes()
     }
 
-    /// The root.
     pub fn root(&self) -> &Arc<Node> {
         &self.root
     }
@@ -436,7 +434,7 @@ impl Tree {
         path.names().try_fold(&self.root, |node, name| node.as_map()?.get(&name))
     }
 
-    /// The node that these names lead to.
+    /// The node at the path that consists of these unescaped segments.
     pub fn at(&self, names: &[&str]) -> Option<&Arc<Node>> {
         names.iter().try_fold(&self.root, |node, name| node.as_map()?.get(name))
     }
@@ -446,13 +444,13 @@ impl Tree {
         self.get(path).map(|node| node.to_value())
     }
 
-    /// The revision of the last change at or below `path`; `None` where there is nothing.
+    /// The revision of the last change at or below `path`; `None` if the path does not exist.
     pub fn revision_at(&self, path: &Path) -> Option<u64> {
         self.get(path).map(|node| node.revision())
     }
 
-    /// The tree with `value` at `path`; missing maps above it are made. What is equal stays as it
-    /// is, with its revision.
+    /// Returns the tree with `value` at `path`, creating missing parent maps. Unchanged nodes keep
+    /// their revisions.
     pub fn set(&self, path: &Path, value: &Value, revision: u64) -> Result<Tree, TreeError> {
         let names: Vec<_> = path.names().collect();
         let old = self.get(path);
@@ -466,7 +464,8 @@ impl Tree {
         Ok(Tree { root: replace_at(&self.root, &names, 0, Some(node), revision)? })
     }
 
-    /// The tree in which the map at `path` counts as changed by `revision`. Its content stays.
+    /// Returns the tree with the revision of the map at `path` set to `revision`. The content is
+    /// unchanged.
     pub(crate) fn touch(&self, path: &Path, revision: u64) -> Result<Tree, TreeError> {
         let Some(map) = self.get(path).and_then(|node| node.as_map()) else {
             return Ok(self.clone());
@@ -476,7 +475,7 @@ impl Tree {
         Ok(Tree { root: replace_at(&self.root, &names, 0, Some(node), revision)? })
     }
 
-    /// The tree without `path`; the same tree if there is nothing.
+    /// Returns the tree without `path`, or the same tree if the path does not exist.
     pub fn remove(&self, path: &Path, revision: u64) -> Result<Tree, TreeError> {
         let names: Vec<_> = path.names().collect();
         if names.is_empty() {
@@ -489,7 +488,7 @@ impl Tree {
     }
 }
 
-/// Makes the node for `value`, using `old` wherever it is the same.
+/// Builds the node for `value`, reusing the unchanged subtrees of `old`.
 fn build_node(
     at: &Path,
     depth: usize,

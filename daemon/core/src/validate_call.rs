@@ -1,7 +1,7 @@
 //! Validates a call's kwargs and parameters against the job's declaration.
 //!
-//! Checked once, at submission. Every refusal names the field and the way out; no value of a
-//! parameter is ever repeated in it, because it may be a secret in the wrong place.
+//! The checks run once, at submission. Every error names the field and suggests a fix. No error
+//! repeats a parameter's value, because it may be a misplaced secret.
 
 use crate::declaration::{Declaration, Param, ParamType, Params};
 use crate::path::{Path, UNREADABLE, can_round_trip};
@@ -37,10 +37,10 @@ pub struct Kwargs {
     pub base_revision: Option<u64>,
 }
 
-/// Keys that a later version brings.
+/// Keys that are reserved for a later version.
 const RESERVED_KEYS: [&str; 2] = ["confirm_within_s", "plan"];
 
-/// Keys of this version, for the hint.
+/// The keys that this version supports, as listed in the error hint.
 const KEYS: &str = "params, dry_run, volatile, request_id, wait_s, reason, deadline_s, \
                     not_before, start_within_s, base_revision";
 
@@ -97,12 +97,13 @@ impl Kwargs {
     }
 }
 
-/// Whether a map is left out: an empty one arrives from PHP as a list.
+/// Whether an optional map is absent. An empty list counts too, because PHP encodes an empty map as
+/// a list.
 fn is_absent(value: &Value) -> bool {
     value.is_null() || value.as_array().is_some_and(Vec::is_empty)
 }
 
-/// Names the type of a value that is no string, for an error.
+/// A suffix for an error message that names the type of a non-string value.
 const fn type_suffix(value: &Value) -> &'static str {
     match value {
         Value::String(_) => "",
@@ -181,7 +182,7 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
     }
 }
 
-/// Checks the kwargs that depend on what the job may do.
+/// Checks the kwargs that depend on the job's kind and declaration.
 pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), RpcError> {
     if kwargs.volatile && declaration.kind != Kind::Read {
         return Err(invalid("volatile", "only read jobs can be volatile")
@@ -210,8 +211,8 @@ pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), Rp
     Ok(())
 }
 
-/// Checks a job's parameters: unknown, missing and ill-typed ones are refused by name, null
-/// counts as absent, substitutes stand in.
+/// Checks a job's parameters. Unknown, missing and ill-typed ones are rejected by name. Null counts
+/// as absent, and a substitute satisfies a mandatory parameter.
 pub fn check_params(
     declaration: &Declaration,
     given: &Map<String, Value>,
@@ -224,7 +225,8 @@ pub fn check_params(
         if value.is_null() && param.kind != ParamType::Object {
             continue;
         }
-        // No request is nested deeper, but for JSON in the text of such a name.
+        // The request parser already limits nesting. Only JSON embedded in a string under the key
+        // `UNREADABLE` can be deeper.
         if !can_round_trip(value, NESTING_MAX) {
             let text = format!("`{name}` is nested too deep or has the reserved name {UNREADABLE}");
             return Err(invalid(name, text).hint(format!("{name}: {}", param.about)));
@@ -248,8 +250,8 @@ pub fn check_params(
     Ok(params)
 }
 
-/// A warning for each place where a number or boolean arrived in place of a string. The caller's
-/// own reader may have made 8 of `010`. No value is repeated, because it may be a secret.
+/// Returns a warning for each number or boolean that arrived in place of a string. The caller's
+/// parser may have turned `010` into 8. The warnings omit the values, because they may be secrets.
 pub fn number_warnings(declaration: &Declaration, params: &Params) -> Vec<String> {
     fn has_number(value: &Value) -> bool {
         match value {
@@ -294,7 +296,7 @@ fn missing_param(declaration: &Declaration, param: &Param) -> RpcError {
     invalid(name, text).hint(format!("{name}: {}", param.about))
 }
 
-/// Checks one value; gives it the form that the job function expects.
+/// Checks one value, and converts it to the form that the job function expects.
 fn check_value(param: &Param, value: &Value) -> Result<Value, RpcError> {
     let hint = || format!("{}: {}", param.name, param.about);
     let type_error = |must: &str| {
@@ -360,8 +362,9 @@ fn is_forbidden_control(c: char) -> bool {
     c.is_control() && !matches!(c, '\n' | '\r' | '\t')
 }
 
-/// A list of lines; a single line stands for a list of one, as ConfD's clients send it, and a
-/// number for its digits: `[/bin/sleep, 60]` is what people write in YAML.
+/// Converts a value to a list of strings. A single string becomes a list of one, because ConfD's
+/// clients send it that way. A number becomes its digits, because users write `[/bin/sleep, 60]` in
+/// YAML.
 fn string_list(value: &Value, is_bad: fn(char) -> bool) -> Option<Value> {
     let line = |v: &Value| match v {
         Value::String(text) if !text.chars().any(is_bad) => Some(text.clone()),
@@ -374,7 +377,7 @@ fn string_list(value: &Value, is_bad: fn(char) -> bool) -> Option<Value> {
     }
 }
 
-/// A map of strings. `PORT: 8080` is taken as a string.
+/// Converts a map's values to strings. Numbers and booleans are accepted, as in `PORT: 8080`.
 fn string_map(param: &Param, members: &Map<String, Value>) -> Result<Value, RpcError> {
     let text = |(name, value): (&String, &Value)| match value {
         Value::String(text) if !text.contains('\0') => Ok((name.clone(), json!(text))),
@@ -387,7 +390,7 @@ fn string_map(param: &Param, members: &Map<String, Value>) -> Result<Value, RpcE
     members.iter().map(text).collect::<Result<_, _>>().map(Value::Object)
 }
 
-/// Nodes as a list of texts.
+/// Converts a node id or name, or a list of them, to a list of strings.
 fn node_list(value: &Value) -> Option<Value> {
     let one = |v: &Value| match v {
         Value::Number(number) => number.as_u64().map(|n| n.to_string()),

@@ -1,7 +1,7 @@
 //! The request that a job sends to the probe to change a device.
 //!
-//! An intent holds the digest of this JSON. A later field must therefore be left out where it has
-//! its default, or a job that an older version began would end in doubt.
+//! An intent holds the digest of this JSON. A newly added field must therefore be omitted when it
+//! has its default value. Otherwise a job that an older version started would end as indeterminate.
 
 use crate::device_config::ProbeTarget;
 use crate::firmware::image::ImageFile;
@@ -12,14 +12,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Exit status: certainly nothing was sent. After any other status a poll decides.
+/// Exit status: the request was definitely not sent. After any other status, a poll of the device
+/// determines the outcome.
 pub const NOT_SENT: u8 = 3;
-/// Exit status: something was sent, and did not do all that it should.
+/// Exit status: a request was sent, but had only part of its intended effect.
 pub const INCOMPLETE: u8 = 4;
 
-/// Seconds at the end of a request's time in which a BMC gets nothing: its answer may take as long.
+/// Seconds reserved for the BMC's response. Nothing is sent to a BMC this close to a request's
+/// deadline.
 pub const BMC_RESPONSE_S: u64 = 30;
-/// Seconds of a cycle's time that are kept for the pause and for switching on.
+/// Seconds of a power cycle's time limit that are reserved for the pause and for powering on.
 pub const POWER_ON_RESERVE_S: u64 = 70;
 /// Seconds in which a request to a BMC or an outlet may begin.
 const SEND_WINDOW_S: u64 = 30;
@@ -27,12 +29,11 @@ const SEND_WINDOW_S: u64 = 30;
 /// One request to a device, with everything that the probe needs for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeviceAction {
-    /// The device.
     pub target: ProbeTarget,
     /// The credentials that the step needs.
     pub logins: DeviceCredentials,
     pub to: DeviceRequest,
-    /// The acting node's permission to run a program. That node adds it.
+    /// The acting node's permission to run a program. That node fills in this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<Result<ExecGrant, String>>,
 }
@@ -42,17 +43,18 @@ pub struct DeviceAction {
 pub enum DeviceRequest {
     /// Asks the system to reboot.
     Ssh,
-    /// Off, read off within `down_s`, on, read on. By the BMC if there are no feeds.
+    /// Powers off, confirms that within `down_s`, then powers on and confirms again. Uses the BMC
+    /// if `feeds` is empty.
     Cycle { down_s: u64, feeds: Vec<PowerFeed> },
     /// Switches outlets on.
     Feed(Vec<PowerFeed>),
-    /// Runs a site's program with these further placeholders.
+    /// Runs a site's program. `words` holds additional placeholder values.
     Program { program: SiteProgram, words: BTreeMap<String, String> },
-    /// Changes what Slurm does with its `node`; `reason` marks the drain of this job.
+    /// Changes the state of `node` in Slurm. `reason` identifies this job's drain.
     Slurm { change: DrainRequest, node: String, reason: String },
     /// One request of a firmware update. The output is a [`UpdateResponse`].
     Update(UpdateRequest),
-    /// Sends a host into maintenance mode or out of it. The act's target is the vCenter.
+    /// Moves a host into or out of maintenance mode. The action's target is the vCenter.
     Maintenance { host: String, enters: bool },
     /// One request to the BMC.
     #[serde(untagged)]
@@ -65,17 +67,17 @@ pub enum DeviceRequest {
 pub enum UpdateRequest {
     /// Fetch `url` for the `item` at this path, and apply it `at_once` or at the next restart.
     Fetch { url: String, item: String, at_once: bool },
-    /// Take the file with the request.
+    /// Upload the file in the request.
     Upload(ImageUpload),
     /// The BMC restarts itself.
     RestartBmc,
     /// Delete the `task` at this path, if it still waits for a restart.
     Withdraw { task: String },
-    /// Delete all jobs; with `force` also one that runs.
+    /// Delete all jobs in the BMC's queue. With `force`, this includes a running job.
     ClearQueue { force: bool },
 }
 
-/// A file for a BMC that does not fetch.
+/// A file upload, for a BMC that cannot fetch images itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageUpload {
     pub file: ImageFile,
@@ -83,13 +85,13 @@ pub struct ImageUpload {
     pub item: String,
     /// Whether the BMC is to apply the file at once, or at the next restart.
     pub at_once: bool,
-    /// The acting member's whole copy; added on that member.
+    /// The path of the acting node's complete copy of the file. That node fills in this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<PathBuf>,
 }
 
 impl UpdateRequest {
-    /// Seconds for the answer. Some BMCs fetch the image before they answer.
+    /// The response timeout in seconds. Some BMCs fetch the image before they respond.
     pub const fn response_timeout_s(&self) -> u64 {
         match self {
             UpdateRequest::Fetch { .. } | UpdateRequest::ClearQueue { .. } => 120,
@@ -99,14 +101,14 @@ impl UpdateRequest {
     }
 }
 
-/// A BMC's answer to an [`UpdateRequest`].
+/// A BMC's response to an `UpdateRequest`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct UpdateResponse {
-    /// `None` if no answer came.
+    /// The HTTP status; `None` if there was no response.
     pub status: Option<u16>,
     /// The path of the task that the BMC named.
     pub task: Option<String>,
-    /// For messages.
+    /// A summary of the response, for use in messages.
     pub said: String,
     /// The seconds of the header `Retry-After`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,19 +116,19 @@ pub struct UpdateResponse {
 }
 
 impl UpdateResponse {
-    /// Whether the BMC said yes; `None` without an answer. Every status but 2xx is a no.
+    /// Whether the BMC accepted the request with a 2xx status; `None` if there was no response.
     pub fn is_accepted(&self) -> Option<bool> {
         self.status.map(|status| (200..300).contains(&status))
     }
 }
 
-/// A change in the scheduler.
+/// A change of a node's state in Slurm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DrainRequest {
-    /// Lets no new job begin.
+    /// Prevents new Slurm jobs from starting on the node.
     Drain,
-    /// Takes this job's own drain back.
+    /// Reverts this job's own drain.
     Undrain,
     /// Brings a restarted machine back into service.
     Resume,
@@ -134,27 +136,27 @@ pub enum DrainRequest {
 
 /// The prefix of Tiebeam's drain reasons. The job's id follows.
 pub const DRAIN_REASON_PREFIX: &str = "tiebeam job ";
-/// Slurm's reason for a silent node. Slurm may lift this one by itself, so it is no drain.
+/// Slurm's reason for an unresponsive node. Slurm may clear it by itself, so it does not count as a
+/// drain.
 pub const NOT_RESPONDING: &str = "Not responding";
-/// The prefix of the output when somebody else's drain reason was left unchanged.
+/// The prefix of the output when a drain reason that this job did not set was left unchanged.
 pub const REASON_KEPT: &str = "Slurm keeps its reason: ";
 
-/// A request to a BMC.
+/// A power request to a BMC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PowerRequest {
-    /// On.
     On,
     /// Off at once.
     Off,
-    /// The system shuts down first.
+    /// Off after a graceful shutdown.
     SoftOff,
     /// A restart without a power cut.
     Reset,
 }
 
 impl PowerRequest {
-    /// The power that the request leads to, as cells say it.
+    /// The resulting power state, spelled as the check `power` reports it.
     pub const fn as_str(self) -> &'static str {
         match self {
             PowerRequest::On | PowerRequest::Reset => "on",
@@ -162,14 +164,14 @@ impl PowerRequest {
         }
     }
 
-    /// On or off, by its word.
+    /// Parses `on` or `off`.
     pub fn from_name(word: &str) -> Option<PowerRequest> {
         [PowerRequest::On, PowerRequest::Off].into_iter().find(|power| power.as_str() == word)
     }
 }
 
 impl DeviceRequest {
-    /// Seconds from the intent after which the step sends nothing.
+    /// The time limit in seconds, counted from the intent. Nothing is sent after it.
     pub fn time_limit_s(&self) -> u64 {
         match self {
             DeviceRequest::Ssh => 15,

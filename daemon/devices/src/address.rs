@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 pub use tiebeam_inventory::name::is_word;
 
-/// Addresses that one discovery tries: a /20.
+/// The maximum number of addresses in one discovery, which equals a /20 network.
 pub const SWEPT_MAX: usize = 4096;
 
 /// A validated address. Its host cannot be mistaken for a program's option or for shell syntax.
@@ -25,7 +25,8 @@ impl Address {
     /// Reads an address.
     ///
     /// # Errors
-    /// The text is no address. The error does not repeat the text, which may be a URL with a login.
+    /// The string is not an address. The error omits the input, which may be a URL with
+    /// credentials.
     pub fn parse(text: &str) -> Result<Address, String> {
         let form = "an address is a name, IPv4 or [IPv6] with an optional :port, and no URL";
         Address::try_parse(text).ok_or_else(|| form.to_owned())
@@ -43,12 +44,13 @@ impl Address {
             Some(open) => open.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?.to_string(),
             None => is_word(host, 253).then(|| host.to_ascii_lowercase())?,
         };
-        // Resolvers read 10.1.0.017 as octal and 10.1.17 as 10.1.0.17: another machine.
+        // Reject non-canonical dotted numbers. Resolvers read 10.1.0.017 as octal and 10.1.17 as
+        // 10.1.0.17, and so would reach another machine.
         let is_dotted = host.contains('.') && host.chars().all(|c| c == '.' || c.is_ascii_digit());
         (!is_dotted || host.parse::<IpAddr>().is_ok()).then_some(Address { host, port })
     }
 
-    /// The same address with this port, unless it has one.
+    /// Sets the port, unless the address already has one.
     #[must_use]
     pub fn with_default_port(self, port: Option<u16>) -> Address {
         Address { port: self.port.or(port), ..self }
@@ -65,7 +67,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The addresses that networks, ranges and single addresses stand for.
+/// Expands networks, ranges and single addresses into a set of addresses.
 ///
 /// # Errors
 /// An item is none of these, or there are too many addresses.

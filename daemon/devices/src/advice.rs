@@ -16,9 +16,9 @@ pub struct AdviceRule {
     /// The job that the rule advises.
     #[serde(rename = "do")]
     pub job: Option<String>,
-    /// Its parameters beside `devices`.
+    /// The job's parameters, other than `devices`.
     pub with: Map<String, Value>,
-    /// Words for a person, in place of a job.
+    /// A message for the operator, used instead of a job.
     pub say: Option<String>,
     /// The entry's name.
     #[serde(skip)]
@@ -29,10 +29,10 @@ pub struct AdviceRule {
 }
 
 impl AdviceRule {
-    /// Reads one entry.
+    /// Parses and validates an entry of the section `advice`.
     ///
     /// # Errors
-    /// Names the field.
+    /// Returns an error that names the invalid field.
     pub fn parse(
         registry: &DeviceRegistry,
         name: &str,
@@ -52,8 +52,8 @@ impl AdviceRule {
         Ok(AdviceRule { name: name.to_owned(), filter, ..rule })
     }
 
-    /// Counts the actions that followed this rule, and those that worked. `devices` has each
-    /// device's last actions.
+    /// Returns the number of successful actions that followed this rule, and their total number.
+    /// `devices` yields each device's recent actions.
     pub fn success_counts<'a>(
         &self,
         devices: impl Iterator<Item = &'a [PastAct]>,

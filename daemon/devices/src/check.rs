@@ -1,9 +1,9 @@
-//! The checks: each is a column of the table.
+//! The checks that can run on a device. Each is a column of the device table.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// One check. `daemon/docs/devices.md` says what each one gives.
+/// A check on a device. `daemon/docs/devices.md` describes the result of each one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum Check {
@@ -24,7 +24,7 @@ pub enum Check {
     Slurm,
     Reason,
     Since,
-    /// Any other name: the registry says whether there is such a program.
+    /// Any other name, which refers to a program in the registry if there is one.
     Program(String),
 }
 
@@ -59,7 +59,8 @@ impl Check {
     pub fn from_name(name: &str) -> Check {
         let plain = SIMPLE_CHECKS.into_iter().chain(ALIASES).find(|(known, _)| *known == name);
         let is_path = |path: &str| {
-            // Users who may only look name paths, so quoting is not the only guard.
+            // Read-only users can supply these paths, so reject unsafe characters in addition to
+            // quoting.
             let is_odd = |c: char| c.is_control() || "'\"\\".contains(c);
             path.starts_with('/') && path.len() <= 255 && !path.contains(is_odd)
         };
@@ -75,13 +76,13 @@ impl Check {
         built_in.unwrap_or_else(|| Check::Program(name.to_owned()))
     }
 
-    /// Whether the one ssh login answers this check.
+    /// Whether this check runs in the device's shared SSH session.
     pub const fn uses_ssh(&self) -> bool {
         use Check::{Boot, Df, Jobs, Load, Mount, Ssh, Uptime, Users};
         matches!(self, Ssh | Boot | Uptime | Load | Users | Jobs | Df(_) | Mount(_))
     }
 
-    /// Whether the one `sinfo` answers this check.
+    /// Whether this check reads the output of the shared `sinfo` call.
     pub const fn uses_slurm(&self) -> bool {
         matches!(self, Check::Slurm | Check::Reason | Check::Since)
     }

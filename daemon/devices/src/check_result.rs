@@ -3,43 +3,42 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Characters that are kept of a text that a device or program sent.
+/// The number of characters to which a string from a device or program is truncated.
 const TEXT_CHARS_MAX: usize = 500;
 
-/// A value, null where the check does not apply, or the reason why there is no value.
+/// The result of a check: a value, null if the check does not apply, or a failure.
 pub type Cell = Result<Value, CheckFailure>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CheckFailureKind {
-    /// The device answered that something is wrong.
+    /// The device reported a fault.
     Bad,
     /// There was no answer in time.
     Silent,
-    /// There was a definite no.
+    /// The device explicitly refused the request.
     Refused,
     /// The key or the machine is not the trusted one.
     Changed,
     /// The check needs a login that did not work.
     Skipped,
-    /// The survey ended before the check did.
+    /// The probe ran out of time before the check finished.
     Late,
-    /// The member could not look.
+    /// The node could not run the check.
     #[serde(other)]
     Failed,
 }
 
-/// A fault and its explanation.
+/// The reason why a check produced no value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckFailure {
-    /// The kind.
     pub fault: CheckFailureKind,
     /// One line for the operator.
     pub why: String,
 }
 
 impl CheckFailureKind {
-    /// The word in the table.
+    /// The failure's label in the device table.
     pub const fn as_str(self) -> &'static str {
         match self {
             CheckFailureKind::Bad => "bad",
@@ -50,15 +49,16 @@ impl CheckFailureKind {
         }
     }
 
-    /// This fault with an explanation.
+    /// Creates a failure of this kind with an explanation.
     pub fn with_reason(self, why: impl AsRef<str>) -> CheckFailure {
         CheckFailure { fault: self, why: sanitize_line(why.as_ref()) }
     }
 }
 
-/// The beginning of the explanation of a login that a BMC denied.
+/// The prefix of the explanation when a BMC denied the login.
 pub const DENIED: &str = "the BMC denied the login";
-/// Words in that explanation if the login has worked before, and so gets only a short pause.
+/// Part of that explanation if the credential has worked before, and is therefore retried after
+/// only a short pause.
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
 impl CheckFailure {
@@ -74,22 +74,22 @@ impl std::fmt::Display for CheckFailure {
     }
 }
 
-/// A foreign text as one short line, which every protocol and terminal can carry.
+/// Converts an untrusted string into one short line that is safe for any protocol or terminal.
 pub fn sanitize_line(text: &str) -> String {
     printable_chars(text).take(TEXT_CHARS_MAX).collect()
 }
 
-/// The characters of a trimmed text, with blanks for control characters.
+/// The characters of the trimmed string, with control characters replaced by spaces.
 pub fn printable_chars(text: &str) -> impl Iterator<Item = char> {
     text.trim().chars().map(|c| if c.is_control() { ' ' } else { c })
 }
 
-/// The cell of a check that has no other value.
+/// The result of a successful check that has no value to report.
 pub fn ok() -> Cell {
     Ok("ok".into())
 }
 
-/// A foreign value as one short line, if that value is a text and not empty.
+/// Converts an untrusted JSON string into one short line; `None` if it is empty or not a string.
 pub fn sanitized_string(value: &Value) -> Option<String> {
     value.as_str().map(sanitize_line).filter(|text| !text.is_empty())
 }

@@ -4,19 +4,19 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::fmt;
 
-/// A checked condition.
+/// A parsed condition on the value of a check.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(try_from = "Value")]
 pub enum Condition {
-    /// The cell is this text or number.
+    /// The value equals this string or number.
     Is(String),
-    /// The cell is a smaller number.
+    /// The value is a number below this bound.
     Below(f64),
-    /// The cell is a greater number.
+    /// The value is a number above this bound.
     Above(f64),
-    /// The cell contains this text.
+    /// The value contains this string.
     Contains(String),
-    /// One of these holds.
+    /// At least one of these conditions matches.
     Any(Vec<Condition>),
 }
 

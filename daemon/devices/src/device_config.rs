@@ -1,4 +1,4 @@
-//! One device: its entry in the configuration, and the same with its profiles filled in.
+//! A device's entry in the configuration, and the device that results from merging in its profiles.
 
 use crate::address::{Address, is_word};
 use crate::condition::Condition;
@@ -46,7 +46,7 @@ pub struct DeviceEntry {
     pub want: BTreeMap<String, Condition>,
 }
 
-/// When a job may pin a BMC's new key by itself.
+/// The situations in which a job may automatically pin a BMC's new key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RepinPolicy {
@@ -54,11 +54,11 @@ pub enum RepinPolicy {
     AfterUpdate,
 }
 
-/// The workload manager that knows a device.
+/// The workload manager that schedules work on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum WorkloadManager {
-    /// Asked by `sinfo`.
+    /// Queried with `sinfo`.
     Slurm,
 }
 
@@ -68,7 +68,7 @@ pub enum WorkloadManager {
 pub struct BmcEntry {
     kind: BmcProtocol,
     address: Option<String>,
-    /// The name of the login.
+    /// The name of the BMC's credential.
     pub credential: Option<String>,
     system: Option<String>,
     authority: Option<String>,
@@ -98,7 +98,7 @@ pub enum BmcProtocol {
 }
 
 impl BmcProtocol {
-    /// The word in entries and results.
+    /// The protocol's name in entries and results.
     pub const fn as_str(self) -> &'static str {
         match self {
             BmcProtocol::Redfish => "redfish",
@@ -106,7 +106,7 @@ impl BmcProtocol {
         }
     }
 
-    /// The port of an address that names none.
+    /// The protocol's default port.
     pub const fn default_port(self) -> u16 {
         match self {
             BmcProtocol::Redfish => 443,
@@ -121,7 +121,7 @@ impl BmcProtocol {
 pub struct Pins {
     /// SHA-256 of the BMC's public key, so a renewed certificate with the old key passes.
     pub bmc: Option<String>,
-    /// The system's path in Redfish: with the path a poll is one request.
+    /// The Redfish path of the system. Storing it lets a poll use a single request.
     pub system: Option<String>,
     /// The cipher suite of IPMI.
     pub cipher: Option<u8>,
@@ -144,15 +144,16 @@ pub struct MachineIdentity {
 }
 
 impl MachineIdentity {
-    /// The facts by their names.
+    /// The identifying fields, as pairs of name and value.
     pub fn facts(&self) -> [(&'static str, Option<&str>); 4] {
         let MachineIdentity { maker, model, serial, uuid } = self;
         [("serial", serial), ("uuid", uuid), ("model", model), ("maker", maker)]
             .map(|(name, fact)| (name, fact.as_deref()))
     }
 
-    /// The sign that `seen` is another machine. A fact that one side lacks proves nothing. New
-    /// firmware may respell maker and model, so an equal serial number or UUID outweighs those.
+    /// Describes the mismatch if `observed` is a different machine. Fields that either side lacks
+    /// are ignored. New firmware may respell maker and model, so an equal serial number or UUID
+    /// takes precedence over those.
     pub fn mismatch(&self, observed: &MachineIdentity) -> Option<String> {
         let mut is_identified = false;
         for ((name, noted), (_, seen)) in self.facts().into_iter().zip(observed.facts()) {
@@ -168,7 +169,7 @@ impl MachineIdentity {
     }
 }
 
-/// Whether boards leave the factory with this as their serial number or UUID.
+/// Whether a serial number or UUID is a factory placeholder.
 fn is_placeholder(fact: &str) -> bool {
     let is_repeated = fact.trim_matches(['0', 'f', 'F', 'x', 'X', '-', '.', ' ']).is_empty();
     // "To be filled by O.E.M.", "Default string" and "N/A" have no digit.
@@ -176,38 +177,38 @@ fn is_placeholder(fact: &str) -> bool {
     is_repeated || is_prose || fact.contains("123456789") || fact.starts_with("03000200-0400-0500")
 }
 
-/// The way to a device's BMC.
+/// The connection settings of a device's BMC.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BmcConnection {
     pub kind: BmcProtocol,
     /// Always with a port.
     pub address: Address,
-    /// The name of the login.
+    /// The name of the BMC's credential.
     pub credential: Option<String>,
     /// The id of the device among the BMC's systems.
     pub system: Option<String>,
-    /// Certificates of the authorities that may vouch for the BMC, PEM.
+    /// The CA certificates that are trusted for the BMC, as PEM.
     pub authority: Option<String>,
-    /// Seconds that an answer may take.
+    /// The response timeout in seconds.
     pub answer_s: Option<u16>,
     /// The longest pause after a denied login, while the BMC starts after its own update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub denial_pause_ms: Option<u64>,
 }
 
-/// The way to log in to a device.
+/// The SSH settings of a device.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SshSettings {
-    /// Without one, the credential's user or the site's configuration decides.
+    /// The login user. If unset, it comes from the credential or the site's SSH configuration.
     pub user: Option<String>,
     /// The name of the private key.
     pub credential: Option<String>,
-    /// The command that restarts the system; empty for that of Linux.
+    /// The command that reboots the system; empty for the Linux default.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reboot: Vec<String>,
-    /// A command whose output differs after each start; empty for that of Linux.
+    /// A command whose output differs after each boot; empty for the Linux default.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub boot_id: Vec<String>,
 }
@@ -217,35 +218,33 @@ pub struct SshSettings {
 pub struct ProbeTarget {
     /// The device's own name.
     pub name: String,
-    /// The port, if any, is that of ssh.
+    /// The device's address. Its port, if any, is the SSH port.
     pub address: Address,
-    /// The way to the BMC.
     pub bmc: Option<BmcConnection>,
-    /// The way to log in.
     pub ssh: Option<SshSettings>,
     /// The keys that are trusted.
     pub pins: Pins,
-    /// The machine that is expected.
+    /// The expected identity of the machine.
     pub is: MachineIdentity,
-    /// For placeholders.
+    /// The device's labels, for `{label:...}` placeholders.
     pub labels: BTreeMap<String, String>,
-    /// The ports among the device's own checks.
+    /// The ports of the device's own `port:` checks.
     pub ports: Vec<u16>,
 }
 
-/// A device with its profiles filled in.
+/// A device with the fields of its profiles merged in.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Device {
     /// The merged fields.
     pub entry: DeviceEntry,
-    /// The addresses that follow from the fields.
+    /// The connection details derived from the fields.
     pub target: ProbeTarget,
 }
 
-/// Reads a map of fields, none of which is mandatory.
+/// Deserializes a map of optional fields.
 ///
 /// # Errors
-/// Names the first field that is unknown or has the wrong type.
+/// Returns an error that names the first field that is unknown or has the wrong type.
 pub fn read_fields<T: DeserializeOwned>(fields: &Value) -> Result<T, RpcError> {
     T::deserialize(fields).map_err(|error| {
         let mut each = fields.as_object().into_iter().flatten();
@@ -254,19 +253,19 @@ pub fn read_fields<T: DeserializeOwned>(fields: &Value) -> Result<T, RpcError> {
     })
 }
 
-/// Refuses a text that cannot name a device, group, label, profile, program or credential.
+/// Validates the name of a device, group, label, profile, program or credential.
 ///
 /// # Errors
-/// Names `field`.
+/// Returns an error for `field` if the name is invalid.
 pub fn check_name(field: &str, name: &str) -> Result<(), RpcError> {
     tiebeam_inventory::name::check(name).map_err(|why| RpcError::invalid(field, why))
 }
 
 impl DeviceEntry {
-    /// Checks what the types leave open.
+    /// Validates the constraints that the field types do not express.
     ///
     /// # Errors
-    /// Names the field.
+    /// Returns an error that names the invalid field.
     pub fn check(&self) -> Result<(), RpcError> {
         self.also.iter().try_for_each(|name| check_name("also", name))?;
         self.groups.iter().try_for_each(|name| check_name("groups", name))?;
@@ -292,32 +291,33 @@ impl DeviceEntry {
         zero.map_or(Ok(()), |(field, _)| Err(RpcError::invalid(field, "give 1 second at least")))
     }
 
-    /// Seconds that the machine gets to go down, and the power to change.
+    /// The timeout in seconds for a shutdown or a change of the power state.
     pub fn down_s(&self) -> u64 {
         self.down_s.unwrap_or(60).into()
     }
 
-    /// Seconds that the machine gets to come up: servers with much memory need many minutes.
+    /// The boot timeout in seconds. Servers with a lot of memory need many minutes.
     pub fn up_s(&self) -> u64 {
         self.up_s.unwrap_or(900).into()
     }
 
-    /// Milliseconds between two polls that confirm a firmware update; the unit of its waits.
+    /// The interval in milliseconds between polls during a firmware update. The update's waits are
+    /// multiples of it.
     pub fn poll_interval_ms(&self) -> u64 {
         (self.look_s.unwrap_or(30.0) * 1000.0) as u64
     }
 
-    /// Restarts within a day, so that a script makes no boot loop.
+    /// The maximum number of restarts per day, which keeps a script from causing a boot loop.
     pub fn max_daily_restarts(&self) -> usize {
         self.per_day.unwrap_or(2)
     }
 
-    /// The ladder.
+    /// The steps of the device's restart ladder, or the default steps.
     pub fn rungs(&self) -> Vec<LadderStep> {
         self.ladder.clone().unwrap_or_else(|| escalation_step::DEFAULT_LADDER.into())
     }
 
-    /// The selectors of the members that reach the device.
+    /// The selectors in `via`, which choose the nodes that can reach the device.
     pub fn via_selectors(&self) -> Vec<String> {
         let one = |via: &Value| match via {
             Value::Number(id) => Some(id.to_string()),
@@ -329,7 +329,7 @@ impl DeviceEntry {
         }
     }
 
-    /// The device of this name with these fields.
+    /// Resolves the entry's addresses and builds the device `name`.
     ///
     /// # Errors
     /// An address is missing or malformed.
@@ -375,7 +375,7 @@ impl ProbeTarget {
         of_bmc.chain(self.ssh.iter().flat_map(|ssh| &ssh.credential))
     }
 
-    /// Whether the device has a login or a port, which alone prove the state up.
+    /// Whether the device has SSH or a port check. Only those can establish the state `up`.
     pub fn has_liveness_check(&self) -> bool {
         self.ssh.is_some() || !self.ports.is_empty()
     }
@@ -386,11 +386,11 @@ impl ProbeTarget {
         address.map_err(|why| RpcError::invalid(field, why))
     }
 
-    /// A text with the device's placeholders and those of `words` filled in. Other braces stay:
-    /// arguments of awk have some.
+    /// Expands the device's placeholders and those in `words`. Other braces are left alone, because
+    /// awk arguments contain them.
     ///
     /// # Errors
-    /// The device lacks the label or the BMC that the text names.
+    /// The template refers to a label or a BMC that the device lacks.
     pub fn expand_template(
         &self,
         template: &str,

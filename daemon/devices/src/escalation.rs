@@ -1,4 +1,4 @@
-//! The escalation of a restart: its steps from gentle to hard, and those that a machine supports.
+//! Restart escalation: maps each step, from gentle to hard, to a request that the machine supports.
 
 use crate::act::{DeviceRequest, PowerRequest};
 use crate::device_config::Device;
@@ -9,10 +9,10 @@ use crate::registry::DeviceRegistry;
 use std::collections::BTreeMap;
 
 impl LadderStep {
-    /// The step of this rung for a machine that was seen so.
+    /// The request that performs this step on a machine with the given status.
     ///
     /// # Errors
-    /// Why the rung is left out.
+    /// Returns the reason why the step is skipped.
     pub fn to_request(
         &self,
         registry: &DeviceRegistry,
@@ -31,7 +31,8 @@ impl LadderStep {
             LadderStep::Reset | LadderStep::Cycle => {
                 match status.power.as_deref().map_err(|failure| &failure.why)? {
                     _ if *self == LadderStep::Cycle => Ok(cycle(Vec::new())),
-                    // There a reset would leave no trace.
+                    // Use a power cycle, because a reset could not be detected on a machine that
+                    // never responds.
                     "on" if !device.target.has_liveness_check() && !status.is_responsive() => {
                         Ok(cycle(Vec::new()))
                     }
@@ -45,7 +46,7 @@ impl LadderStep {
         }
     }
 
-    /// The rung in a dry run.
+    /// Describes the step for a dry run.
     pub fn describe(&self, device: &Device) -> String {
         match (self, &device.target.bmc) {
             (LadderStep::Reset | LadderStep::Cycle, Some(bmc)) => {

@@ -3,10 +3,10 @@
 use serde::Deserialize;
 use std::fmt;
 
-/// The name of the program that tells a person.
+/// The name of the program that notifies an operator.
 pub(crate) const NOTIFY_PROGRAM: &str = "tell";
 
-/// One way to restart a machine. `daemon/docs/acts.md` says what each one sends.
+/// A step of the restart ladder. `daemon/docs/acts.md` describes the request that each one sends.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum LadderStep {
@@ -18,7 +18,7 @@ pub enum LadderStep {
     Tell,
 }
 
-/// The ladder of a device that names none.
+/// The ladder of a device that does not configure one.
 pub const DEFAULT_LADDER: [LadderStep; 5] =
     [LadderStep::Ssh, LadderStep::Reset, LadderStep::Cycle, LadderStep::Outlet, LadderStep::Tell];
 

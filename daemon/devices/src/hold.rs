@@ -1,4 +1,4 @@
-//! A claim on a device: a person's, or that of a job which has taken the machine out of service.
+//! A hold: a claim on a device by a user, or by a job that has taken the machine out of service.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -7,9 +7,9 @@ use tiebeam_core::{Tree, account};
 /// The field `held`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// Without `job`, the one user who may still act.
+    /// The user who placed the hold. If `job` is unset, only this user may act on the device.
     pub by: String,
-    /// In that user's words.
+    /// The reason that the user gave.
     pub why: String,
     /// The job that holds the device. Only its child jobs may act on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -17,32 +17,32 @@ pub struct Hold {
     /// The steps that `device_return` undoes. Each is recorded before it is done.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub undo: BTreeSet<EvacuationStep>,
-    /// `up`, `on` or `off`: what `device_return` waits for.
+    /// The state that `device_return` waits for: `up`, `on` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was: Option<String>,
-    /// The person's hold that comes back afterwards.
+    /// The user's hold that is restored when the job's hold ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over: Option<Box<Hold>>,
 }
 
-/// A way in which a machine was taken out of service.
+/// A step that took a machine out of service, and that `device_return` undoes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EvacuationStep {
-    /// Maintenance mode.
+    /// The host was put into vCenter's maintenance mode.
     Vcenter,
-    /// A drain.
+    /// The node was drained in Slurm.
     Scheduler,
-    /// The member is suspended.
+    /// The cluster node was suspended.
     Node,
 }
 
 impl Hold {
-    /// The hold on a device.
+    /// Reads a device's hold from the configuration.
     pub fn for_device(config: &Tree, device: &str) -> Option<Hold> {
         let node = config.at(&["devices", device, "held"])?;
         let mut hold: Hold = serde_json::from_value(node.to_value()).ok()?;
-        // A later account of the holder's name must not pass the hold.
+        // A newer account with the holder's name must not inherit the hold.
         let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };
         if let Some(Hold { by, .. }) = personal
             && account::creation_revision(config, by) > Some(node.revision())
@@ -52,12 +52,12 @@ impl Hold {
         Some(hold)
     }
 
-    /// The part of the hold that a person made.
+    /// The user's hold: either this one, or the one that a job's hold replaced.
     pub fn user_hold(&self) -> Option<&Hold> {
         if self.job.is_some() { self.over.as_deref() } else { Some(self) }
     }
 
-    /// Whether a job of this user may act. `whole` is its parent job, if any.
+    /// Whether a job of this user may act on the device. `parent` is that job's parent job, if any.
     pub fn allows_action(&self, user: &str, parent: Option<&str>) -> bool {
         self.job.as_deref().map_or(self.by == user, |job| Some(job) == parent)
     }

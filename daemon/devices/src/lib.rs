@@ -1,15 +1,14 @@
 //! Pure rules for devices: machines that the cluster manages, and that need not run the daemon.
 //!
-//! The [`registry`] holds each device's [`device_config`]; [`select`] and [`hostlist`] choose among the
-//! devices. Jobs send an [`probe_protocol`] to the probe, the
-//! process that talks to devices. The probe answers with a [`check_result`] for each [`check`]; [`state`]
-//! and [`table`] draw the conclusions, and [`advice`] names what to do.
+//! The [`registry`] holds each device's [`device_config`], and [`select`] and [`hostlist`] choose among the
+//! devices. Jobs use the [`probe_protocol`] to query the probe, which is the process that talks to
+//! devices. The probe returns a [`check_result`] for each [`check`]. [`state`] and [`table`] evaluate these
+//! results, and [`advice`] suggests an action.
 //!
-//! An [`act`] is one request that changes something. The `escalation` chooses among such requests by
-//! a [`machine_status`] of the machine, and the [`restart_watch`] says whether the machine has
-//! restarted.
+//! An [`act`] is one request that changes a device. The `escalation` chooses the request from the
+//! [`machine_status`], and [`restart_watch`] detects whether the machine has restarted.
 //!
-//! This crate does no I/O. It is on the request path: it returns errors and never panics.
+//! This crate does no I/O. It runs on the request path, so it returns errors and never panics.
 
 pub mod act;
 pub mod address;

@@ -12,9 +12,9 @@ pub const CHECKS: [Check; 4] = [Check::State, Check::Power, Check::Ssh, Check::B
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MachineStatus {
-    /// `None` if no member could look.
+    /// The device's state; `None` if no node could poll it.
     pub state: Option<DeviceState>,
-    /// The BMC's word.
+    /// The power state that the BMC reports.
     pub power: Result<String, CheckFailure>,
     /// Whether ssh worked.
     pub login: Result<(), CheckFailure>,
@@ -23,7 +23,7 @@ pub struct MachineStatus {
 }
 
 impl MachineStatus {
-    /// Reads the cells of [`CHECKS`].
+    /// Builds the status from a report's results for [`CHECKS`].
     pub fn from_report(report: &DeviceReport) -> MachineStatus {
         let text = |check: Check, part: &str| match report.cells.get(&check) {
             Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
@@ -45,17 +45,17 @@ impl MachineStatus {
         self.state == Some(DeviceState::Up)
     }
 
-    /// Whether anything of the machine itself answers.
+    /// Whether the machine itself responds to any check, as opposed to its BMC.
     pub fn is_responsive(&self) -> bool {
         matches!(self.state, Some(DeviceState::Up | DeviceState::Partly))
     }
 
-    /// Whether the BMC says this word.
+    /// Whether the BMC reports this power state.
     pub fn has_power(&self, word: &str) -> bool {
         self.power.as_deref() == Ok(word)
     }
 
-    /// Whether sshd runs and the keys do not fit. No restart mends that.
+    /// Whether sshd runs but the login or host key is rejected. A restart cannot fix that.
     pub fn has_ssh_key_problem(&self) -> bool {
         self.login.as_ref().is_err_and(|failure| match failure.fault {
             CheckFailureKind::Refused => !failure.why.contains("closed"),

@@ -7,7 +7,7 @@ use crate::registry::{DeviceRegistry, find_entry};
 use crate::select::string_items;
 use tiebeam_proto::RpcError;
 
-/// `pdu7` of `pdu7:12`.
+/// The PDU's name in an outlet name: `pdu7` for `pdu7:12`.
 fn pdu_name(outlet: &str) -> &str {
     outlet.split_once(':').map_or(outlet, |(unit, _)| unit)
 }
@@ -29,8 +29,9 @@ impl DeviceRegistry {
         Ok(PowerFeed { name: name.to_owned(), address, credential, control, status })
     }
 
-    /// The registry with only the devices that an act on `device` looks up: its units, and what
-    /// else hangs on those. Hundreds of acts run at once, each with its own copy.
+    /// Reduces the registry to the devices that an action on `device` needs: its PDUs and the other
+    /// devices on them. This saves memory, because hundreds of actions run at once, each with its
+    /// own copy.
     #[must_use]
     pub fn retain_pdu_neighbors(mut self, device: &Device) -> DeviceRegistry {
         let is_near =
@@ -40,7 +41,8 @@ impl DeviceRegistry {
         self
     }
 
-    /// Whether a device other than `device` hangs on this outlet, however it writes the number.
+    /// Whether a device other than `device` is connected to this outlet, under any spelling of its
+    /// number.
     pub fn is_outlet_shared(&self, feed: &PowerFeed, device: &str) -> bool {
         let others = self.devices.iter().filter(|(name, _)| *name != device);
         let outlets = others.flat_map(|(_, entry)| string_items(&entry["outlets"]));

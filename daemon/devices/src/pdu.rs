@@ -44,26 +44,26 @@ enum PduKind {
     Oid,
 }
 
-/// An SNMP object and the values that stand for on and off.
+/// An SNMP object and its values for on and off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnmpSwitch {
-    /// The object.
+    /// The object's OID.
     pub oid: Vec<u64>,
     /// Its value for on.
     pub on: i64,
     /// Its value for off.
     pub off: i64,
-    /// The object that takes the value for off, if that is another one.
+    /// The OID to which the value for off is written, if it differs from `oid`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub off_oid: Option<Vec<u64>>,
 }
 
-/// One outlet that a device hangs on.
+/// A PDU outlet that powers a device.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PowerFeed {
-    /// As the device's entry has it: `pdu7:12`.
+    /// The outlet's name in the device's entry, such as `pdu7:12`.
     pub name: String,
-    /// Of the unit, with its port.
+    /// The PDU's address, with its port.
     pub address: Address,
     /// The name of the write community.
     pub credential: String,
@@ -72,7 +72,7 @@ pub struct PowerFeed {
 }
 
 impl Pdu {
-    /// Control and status of one outlet.
+    /// The SNMP objects that switch an outlet and report its status.
     pub(crate) fn outlet_switches(&self, outlet: &str) -> Option<(SnmpSwitch, SnmpSwitch)> {
         let object = |column: &str| {
             let numbers = column.trim_matches('.').split('.').chain(outlet.split('.'));
@@ -104,7 +104,7 @@ impl Pdu {
     /// Checks that the fields are enough to switch an outlet.
     ///
     /// # Errors
-    /// Names the field.
+    /// Returns an error that names the invalid field.
     pub fn check(&self) -> Result<(), RpcError> {
         let form =
             "give `kind` and `credential`; with kind oid also a numeric `oid`, `on` and `off`";

@@ -1,7 +1,7 @@
 //! The messages between jobs and the probe process.
 //!
-//! These types travel as JSON between members of two versions, and to a program on disk that may be
-//! newer than the daemon. Fields are therefore only added, each with a default.
+//! These types are sent as JSON between nodes of different versions, and to a probe binary that may
+//! be newer than the daemon. Fields may therefore only be added, each with a default.
 
 use crate::check::Check;
 use crate::check_result::{Cell, CheckFailure};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// A credential on its way to the probe.
+/// A credential as it is passed to the probe.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceCredential {
@@ -26,12 +26,14 @@ pub struct DeviceCredential {
     pub secret: String,
     /// Whether the secret may be used for IPMI.
     pub ipmi: bool,
-    /// The revision that set the credential: a new one is tried although the old one was denied.
+    /// The revision that set the credential. It lets the probe try a new credential after the old
+    /// one was denied.
     pub revision: u64,
 }
 
 impl DeviceCredential {
-    /// A foreign text without the opened secret, also where the text quotes it as JSON.
+    /// Replaces the decrypted secret in a device's output with `[secret]`, including its
+    /// JSON-escaped form.
     pub fn mask_secret(&self, text: &str) -> String {
         let quoted = Value::from(self.secret.as_str()).to_string();
         text.replace(&quoted[1..quoted.len() - 1], "[secret]").replace(&self.secret, "[secret]")
@@ -47,7 +49,7 @@ impl std::fmt::Debug for DeviceCredential {
 /// Credentials by name.
 pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
 
-/// A look at devices that changes nothing.
+/// A request for a read-only poll of devices.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceSurvey {
@@ -58,9 +60,9 @@ pub struct DeviceSurvey {
     pub logins: DeviceCredentials,
     /// The programs that checks name.
     pub programs: BTreeMap<String, SiteProgram>,
-    /// Seconds for the whole survey.
+    /// The timeout in seconds for the entire survey.
     pub timeout_s: u64,
-    /// Seconds for which an earlier answer is good enough.
+    /// The maximum age in seconds of a cached result that may be returned.
     pub max_age_s: u64,
     /// Whether [`SurveyKind::Slurm`] also counts each node's jobs, as the cell `jobs`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -70,7 +72,7 @@ pub struct DeviceSurvey {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SurveyKind {
-    /// The cells of the checks.
+    /// Runs the checks of each target.
     #[default]
     Checks,
     /// Slurm's status of all its nodes. The survey has no targets.
@@ -79,7 +81,7 @@ pub enum SurveyKind {
     Machine,
     /// The keys that have no pin yet, and the machine.
     Trust,
-    /// Every system behind a Redfish service, by the first of these credentials that is taken.
+    /// Every system of a Redfish service, using the first of these credentials that it accepts.
     Discover(Vec<String>),
     /// The machine and its firmware.
     Firmware(PollDepth),
@@ -88,7 +90,7 @@ pub enum SurveyKind {
 }
 
 impl SurveyKind {
-    /// Seconds for one machine. A BMC needs about a second for each firmware item.
+    /// The timeout in seconds for one machine. A BMC needs about a second for each firmware item.
     pub const fn timeout_s(&self) -> u64 {
         if matches!(self, SurveyKind::Firmware(_)) { 300 } else { 60 }
     }
@@ -104,35 +106,36 @@ pub struct ExecGrant {
     pub account: Option<(u32, u32)>,
 }
 
-/// One line to the probe. The answer is one line with `number` and a [`SurveyResult`].
+/// A request to the probe, sent as one line. The response is one line with `number` and a
+/// [`SurveyResult`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProbeRequest {
-    /// Tells the answers apart.
+    /// The request's id, which matches a response to it.
     pub number: u64,
-    /// With opened secrets.
+    /// The survey, with its secrets decrypted.
     pub survey: DeviceSurvey,
-    /// For each program, what this member's own settings say.
+    /// For each program, the permission from this node's settings, or the reason for refusing it.
     pub grants: BTreeMap<String, Result<ExecGrant, String>>,
 }
 
-/// Findings by device, or why there are none.
+/// The reports by device name, or the failure of the entire survey.
 pub type SurveyResult = Result<BTreeMap<String, DeviceReport>, CheckFailure>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceReport {
-    /// By check.
+    /// The result of each check.
     pub cells: BTreeMap<Check, Cell>,
-    /// Further keys of the row.
+    /// Additional keys for the device's row in the table.
     pub details: Map<String, Value>,
     /// The state, if the check `state` was asked for.
     pub state: Option<DeviceState>,
-    /// The keys that were seen.
+    /// The public keys that the device presented.
     pub pins: Pins,
     /// The device's system; in a discovery, all systems.
     pub systems: Vec<BmcSystem>,
-    /// The credential that a discovered BMC took.
+    /// The credential that a discovered BMC accepted.
     pub credential: Option<String>,
     /// The IP addresses of the device.
     pub addresses: Vec<IpAddr>,
@@ -145,7 +148,7 @@ pub struct DeviceReport {
 }
 
 impl DeviceReport {
-    /// The finding of a device at which no member could look.
+    /// The report for a device that no node could poll. Every check has the same failure.
     pub fn all_failed(checks: &[Check], failure: &CheckFailure) -> DeviceReport {
         DeviceReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
@@ -169,17 +172,17 @@ impl DeviceReport {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BmcSystem {
-    /// Its id in Redfish; the enclosure of a controller without systems has none.
+    /// The system's Redfish id. `None` for the enclosure of a controller that has no systems.
     pub system: Option<String>,
     #[serde(flatten)]
     pub is: MachineIdentity,
-    /// `on`, `off`, or the BMC's own word.
+    /// `on`, `off`, or any other power state as the BMC reports it.
     pub power: Option<String>,
-    /// Redfish's rollup.
+    /// Redfish's health rollup.
     pub health: Option<String>,
     /// The reset types that the BMC lists; only in a discovery.
     pub reset_types: Vec<String>,
-    /// The step of the self-test that the machine is in; only in a look for an act.
+    /// The machine's current POST step. Only polls for an action set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starting: Option<String>,
     /// The task in which the BMC writes firmware; only for [`SurveyKind::Machine`].
@@ -189,11 +192,11 @@ pub struct BmcSystem {
     /// runs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
-    /// The maker's number of the model, in hex; only for [`SurveyKind::Firmware`], as are all
-    /// below.
+    /// The vendor's model number, in hex. Only [`SurveyKind::Firmware`] sets this field and the
+    /// following ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub system_id: Option<String>,
-    /// Other names of maker and model, which descriptions of images use.
+    /// Alternative names of maker and model, as used in image metadata.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alias: Option<MachineIdentity>,
     /// Whether one software id stands for different firmware in different models.

@@ -1,4 +1,4 @@
-//! A site's own check or task: its definition, and how its output is read.
+//! Site-defined programs that run as checks or actions, and the parsing of their output.
 
 use crate::check_result::{self, Cell, CheckFailureKind};
 use serde::{Deserialize, Serialize};
@@ -17,11 +17,11 @@ pub struct SiteProgram {
     pub on: ProgramLocation,
     /// The form of its output.
     pub reads: OutputFormat,
-    /// Seconds that it may take.
+    /// The timeout in seconds.
     pub timeout_s: Option<u32>,
-    /// The name of the login that it reads on standard input.
+    /// The name of the credential that the program reads from standard input.
     pub credential: Option<String>,
-    /// Whether the program changes something, and so is a task and no check.
+    /// Whether the program changes something, which makes it an action rather than a check.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub acts: bool,
     /// Whether the machine has a new ssh host key afterwards.
@@ -32,7 +32,7 @@ pub struct SiteProgram {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProgramLocation {
-    /// On the member that looks.
+    /// On the node that polls the device.
     #[default]
     Member,
     /// On the device, over ssh.
@@ -43,7 +43,7 @@ pub enum ProgramLocation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OutputFormat {
-    /// Exit status 0 to 3, one line, and performance data behind a `|`.
+    /// Exit status 0 to 3, one line, and performance data after a `|`.
     #[default]
     Nagios,
     /// A JSON value; an object's members are details.
@@ -54,19 +54,19 @@ pub enum OutputFormat {
     Text,
 }
 
-/// A program's cell, and further values by name.
+/// A program's result, and additional values by name.
 pub type ProgramResult = (Cell, Map<String, Value>);
 
 impl SiteProgram {
-    /// Seconds that the program gets. Nagios plug-ins expect 10.
+    /// The timeout in seconds. Checks default to 10, which Nagios plug-ins expect.
     pub fn effective_timeout_s(&self) -> u64 {
         self.timeout_s.unwrap_or(if self.acts { 600 } else { 10 }).into()
     }
 
-    /// Checks what the types leave open.
+    /// Validates the constraints that the field types do not express.
     ///
     /// # Errors
-    /// Names the field.
+    /// Returns an error that names the invalid field.
     pub fn check(&self) -> Result<(), RpcError> {
         let first = self.argv.first().map_or("", String::as_str);
         let (field, why) = if first.is_empty() || first.contains('{') {
@@ -87,7 +87,8 @@ impl SiteProgram {
 }
 
 impl OutputFormat {
-    /// Reads how a program ended; `status` is `None` after a signal.
+    /// Parses a program's exit status and output. `status` is `None` if a signal killed the
+    /// program.
     pub fn parse_output(self, status: Option<i32>, output: &str, errors: &str) -> ProgramResult {
         let first = output.lines().next().unwrap_or_default();
         let message = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
@@ -125,7 +126,7 @@ impl OutputFormat {
     }
 }
 
-/// A number that every protocol can carry: XML-RPC has no integer beyond 64 bits with a sign.
+/// Parses a number as an `i64`, or else as a float. XML-RPC cannot represent larger integers.
 pub fn parse_number(text: &str) -> Option<Value> {
     let integer = text.trim().parse::<i64>().ok().map(Number::from);
     integer.or_else(|| Number::from_f64(text.trim().parse().ok()?)).map(Value::Number)
@@ -140,7 +141,8 @@ fn to_scalar(value: &Value) -> Value {
     }
 }
 
-/// `'label'=value[unit];warn;crit;min;max`: behind the first line's `|`, and behind the next `|`.
+/// Parses Nagios performance data, `'label'=value[unit];warn;crit;min;max`. It follows the `|` in
+/// the first line and the first `|` in the remaining lines.
 fn performance_data(output: &str) -> Map<String, Value> {
     let (first, more) = output.split_once('\n').unwrap_or((output, ""));
     let items = [first, more].into_iter().filter_map(|text| text.split_once('|'));

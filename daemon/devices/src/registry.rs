@@ -1,7 +1,7 @@
 //! The sections of the configuration that describe devices.
 //!
-//! A job reads a [`DeviceRegistry`], edits the copy, has [`DeviceRegistry::check`] look at the whole, and
-//! writes the difference.
+//! A job reads a [`DeviceRegistry`], edits its copy, validates the result with
+//! [`DeviceRegistry::validate`], and writes the difference.
 
 use crate::check::{self, Check};
 use crate::device_config::{Device, DeviceEntry, read_fields};
@@ -21,10 +21,10 @@ pub use tiebeam_inventory::fields::STRING_FIELDS;
 /// Entries by name, as they are stored.
 pub type RegistrySection = BTreeMap<String, Value>;
 
-/// The profile that lies under all others.
+/// The base profile, which applies to every device.
 const DEFAULT_PROFILE: &str = "default";
 
-/// The registry at one revision.
+/// The device-related sections of the configuration at one revision.
 #[derive(Clone, Debug, Default)]
 pub struct DeviceRegistry {
     /// Each device's own fields.
@@ -33,20 +33,20 @@ pub struct DeviceRegistry {
     pub profiles: RegistrySection,
     /// The site's own checks and tasks.
     pub programs: RegistrySection,
-    /// Rules that name an act for a row.
+    /// The advice rules, which suggest an action for a device's status.
     pub advice: RegistrySection,
-    /// With sealed secrets.
+    /// The credentials, with their secrets still sealed.
     pub credentials: DeviceCredentials,
     /// The vCenters that `host` may name.
     pub vcenters: BTreeMap<String, Vcenter>,
-    /// Stores of files. They use credentials too.
+    /// The remote volumes. They are included because they also refer to credentials.
     pub volumes: BTreeMap<String, RemoteVolume>,
 }
 
-/// The entry of this name, or the refusal with the nearest name.
+/// Looks up the entry `name`.
 ///
 /// # Errors
-/// Names `field`.
+/// Returns an error for `field` that suggests the closest known name.
 pub fn find_entry<'a, T>(
     entries: &'a BTreeMap<String, T>,
     (field, kind): (&str, &str),
@@ -88,7 +88,7 @@ impl DeviceRegistry {
             let entry = node.to_sealed_value();
             let login = DeviceCredential {
                 user: node.string_field("user").unwrap_or_default().to_owned(),
-                // A restore without keys takes the secrets out.
+                // The secret is missing after a restore without keys.
                 secret: sealed_text(&entry["secret"]).unwrap_or_default().to_owned(),
                 ipmi: entry["ipmi"] == true,
                 revision: node.revision(),
@@ -109,7 +109,7 @@ impl DeviceRegistry {
         }
     }
 
-    /// The device of this name, with its profiles filled in.
+    /// The device of this name, with its profiles merged in.
     ///
     /// # Errors
     /// There is no such device, or its fields do not fit together.
@@ -135,10 +135,10 @@ impl DeviceRegistry {
         fitting.map(|(name, _)| name.as_str())
     }
 
-    /// The program of this name, which acts.
+    /// The program of this name, which must have `acts: true`.
     ///
     /// # Errors
-    /// Names `field`.
+    /// Returns an error for `field` if there is no such program.
     pub fn action_program(&self, field: &str, name: &str) -> Result<SiteProgram, RpcError> {
         let none = || RpcError::no_such(field, "acting program", name, self.program_names(true));
         self.program(name).filter(|program| program.acts).ok_or_else(none)
@@ -169,8 +169,8 @@ impl DeviceRegistry {
     }
 }
 
-/// Makes strings of the numbers that arrive where fields want strings, as in `labels: {rack: 7}`.
-/// The parameters in a rule's `with` are left to their own job's admission.
+/// Converts numbers and booleans to strings in fields that require strings, such as `labels: {rack:
+/// 7}`. An advice rule's `with` is skipped, because its job's admission converts those parameters.
 pub fn stringify_scalars(fields: &mut Value) {
     fn convert(value: &mut Value) {
         match value {

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// Polls without an answer that count as down.
 const SILENT_POLLS: u32 = 3;
-/// Seconds that those looks must span: a switch or a busy machine drops a few packets.
+/// The minimum time in seconds that those polls must span, because a switch or a busy machine may
+/// drop a few packets.
 const SILENT_S: u64 = 10;
 
 /// The outcome of watching a restart. Jobs record it, so the names are a stored format.
@@ -23,23 +24,24 @@ pub enum RestartOutcome {
     Off,
 }
 
-/// The watch after one request.
+/// Tracks the polls after a restart request, to detect its outcome.
 #[derive(Debug)]
 pub struct RestartWatch<'a> {
     device: &'a Device,
     before: &'a MachineStatus,
-    /// Whether the request cut the power, so that nothing comes up by itself while that is off.
+    /// Whether the request cut the power. If so, the machine cannot come up while the power is off.
     pub has_cut_power: bool,
-    /// Whether the power may still be cut, so that a machine that shows nothing needs an `on`.
+    /// Whether the power may still be off. If so, a machine that does not respond must be powered
+    /// on.
     pub may_be_off: bool,
     /// Seconds from the request until the machine was seen down.
     pub down_after_s: Option<u64>,
-    /// When the silence began, and its polls.
+    /// The time at which the machine stopped responding, and the number of polls since.
     silence: Option<(u64, u32)>,
 }
 
 impl<'a> RestartWatch<'a> {
-    /// A watch of a device that was seen so before the request.
+    /// Starts watching a device whose status before the request was `before`.
     pub fn new(device: &'a Device, before: &'a MachineStatus) -> RestartWatch<'a> {
         RestartWatch {
             device,
@@ -51,7 +53,8 @@ impl<'a> RestartWatch<'a> {
         }
     }
 
-    /// Takes a poll from so many seconds after the request. `None` if another look is needed.
+    /// Processes a poll from `after_s` seconds after the request. Returns `None` if another poll is
+    /// needed.
     pub fn observe(&mut self, status: &MachineStatus, after_s: u64) -> Option<RestartOutcome> {
         let is_same_boot = self.before.boot.as_ref().zip(status.boot.as_ref()).map(|(a, b)| a == b);
         let is_silent = self.track_silence(status, after_s);
@@ -78,7 +81,7 @@ impl<'a> RestartWatch<'a> {
         }
     }
 
-    /// The best sign of life that the device can give.
+    /// Whether the machine is alive, by the strongest signal that the device supports.
     fn is_alive(&self, status: &MachineStatus) -> bool {
         match (self.device.target.has_liveness_check(), self.before.is_responsive()) {
             (true, _) => status.is_up(),
@@ -105,7 +108,7 @@ mod tests {
     use crate::device_config::{DeviceEntry, read_fields};
     use serde_json::json;
 
-    /// A sight from `state power boot`, with `-` for what is not known.
+    /// Parses a status from `state power boot`, with `-` for an unknown value.
     fn parse_status(words: &str) -> MachineStatus {
         let mut words = words.split(' ').map(|word| Some(word.to_owned()).filter(|w| w != "-"));
         let mut next = || words.next().flatten();
@@ -114,7 +117,7 @@ mod tests {
         MachineStatus { state, power, login: Ok(()), boot: next() }
     }
 
-    /// The verdict on looks 5 s apart; the first poll is the one before the request.
+    /// The outcome for polls that are 5 s apart. The first poll precedes the request.
     fn outcome_of(checks: &[&str], polls: &str) -> Option<RestartOutcome> {
         let fields = json!({"checks": checks, "down_s": 15, "up_s": 25});
         let device = read_fields::<DeviceEntry>(&fields).unwrap().into_device("n1").unwrap();

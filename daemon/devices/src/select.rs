@@ -6,37 +6,38 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_proto::RpcError;
 
-/// The selector of the devices that the scheduler has a reason for.
+/// The selector for devices that have a reason set in Slurm.
 pub const SINFO: &str = "group:sinfo";
-/// Selectors in one call: each may look at every device.
+/// The maximum number of selectors per call. It is limited because each one may scan all devices.
 const SELECTORS_MAX: usize = 256;
 
-/// Chooses among the entries of devices.
+/// Resolves selectors to device names.
 pub struct DeviceSelector<'a> {
     devices: &'a RegistrySection,
-    /// A device's own name by each of its names, in lower case.
+    /// Maps each lower-case name and alias to the device's canonical name.
     names: BTreeMap<String, &'a str>,
     /// The parameter that errors name.
     pub field: &'a str,
-    /// The devices of [`SINFO`], where the scheduler was asked.
+    /// The devices that match [`SINFO`], if Slurm was queried.
     pub sinfo: Option<Vec<&'a str>>,
-    /// Whether an unknown name stands for a new device.
+    /// Whether an unknown name is accepted as a new device.
     pub accepts_new: bool,
-    /// Whether what names nothing is passed over: a permit outlives some of its devices.
+    /// Whether selectors that match nothing are ignored. Permits need this, because their devices
+    /// may be deleted.
     pub skips_unknown: bool,
 }
 
-/// The texts in a list of an entry.
+/// The strings in a JSON array.
 pub fn string_items(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
-/// The single selectors of a parameter.
+/// Splits the comma-separated lists of a parameter into single selectors.
 pub fn split_selectors(lists: &[String]) -> impl Iterator<Item = &str> {
     lists.iter().flat_map(|list| hostlist::split_items(list))
 }
 
-/// Whether a text fits a pattern in which `*` is any text.
+/// Whether a string matches a pattern in which `*` matches any substring.
 pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('*') else { return pattern == text };
     let (middle, end) = tail.rsplit_once('*').unwrap_or(("", tail));
@@ -64,15 +65,15 @@ impl<'a> DeviceSelector<'a> {
         }
     }
 
-    /// The own name of the device that is called so, case aside.
+    /// The canonical name of the device with this name or alias, ignoring case.
     pub fn canonical_name(&self, name: &str) -> Option<&'a str> {
         self.names.get(&name.to_ascii_lowercase()).copied()
     }
 
-    /// The own names of the chosen devices.
+    /// The canonical names of the selected devices.
     ///
     /// # Errors
-    /// A selector is malformed or names nothing.
+    /// A selector is malformed or matches nothing.
     pub fn select(&self, lists: &[String]) -> Result<BTreeSet<String>, RpcError> {
         if split_selectors(lists).all(|item| item.starts_with('!')) {
             return Err(RpcError::invalid(self.field, "name some devices, or begin with `all`"));
@@ -130,7 +131,7 @@ impl<'a> DeviceSelector<'a> {
         }
     }
 
-    /// The devices that have a value which fits the pattern.
+    /// The devices that have a value that matches the pattern.
     fn filter_by_value(
         &self,
         kind: &str,

@@ -1,12 +1,12 @@
-//! The meaning of Slurm's words for a node's state and reason, as `sinfo -o %T` prints them.
+//! Interprets Slurm's node states and reasons, as `sinfo -o %T` prints them.
 
 use crate::act::{DRAIN_REASON_PREFIX, NOT_RESPONDING};
 
-/// Signs behind a state's word, such as `*` for a node that does not respond.
+/// The flags that may follow a state, such as `*` for a node that does not respond.
 const STATE_FLAGS: [char; 9] = ['*', '~', '#', '!', '%', '$', '@', '^', '-'];
-/// Reasons that Slurm gives by itself to a machine that restarts.
+/// The reasons that Slurm sets by itself when a machine restarts.
 const RESTART_REASONS: [&str; 2] = [NOT_RESPONDING, "Node unexpectedly rebooted"];
-/// Further texts that Slurm appends to a reason during a restart, each behind ` : `.
+/// The suffixes that Slurm appends to a reason during a restart, each after ` : `.
 const RESTART_ADDITIONS: [&str; 3] = ["Reboot ASAP", "reboot issued", "reboot timed out"];
 const FORMER_REASON_PREFIX: &str = " (was: ";
 
@@ -14,7 +14,8 @@ fn base_state(state: &str) -> &str {
     state.trim_end_matches(STATE_FLAGS).trim_end_matches('+')
 }
 
-/// Whether the word shows jobs. Other words may hide some, such as `idle` with a suspended job.
+/// Whether the state indicates running jobs. Other states may hide jobs, such as `idle` with a
+/// suspended one.
 pub fn has_visible_jobs(state: &str) -> bool {
     ["alloc", "mix", "completing", "draining", "failing"].iter().any(|word| state.contains(word))
 }
@@ -24,17 +25,18 @@ pub fn is_not_responding(state: &str) -> bool {
     state.contains('*')
 }
 
-/// Whether the node certainly is not drained. It may have a reason all the same.
+/// Whether the node is definitely not drained. It may still have a reason set.
 pub fn is_in_service(state: &str) -> bool {
     ["allocated", "completing", "idle", "mixed", "planned", "reserved"].contains(&base_state(state))
 }
 
-/// Whether the node certainly gets no new job. Words such as `reboot` and `maint` hide a drain.
+/// Whether the node definitely gets no new job. States such as `reboot` and `maint` do not show
+/// whether it is drained.
 pub fn is_out_of_service(state: &str) -> bool {
     ["down", "drained", "draining", "fail", "failing", "inval"].contains(&base_state(state))
 }
 
-/// Tiebeam's reason for a node that had another one, which stays readable.
+/// Builds Tiebeam's drain reason for a node that already had one, which is preserved in the string.
 pub fn with_former_reason(ours: &str, former: &str) -> String {
     format!("{ours}{FORMER_REASON_PREFIX}{former})")
 }
@@ -58,7 +60,7 @@ pub fn drain_job_id(reason: &str) -> Option<&str> {
     parts.all(is_slurms).then_some(job)
 }
 
-/// Whether `resume` may lift this reason.
+/// Whether the reason stems from a restart, so that `resume` may clear it.
 pub fn is_restart_reason(reason: &str) -> bool {
     drain_job_id(reason).is_some() || RESTART_REASONS.contains(&reason)
 }

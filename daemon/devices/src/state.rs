@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DeviceState {
-    /// The power is on, and nothing answers.
+    /// The power is on, but the machine does not respond.
     Hung,
-    /// Nothing answers, and nobody knows of the power.
+    /// The machine does not respond, and its power state is unknown.
     Unknown,
-    /// Something answers, but there is no login.
+    /// The machine responds to some check, but the login fails.
     Partly,
-    /// The BMC says so.
+    /// The BMC reports that the power is off.
     Off,
-    /// The login worked; without ssh, a port accepts.
+    /// The SSH login worked or, on a device without SSH, a port accepts connections.
     Up,
 }
 
-/// The state of a device that is not up. `signs` are the cells of echo, ports and ssh. `None` if
-/// the survey ended before there was enough evidence.
+/// Derives the state of a device that is not up. `signs` are the results of the echo, port and ssh
+/// checks. Returns `None` if the survey ended before there was enough evidence.
 pub fn derive_state(signs: &[Cell], power: &Cell) -> Option<DeviceState> {
     let fault = |cell: &Cell| cell.as_ref().err().map(|failure| failure.fault);
     let any = |wanted: CheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));

@@ -11,23 +11,23 @@ use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_proto::{RpcError, natural, rows};
 
-/// Checks that one call may name: each is work for every device.
+/// The maximum number of checks per call. It is limited because each check runs on every device.
 const CHECKS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub struct StatusQuery {
     selectors: Vec<CheckSelector>,
     filter: RowFilter,
-    /// Checks that are made for the rows and are no columns.
+    /// Checks that are run for the rows but not shown as columns.
     pub hidden_checks: Vec<Check>,
 }
 
 /// Conditions on a row, all of which must hold.
 #[derive(Clone, Debug, Default)]
 pub struct RowFilter {
-    /// By the keys of a row.
+    /// The conditions, each with the row key that it tests.
     conditions: Vec<(String, Condition)>,
-    /// The checks that give these keys.
+    /// The checks that produce these keys.
     pub checks: Vec<Check>,
 }
 
@@ -35,7 +35,7 @@ impl RowFilter {
     /// Reads a map of conditions.
     ///
     /// # Errors
-    /// A check is unknown, or a condition is malformed; names `field`.
+    /// Returns an error for `field` if a check is unknown or a condition is malformed.
     pub fn parse(
         registry: &DeviceRegistry,
         field: &str,
@@ -70,7 +70,7 @@ impl RowFilter {
         self.cells(row).all(|(_, condition, cell)| condition.matches(&cell))
     }
 
-    /// The cells that the conditions are about, in words.
+    /// Describes the row's values that the conditions test.
     pub fn explain(&self, row: &Value) -> String {
         let parts = self.cells(row).map(|(key, _, cell)| format!("{key} is {}", rows::cell(&cell)));
         Vec::from_iter(parts).join(", ")
@@ -79,14 +79,14 @@ impl RowFilter {
 
 #[derive(Clone, Debug)]
 enum CheckSelector {
-    /// The usual checks and the device's own.
+    /// The default checks and the device's own.
     All,
     /// The `df:PATH` among the device's own checks.
     Disks,
     One(Check),
 }
 
-/// The usual checks that apply to a device, and its own.
+/// The default checks that apply to a device, and those that its entry configures.
 fn device_checks(Device { entry, target }: &Device) -> impl Iterator<Item = Check> {
     let usual = [
         (Check::State, true),
@@ -129,7 +129,7 @@ impl StatusQuery {
         Ok(query)
     }
 
-    /// Whether the call asks for the usual columns.
+    /// Whether the call asks for the default columns.
     pub fn is_overview(&self) -> bool {
         self.selectors.iter().any(|word| matches!(word, CheckSelector::All))
     }
@@ -195,7 +195,7 @@ impl StatusQuery {
     }
 }
 
-/// Whether something is wrong in a row, whatever its state. Slurm marks silent nodes with a star.
+/// Whether a row shows a problem, regardless of its state. Slurm marks unresponsive nodes with `*`.
 fn has_problem(row: &Value) -> bool {
     let marks = ["*", "down", "drain", "fail", "inval", "unknown"];
     let slurm = row["slurm"].as_str().unwrap_or_default();
@@ -220,7 +220,8 @@ fn build_row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Va
                 value
             }
             Err(failure) => {
-                // Checks that share a login or an sinfo share the explanation.
+                // Checks that share an SSH login or an `sinfo` call fail with the same reason,
+                // which is listed once.
                 if !why.iter().any(|line: &String| line.ends_with(&failure.why)) {
                     why.push(format!("{check}: {}", failure.why));
                 }

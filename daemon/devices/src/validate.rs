@@ -11,20 +11,20 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_proto::RpcError;
 
-/// Keys of a row and words of `checks`, which no program may have as its name.
+/// Row keys and keywords of `checks`, which cannot be used as program names.
 const RESERVED_NAMES: [&str; 8] =
     ["acts", "advice", "bad", "device", "df", "last_act", "state_age_s", "why"];
 
-/// An error that says which entry it is about.
+/// Returns a function that prefixes an error's message with the entry's name.
 fn in_entry(name: &str) -> impl Fn(RpcError) -> RpcError {
     move |error| RpcError { message: format!("{name}: {}", error.message), ..error }
 }
 
 impl DeviceRegistry {
-    /// Checks every entry, and that no two devices are one machine.
+    /// Validates every entry, and checks that no two devices refer to the same machine.
     ///
     /// # Errors
-    /// Names the entry and its field.
+    /// Returns an error that names the entry and its invalid field.
     pub fn validate(&self) -> Result<(), RpcError> {
         for (name, fields) in &self.programs {
             self.check_program(name, fields).map_err(in_entry(name))?;
@@ -114,10 +114,10 @@ impl DeviceRegistry {
         })
     }
 
-    /// Refuses a ladder that restarts nothing, repeats a rung, or names an unknown program.
+    /// Rejects a ladder that has no restart step, repeats a step, or names an unknown program.
     ///
     /// # Errors
-    /// Names the field `ladder`.
+    /// Returns an error for the field `ladder`.
     pub fn check_ladder(&self, rungs: &[LadderStep]) -> Result<(), RpcError> {
         let restarts = rungs.strip_suffix(&[LadderStep::Tell]).unwrap_or(rungs);
         let form =

@@ -14,7 +14,7 @@ use tiebeam_proto::RpcError;
 pub struct Vcenter {
     /// A name or IP address, perhaps with a port.
     pub address: String,
-    /// The name of the login.
+    /// The name of the vCenter's credential.
     pub credential: String,
     /// SHA-256 of the public key.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -25,7 +25,7 @@ pub struct Vcenter {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VcenterHost {
-    /// vCenter's name.
+    /// The host's name in vCenter.
     pub name: String,
     /// UUID and serial number.
     pub is: MachineIdentity,
@@ -33,7 +33,8 @@ pub struct VcenterHost {
     pub is_connected: bool,
     /// Whether the host is in maintenance mode.
     pub is_in_maintenance: bool,
-    /// The virtual machines that run there; only if this one host was asked for, as is all below.
+    /// The virtual machines that run on the host. This field and the following ones are set only if
+    /// a single host was queried.
     pub guests: Vec<String>,
     /// The task that moves the host into maintenance mode.
     pub entering: Option<String>,
@@ -44,10 +45,11 @@ pub struct VcenterHost {
 }
 
 impl DeviceRegistry {
-    /// A vCenter in the form of a device: the probe reaches it like a BMC, by a pinned key.
+    /// Represents a vCenter as a device, because the probe connects to it like a BMC, with a pinned
+    /// key.
     ///
     /// # Errors
-    /// Names `field`, or the vCenter's own field that is wrong.
+    /// Returns an error for `field` if the vCenter is unknown, or for the vCenter's invalid field.
     pub fn vcenter_device(&self, field: &str, name: &str) -> Result<Device, RpcError> {
         let Vcenter { address, credential, pin } =
             find_entry(&self.vcenters, (field, "vCenter"), name)?.clone();
@@ -60,10 +62,10 @@ impl DeviceRegistry {
         Ok(Device { entry: DeviceEntry::default(), target })
     }
 
-    /// The vCenter and the host's name in the field `host`.
+    /// Resolves a device's field `host` into the vCenter and the host's name.
     ///
     /// # Errors
-    /// Names that field.
+    /// Returns an error if the value is malformed or its vCenter is invalid.
     pub fn resolve_host(&self, host: &str) -> Result<(Device, String), RpcError> {
         let parts = host.split_once('/').filter(|(_, name)| !name.is_empty());
         let (vcenter, name) =

@@ -1,9 +1,9 @@
 //! The state machine by which a node runs its commands, from reading the journal to a result in the
 //! log. It does no I/O, so the simulation runs it too.
 //!
-//! It acts on State as its node has applied it, once that has caught up with what was committed at
-//! the start: a State of the past has commands open that were given up while the node was away.
-//! Which master asked does not matter to it.
+//! The agent acts on its node's applied State, regardless of which master wrote an intent. It waits
+//! until the node has applied everything that was committed at startup, because an older State may
+//! show commands as open that were abandoned while the node was down.
 
 use crate::command_result::{CommandEnd, CommandResult, CommandState};
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
@@ -17,7 +17,7 @@ use tiebeam_core::proposal::CommandEnded;
 pub const REPORT_RETRY_US: u64 = 500_000;
 /// Delay before a command in doubt is checked again, in microseconds.
 const DOUBT_RETRY_US: u64 = 5_000_000;
-/// The reason that a fenced command gets.
+/// The reason that is recorded for a fenced command.
 const STOPPED: &str = "the job was stopped";
 
 /// A command, by job and key.
@@ -37,9 +37,9 @@ impl<F: FaultInjector> CommandAgent<F> {
         CommandAgent { faults, own, tracked: BTreeSet::new() }
     }
 
-    /// Commands that State holds open for this node and that nobody looks after yet. `caught_up`
-    /// tells whether the node has applied what was committed at its start; `term` is the newest
-    /// that it knows.
+    /// Returns trackers for this node's open and in-doubt commands that are not tracked yet.
+    /// `caught_up` is whether the node has applied everything that was committed at startup. `term`
+    /// is the newest term that the node knows.
     pub fn track_new_commands(
         &mut self,
         state: &State,
@@ -85,8 +85,8 @@ impl<F: FaultInjector> CommandAgent<F> {
         found
     }
 
-    /// Stops tracking a command. One in doubt stays tracked, because its journal will not say more
-    /// later.
+    /// Stops tracking a command. An in-doubt command stays tracked, because reading its journal
+    /// again would give the same result.
     pub fn untrack(&mut self, tracker: &CommandTracker<F>) {
         if tracker.command.is_some() {
             self.tracked.remove(&tracker.command_id);
@@ -116,47 +116,48 @@ pub enum AgentAction {
     /// Query the command's state. The result is [`ActionResult::State`] or
     /// [`ActionResult::Failed`].
     Query,
-    /// Start it, journal first: [`ActionResult::Started`], [`ActionResult::StartFailed`] or
-    /// [`ActionResult::Sealed`].
+    /// Write the journal, then start the command. The result is [`ActionResult::Started`],
+    /// [`ActionResult::StartFailed`] or [`ActionResult::Sealed`].
     Start,
-    /// Wait for its end: [`ActionResult::Ended`], or [`ActionResult::Failed`].
-    Wait,
-    /// See to it that it never runs, if it has not, for this reason: [`ActionResult::Fenced`], or
+    /// Wait for the command to end. The result is [`ActionResult::Ended`] or
     /// [`ActionResult::Failed`].
+    Wait,
+    /// Prevent the command from ever starting, and record this reason. The result is
+    /// [`ActionResult::Fenced`] or [`ActionResult::Failed`].
     Fence(String),
-    /// Ask it to end: [`ActionResult::Done`].
+    /// Ask the command to terminate. The result is [`ActionResult::Done`].
     Stop,
-    /// Tell the cluster how it ended: [`ActionResult::Reported`].
+    /// Report the command's result to the cluster. The result is [`ActionResult::Reported`].
     Report(Box<CommandEnded>),
-    /// Wait for so many microseconds: [`ActionResult::Done`].
+    /// Sleep for this many microseconds. The result is [`ActionResult::Done`].
     Sleep(u64),
-    /// Nothing more.
+    /// Stop tracking the command.
     Leave,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ActionResult {
-    /// It is there.
+    /// The command's current state.
     State(CommandState),
     /// The command was started, was already running, or its start is unknown.
     Started,
-    /// It could not be started and did not run.
+    /// The command could not be started and did not run.
     StartFailed(String),
-    /// Its arguments cannot be opened with this node's keys.
+    /// The command's arguments cannot be decrypted with this node's keys.
     Sealed,
-    /// It ended so.
+    /// The command ended with this result.
     Ended(Box<CommandEnd>),
-    /// Whether it has not run and never will.
+    /// Whether the fence succeeded, so that the command has not run and never will.
     Fenced(bool),
-    /// The journal or the process cannot be looked at.
+    /// The journal or the process could not be inspected.
     Failed(String),
-    /// That is done.
+    /// The action finished and has no result.
     Done,
     /// Whether the report is in the log.
     Reported(bool),
 }
 
-/// One command that a node looks after.
+/// The state machine of one command on its node.
 #[derive(Clone, Debug)]
 pub struct CommandTracker<F = NoFaults> {
     faults: F,
@@ -164,23 +165,22 @@ pub struct CommandTracker<F = NoFaults> {
     job_id: String,
     node: u32,
     epoch: u64,
-    /// `None` for one whose job has ended without knowing of it.
+    /// `None` if the command's job has ended without learning the command's result.
     command: Option<Command>,
     stage: TrackerStage,
 }
 
 impl<F: FaultInjector> CommandTracker<F> {
-    /// Job and key.
+    /// The job's sequence number and the command's key.
     pub fn command_id(&self) -> &CommandId {
         &self.command_id
     }
 
-    /// The job's id.
     pub fn job_id(&self) -> &str {
         &self.job_id
     }
 
-    /// The epoch of the intent, or of the master that gave the command up.
+    /// The epoch of the intent, or of the master that abandoned the command.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -204,7 +204,7 @@ impl<F: FaultInjector> CommandTracker<F> {
             TrackerStage::Report(end) => {
                 let in_doubt = state.doubts.contains_key(&self.command_id.0);
                 if in_doubt && end.result == CommandResult::Indeterminate {
-                    // Only an end that is known ends a doubt.
+                    // Only a definite result resolves an in-doubt command.
                     return AgentAction::Leave;
                 }
                 let (job, key) = self.command_id.clone();
@@ -220,7 +220,7 @@ impl<F: FaultInjector> CommandTracker<F> {
         }
     }
 
-    /// Takes the result of the last [`CommandTracker::next_action`].
+    /// Processes the result of the last [`CommandTracker::next_action`].
     pub fn on_result(&mut self, saw: ActionResult) {
         let none = |result, evidence| Box::new(CommandEnd::without_run(result, evidence));
         let stage = std::mem::replace(&mut self.stage, TrackerStage::Done);
@@ -239,8 +239,9 @@ impl<F: FaultInjector> CommandTracker<F> {
             {
                 TrackerStage::Report(none(CommandResult::Failed, why))
             }
-            // Before the report is in the log this process may end; the next one finds the command
-            // open, and must not start what was said not to have run.
+            // Fence before reporting. If the daemon exits before the report is in the log, it finds
+            // the command open after a restart, and must not start a command that it reported as
+            // not run.
             (TrackerStage::Start, ActionResult::StartFailed(why)) => {
                 TrackerStage::FenceUnstarted(none(CommandResult::Failed, why))
             }
@@ -252,7 +253,7 @@ impl<F: FaultInjector> CommandTracker<F> {
                 TrackerStage::Report(end)
             }
             (TrackerStage::FenceUnstarted(_), ActionResult::Fenced(false)) => TrackerStage::Wait,
-            // No fence, no "not run".
+            // Without a fence the command might still run, so it cannot be reported as not run.
             (TrackerStage::FenceUnstarted(end), ActionResult::Failed(error)) => {
                 let why = end.evidence.unwrap_or_default();
                 let why = format!("{why}; and it could not be fenced: {error}");
@@ -284,24 +285,24 @@ impl<F: FaultInjector> CommandTracker<F> {
         };
     }
 
-    /// Whether the command is to be stopped: its job is gone, cancelled or past its deadline, and
-    /// its end is not known yet.
+    /// Whether the command must be stopped, because it is still in progress and its job is gone,
+    /// cancelled or past its deadline.
     pub fn should_stop(&self, state: &State, clock_us: u64) -> bool {
         self.can_be_stopped() && job_runner::should_stop(state, self.command_id.0, clock_us)
     }
 
-    /// Whether cancel and deadline end the command. A cycle that was stopped would leave its
-    /// machine off.
+    /// Whether a cancel or the deadline may stop the command. Device requests are exempt, because
+    /// an interrupted power cycle would leave the machine off.
     pub fn can_be_stopped(&self) -> bool {
         self.is_in_progress() && !self.command.as_ref().is_some_and(|command| command.terms.expires)
     }
 
-    /// Whether how the command ended is not known yet, and nobody has given it up.
+    /// Whether the command has no result yet and is not being stopped.
     pub fn is_in_progress(&self) -> bool {
         matches!(self.stage, TrackerStage::Query | TrackerStage::Start | TrackerStage::Wait)
     }
 
-    /// Whether State still asks this node how the command ended.
+    /// Whether State still awaits the command's result from this node.
     fn is_in_doubt(&self, state: &State) -> bool {
         let (job, key) = &self.command_id;
         state.doubts.get(job).is_some_and(|doubt| {
@@ -310,8 +311,8 @@ impl<F: FaultInjector> CommandTracker<F> {
         })
     }
 
-    /// Whether all that is left is to report the end, or to try again later: a node that stops
-    /// does so after its next start.
+    /// Whether only a report or a retry remains. A node that shuts down need not wait for these,
+    /// because it resumes them after its next start.
     pub fn can_resume_later(&self) -> bool {
         matches!(
             self.stage,
@@ -319,7 +320,7 @@ impl<F: FaultInjector> CommandTracker<F> {
         )
     }
 
-    /// Begins to stop it, whatever was under way.
+    /// Starts stopping the command, from any stage.
     pub fn stop(&mut self) {
         self.stage = TrackerStage::Fence;
     }

@@ -11,25 +11,25 @@ pub use tiebeam_core::job::CommandRefusal;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::record::CommandRecord;
 
-/// Pause before an intent, or the cancel of a child job, that the log did not take is proposed
-/// again, in microseconds.
+/// The delay in microseconds before an intent or a child job's cancel is proposed again after a
+/// failed proposal.
 const PROPOSAL_RETRY_US: u64 = 50_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandAction {
-    /// It ended; this is its record.
+    /// The command has ended with this record.
     Ended(Box<CommandRecord>),
     /// The command's intent is in the log, so the caller awaits its result.
     Await,
     /// The command has no intent yet. The caller proposes one, and asks again.
     ProposeIntent,
-    /// Its node is offline, so it gets no intent: it could begin there at any later time. The node
-    /// is waited for.
+    /// The command's node is offline, so the caller waits for it. No intent is proposed, because
+    /// the command could then start there at any later time.
     AwaitNode,
-    /// The node has been waited for long enough: that it stayed away is to be recorded under this
-    /// key, for every later run of the function, and then this is asked again.
+    /// The wait for the node timed out. The caller records that under this key, so that later runs
+    /// of the job function see it too, and then asks again.
     GiveUpNode(String),
-    /// The function cannot have it.
+    /// The job function gets this refusal instead of a result.
     Refused(CommandRefusal),
 }
 
@@ -38,14 +38,15 @@ pub enum CommandAction {
 pub enum NodePresence {
     /// The node responds, or is not awaited. The log then decides whether the command may start.
     Online,
-    /// It is offline, and will be waited for.
+    /// The node is offline, and is still awaited.
     Offline,
     /// The node is offline, and was awaited for the command's whole timeout.
     TimedOut,
 }
 
 impl NodePresence {
-    /// The presence of a node that has been awaited for `waited_us`, of at most `timeout_us`.
+    /// The presence of a node that has been awaited for `waited_us`, given a timeout of
+    /// `timeout_us`.
     pub fn from_wait(online: bool, waited_us: u64, timeout_us: u64) -> NodePresence {
         match online {
             true => NodePresence::Online,
@@ -109,9 +110,9 @@ pub fn recorded_value(state: &State, job: u64, key: &str) -> Option<Value> {
     state.jobs.get(&job)?.recorded.get(key).cloned()
 }
 
-/// A command of the job that is not among those that its function asked for. So it is found out
-/// whether this version may go on with a job that another one began. A version number would not do:
-/// every long job would end in doubt at an upgrade.
+/// The key of a recorded command that the job function did not request in this run. This detects
+/// whether this version can continue a job that another version started. Comparing version numbers
+/// instead would make every long job indeterminate at an upgrade.
 pub fn unrequested_command(
     state: &State,
     job: u64,
@@ -124,15 +125,15 @@ pub fn unrequested_command(
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IntentOutcome {
-    /// [`next_action`] again, after so many microseconds: the command has its intent, or gets it by
-    /// another proposal. Apply takes the second one for the first.
+    /// Call [`next_action`] again after this many microseconds. By then the command has its intent,
+    /// or it is proposed again. Apply treats a duplicate intent as the original.
     RetryIn(u64),
-    /// The function cannot have its command.
+    /// The job function gets this refusal instead of a result.
     Refused(CommandRefusal),
 }
 
-/// Decides the next step after an intent or a recorded value was proposed. An unknown result leaves
-/// no doubt about the job, because only commands in State ever run.
+/// Decides the next step after an intent or a recorded value was proposed. An unknown proposal
+/// outcome does not make the job indeterminate, because only commands in State ever run.
 pub fn after_intent(
     state: &State,
     job: u64,
@@ -151,7 +152,7 @@ pub fn after_intent(
             })
         }
         ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => IntentOutcome::RetryIn(0),
-        // The log is full, or leadership is being handed over and may stay.
+        // The log is full, or a leadership transfer is in progress and may still be aborted.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster if leadership.is_leader => {
             IntentOutcome::RetryIn(PROPOSAL_RETRY_US)
         }

@@ -9,20 +9,20 @@ use tiebeam_proto::time::Time;
 pub enum CommandResult {
     /// Exit status 0.
     Ok,
-    /// Another exit status, a signal, or it could not be started at all.
+    /// The command had a nonzero exit status, was killed by a signal, or could not be started.
     Failed,
-    /// Stopped after its time.
+    /// The command was stopped at its timeout.
     Timeout,
-    /// Stopped because somebody asked.
+    /// The command was stopped on request.
     Cancelled,
-    /// It did not run and never will on this node.
+    /// The command did not run and never will on this node.
     Refused,
     /// It is unknown whether or how the command ran.
     Indeterminate,
 }
 
 impl CommandResult {
-    /// The word in records.
+    /// The result's name in records.
     pub const fn as_str(self) -> &'static str {
         match self {
             CommandResult::Ok => "ok",
@@ -39,31 +39,31 @@ impl CommandResult {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JournalEndLine {
     pub result: CommandResult,
-    /// Exit status; absent if a signal ended it or it never began.
+    /// The exit status; `None` if a signal killed the program or it never started.
     pub status: Option<i32>,
-    /// The signal that ended it.
+    /// The signal that killed the program.
     pub signal: Option<i32>,
     /// Start of the program by this node's wall clock, microseconds.
     pub started_us: i64,
-    /// End of its tree by this node's wall clock, microseconds.
+    /// The time at which the process tree ended, in microseconds by this node's wall clock.
     pub ended_us: i64,
-    /// Bytes that it printed, kept or not, secrets replaced.
+    /// The total size of the output after secrets were masked, including any discarded part.
     pub output_bytes: u64,
-    /// Bytes that were kept.
+    /// The size of the stored output.
     pub kept_bytes: u64,
-    /// SHA-256 of the kept bytes in hex; absent if it printed nothing.
+    /// SHA-256 of the stored output in hex; `None` if there was no output.
     pub output_sha256: Option<String>,
     /// Remarks, such as the cause of a failed start, or processes that were left over.
     pub evidence: Option<String>,
 }
 
-/// The end of a command as it is reported.
+/// A command's result and output, as its node reports them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CommandEnd {
     pub result: CommandResult,
-    /// Exit status; absent if a signal ended it or it never began.
+    /// The exit status; `None` if a signal killed the program or it never started.
     pub status: Option<i32>,
-    /// The signal that ended it.
+    /// The signal that killed the program.
     pub signal: Option<i32>,
     /// Start by this node's wall clock, microseconds; 0 if it never began.
     pub started_us: i64,
@@ -73,21 +73,21 @@ pub struct CommandEnd {
     pub output: String,
     /// Bytes of the whole output.
     pub output_bytes: u64,
-    /// SHA-256 of the kept output in hex; absent if it printed nothing.
+    /// SHA-256 of the stored output in hex; `None` if there was no output.
     pub output_sha256: Option<String>,
     /// Whether `output` is truncated.
     pub truncated: bool,
-    /// Whether the kept output lies in `blobs/` under its digest.
+    /// Whether the stored output is in `blobs/`, named by its digest.
     pub blob: bool,
     /// Nodes that have the blob.
     #[serde(default)]
     pub holders: Vec<u32>,
-    /// The evidence for a refusal or a doubt, and other remarks.
+    /// The reason for a refused or indeterminate result, and other remarks.
     pub evidence: Option<String>,
 }
 
 impl CommandEnd {
-    /// The end of a command that did not run, or of which nothing more is known.
+    /// The result of a command that did not run, or for which no details are known.
     pub fn without_run(result: CommandResult, evidence: String) -> CommandEnd {
         CommandEnd {
             result,
@@ -105,7 +105,7 @@ impl CommandEnd {
         }
     }
 
-    /// The end as the job's record keeps it: of the command `key` on this node.
+    /// Converts the result into the job record's entry for the command `key` on `node`.
     pub fn to_record(&self, key: &str, node: u32) -> CommandRecord {
         let time = |us: i64| (us != 0).then_some(Time(us));
         CommandRecord {
@@ -130,29 +130,32 @@ impl CommandEnd {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CommandState {
-    /// Nothing of it has run; it may be started.
+    /// The command has not run and may be started.
     NotStarted,
-    /// A shim was asked to begin and has not yet.
+    /// The intent is in the journal, but the shim has not started the program yet.
     Starting,
-    /// Its shim lives.
+    /// The command's shim is running.
     Running,
-    /// It ended.
     Ended(Box<CommandEnd>),
-    /// It did not run and never will.
-    Refused { why: String },
-    /// It may have run; only a probe can tell.
-    Unknown { evidence: String },
+    /// The command did not run and never will.
+    Refused {
+        why: String,
+    },
+    /// The command may have run. Only inspecting its effects can tell.
+    Unknown {
+        evidence: String,
+    },
 }
 
-/// A node's answer to somebody who gives a command up.
+/// The result of fencing a command on its node.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FenceResult {
-    /// It has not run and, from now on, cannot.
+    /// The command has not run, and the fence prevents it from starting.
     Refused,
-    /// It runs.
+    /// The command is already running.
     Started,
-    /// It ended.
+    /// The command has already ended.
     Ended(Box<CommandEnd>),
-    /// It may have run.
+    /// The command may have run.
     Unknown { evidence: String },
 }

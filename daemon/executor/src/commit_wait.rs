@@ -1,12 +1,12 @@
-//! Decides when a change counts as committed, and how long to wait for nodes. [`State::awaited`]
-//! says which nodes count.
+//! Decides when a change counts as committed, and how long to wait for nodes.
+//! [`State::commit_status`] determines which nodes count.
 
 use crate::Leadership;
 use tiebeam_core::commit_wait::{CommitStatus, MemberProgress};
 use tiebeam_core::{State, settings};
 
 pub trait MemberView {
-    /// Of the member with this raft id.
+    /// The progress of the member with this raft id.
     fn progress(&self, raft_id: u64) -> MemberProgress;
 }
 
@@ -21,8 +21,8 @@ pub fn commit_timeout_us(state: &State) -> u64 {
     settings::integer_setting(&state.config, "jobs", "commit_wait_ms").saturating_mul(1_000)
 }
 
-/// Whether the master `own` hears a majority of the voters, itself included. One that does not may
-/// have lost its place without knowing it, and calls nothing committed.
+/// Whether the master `own` is in contact with a majority of the voters, including itself. A master
+/// without a quorum may have been deposed without knowing it, so it reports no change as committed.
 pub fn has_quorum(state: &State, own: u32, members: &impl MemberView) -> bool {
     let voters = || state.members.iter().filter(|(_, member)| member.voter);
     let online =
@@ -30,8 +30,8 @@ pub fn has_quorum(state: &State, own: u32, members: &impl MemberView) -> bool {
     online.count() > voters().count() / 2
 }
 
-/// The index that every awaited member which is online has applied, as far as the master `own`
-/// knows; 0 if it does not hear a majority.
+/// The highest index that all awaited online members have applied, as far as the master `own`
+/// knows. Returns 0 without a quorum.
 pub fn applied_by_all(state: &State, own: u32, members: &impl MemberView) -> u64 {
     if !has_quorum(state, own, members) {
         return 0;
@@ -41,13 +41,13 @@ pub fn applied_by_all(state: &State, own: u32, members: &impl MemberView) -> u64
     progress.filter(|heard| heard.online).map(|heard| heard.applied).min().unwrap_or(u64::MAX)
 }
 
-/// The log index of a job's change that waits for its committed stamp; `None` if the job has not
-/// ended, changed nothing, or has its stamp.
+/// The log index of a job's change, while the job waits for the stage `committed`. `None` if the
+/// job has not ended, changed nothing, or is already committed.
 pub fn change_index(state: &State, id: &str) -> Option<u64> {
     state.live_job(id).filter(|job| job.has_ended())?.change_index
 }
 
-/// A call's wait for its change.
+/// Tracks a call's wait until the other nodes have applied its change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitWait {
     index: u64,
@@ -56,7 +56,7 @@ pub struct CommitWait {
 }
 
 impl CommitWait {
-    /// Begins to wait for the change at `index`, applied here, on the node with this leadership.
+    /// Starts waiting for the change at `index`, which this node has already applied.
     pub fn begin(state: &State, leadership: Leadership, index: u64, now_us: u64) -> CommitWait {
         let until_us = now_us.saturating_add(commit_timeout_us(state));
         CommitWait { index, term: leadership.term, until_us }
@@ -67,13 +67,13 @@ impl CommitWait {
         self.index
     }
 
-    /// When nobody is waited for any more, on the monotonic clock, in microseconds.
+    /// The deadline of the wait, in microseconds on the monotonic clock.
     pub fn deadline_us(&self) -> u64 {
         self.until_us
     }
 
-    /// Whether the wait is over: every awaited member that is online has the change, or there has
-    /// been enough waiting.
+    /// Whether the wait is over, because every awaited online member has applied the change or the
+    /// deadline has passed.
     pub fn is_over(&self, reached: u64, now_us: u64) -> bool {
         reached >= self.index || now_us >= self.until_us
     }

@@ -4,19 +4,19 @@
 use crate::job_runner::should_stop;
 use tiebeam_core::State;
 
-/// Requests that one member has under way at most: half of the commands that a member runs.
+/// The maximum number of concurrent device requests per node, which is half of its limit on
+/// commands.
 const REQUESTS_MAX: usize = 128;
 
-/// Microseconds in which a member may still send a request, by the master's State and clock. The
-/// member's own will not do: a member that was cut off applies an old intent as if it were new.
+/// The microseconds left in which a node may send a request. This uses the master's State and
+/// clock, because a node that was partitioned applies an old intent as if it were new.
 pub fn send_window_us(state: &State, (job, key): (u64, &str), clock_us: u64) -> u64 {
     let open = state.jobs.get(&job).and_then(|job| job.open_commands().find(|one| one.key == key));
     let wanted = open.filter(|one| one.terms.restores || !should_stop(state, job, clock_us));
     wanted.map_or(0, |command| command.deadline_us.saturating_sub(clock_us))
 }
 
-/// Cluster time at which a request is to be ended as expired; `None` if its end is known, or if
-/// there is no such request.
+/// The cluster time at which a request expires; `None` if its result is known or it does not exist.
 pub fn request_expiry_us(state: &State, (job, key): (u64, &str)) -> Option<u64> {
     let job = state.jobs.get(&job).filter(|job| !job.has_ended())?;
     let (_, request) = job.unresolved_requests().find(|(_, one)| one.key == key)?;
@@ -30,7 +30,8 @@ pub fn has_capacity(state: &State, node: u32) -> bool {
         < REQUESTS_MAX
 }
 
-/// Whether a job that is being stopped still waits for a request, or for a child job that acts.
+/// Whether a job that is being stopped still waits for a device request, or for a child job that
+/// acts on a device.
 pub fn has_pending_requests(state: &State, job: u64) -> bool {
     let Some(job) = state.jobs.get(&job) else { return false };
     let mut running = state.running.iter().map(|part| &state.jobs[part]);

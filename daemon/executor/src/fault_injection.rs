@@ -1,18 +1,17 @@
 //! Fault injection: a test can skip one step of this crate, to prove that the simulation notices.
 //!
-//! A driver chooses the skipped steps by a type. The daemon's is [`NoFaults`], for
-//! which the answer is the constant no: a fault is not switched off in it, it was never compiled
-//! in. A feature would not do: cargo joins the features of a workspace's crates, the daemon's with
-//! them.
+//! A driver selects the skipped steps with a type parameter. The daemon uses [`NoFaults`], which
+//! always returns false, so the faults are compiled out. A cargo feature would not work, because
+//! cargo unifies features across the workspace and would enable it in the daemon too.
 
 /// A step that a test can leave out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SkippableStep {
     /// Waiting jobs are scheduled, or given up at their deadline.
     ScheduleWaiting,
-    /// A plan travels with what it looked at.
+    /// A plan is proposed together with its reads.
     SendReads,
-    /// A call travels with its request id.
+    /// A call is proposed together with its request id.
     SendRequestId,
     /// A request id is bound to a digest of its call's parameters.
     DigestCall,
@@ -20,7 +19,7 @@ pub enum SkippableStep {
     ReadJournal,
     /// A command that could not be started is fenced before that is reported.
     FenceFirst,
-    /// A command whose end nobody knows is reported as such.
+    /// A command with an unknown result is reported as indeterminate.
     AdmitDoubt,
 }
 

@@ -1,8 +1,8 @@
 //! The state machine that drives one job function on the master, from its start through
 //! cancellation to its result in the log.
 //!
-//! Its driver runs the function; all that it has to know is in [`JobDriver`]. A failure caused by a
-//! failover is not the job's outcome, because the next master runs the function again.
+//! The caller runs the job function, and [`JobDriver`] makes all decisions about it. A failure
+//! caused by a failover is not the job's outcome, because the next master runs the function again.
 
 use crate::Leadership;
 use crate::agent::REPORT_RETRY_US;
@@ -15,22 +15,22 @@ use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Kind, Outcome, time::Time};
 
-/// Time that the commands of a job get to stop, in microseconds: a node kills after 10 s what does
-/// not end when it is asked to, and 2 s later the job is to have ended.
+/// The grace period in microseconds for a job's commands to stop. A node kills a command 10 s after
+/// asking it to terminate, and the job must end within another 2 s.
 pub const STOP_GRACE_US: u64 = 11_500_000;
-/// Time that a function gets at least, in microseconds: a master that begins when the grace is over
-/// still takes up what is recorded, and what nodes say when they say it again.
+/// The minimum time in microseconds that a job function gets. A master that takes over after the
+/// grace period still needs time to collect recorded results and repeated reports.
 const RUN_MIN_US: u64 = 2 * REPORT_RETRY_US;
-/// Pause before an end that the log did not take is proposed again, in microseconds.
+/// The delay in microseconds before a job's finish is proposed again after a failed proposal.
 const FINISH_RETRY_US: u64 = 50_000;
-/// Commands that the text of an end names; the record has them all.
+/// The maximum number of commands that a job's error message lists. The record has all of them.
 const LISTED_COMMANDS_MAX: usize = 5;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopReason {
     /// The job's outcome if it stops.
     pub outcome: Outcome,
-    /// In words.
+    /// The error message.
     pub text: String,
 }
 
@@ -44,7 +44,7 @@ impl StopReason {
     }
 }
 
-/// Whether what a job has begun is to be stopped: the job is gone, was cancelled, or is past its
+/// Whether a job's commands must be stopped, because the job is gone, cancelled or past its
 /// deadline.
 pub fn should_stop(state: &State, job: u64, clock_us: u64) -> bool {
     let job = state.jobs.get(&job);
@@ -53,11 +53,11 @@ pub fn should_stop(state: &State, job: u64, clock_us: u64) -> bool {
 
 #[derive(Clone, Copy, Debug)]
 pub enum ProposalOutcome<'a> {
-    /// It was applied, with this answer.
+    /// The proposal was applied with this result.
     Applied(&'a ApplyResult),
-    /// The log took nothing: it is full.
+    /// The proposal was rejected because the log is full.
     TooBusy,
-    /// This node is not the master: it took nothing, or what it took is known to be lost.
+    /// This node is not the master. The proposal was either rejected or is known to be lost.
     NotMaster,
     /// It is unknown whether the proposal takes effect.
     Unknown,
@@ -65,16 +65,16 @@ pub enum ProposalOutcome<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunAction {
-    /// The function runs again, against the newest State.
+    /// Run the job function again, against the newest State.
     Replan,
-    /// The end is proposed again after so many microseconds: it is the one thing that the job
-    /// still needs.
+    /// Propose the job's finish again after this many microseconds. The function need not run
+    /// again.
     ProposeIn(u64),
-    /// Nothing: the job has ended, or another master looks after it.
+    /// Stop, because the job has ended or another master has taken it over.
     Done,
 }
 
-/// The clocks of a moment, in microseconds.
+/// A simultaneous reading of two clocks, in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct ClockReading {
     /// The node's monotonic clock.
@@ -83,7 +83,7 @@ pub struct ClockReading {
     pub clock_us: u64,
 }
 
-/// The function of one job on this master.
+/// The state machine that drives one job function on this master.
 #[derive(Clone, Debug)]
 pub struct JobDriver<F = NoFaults> {
     faults: F,
@@ -98,7 +98,7 @@ pub struct JobDriver<F = NoFaults> {
     attempts: u32,
     /// The reason for stopping the job, and its time.
     stop: Option<(StopReason, u64)>,
-    /// Whether a request to a device may have used up the last grace.
+    /// Whether a device request may have used up the previous grace period.
     had_requests: bool,
 }
 
@@ -112,7 +112,8 @@ impl<F: FaultInjector> JobDriver<F> {
         executed: Time,
         (grace_us, faults): (u64, F),
     ) -> JobDriver<F> {
-        // The deadline may lie before this master, or before this daemon.
+        // The deadline may have passed before this node became master, or even before the daemon
+        // started.
         let at = |clock_us| moment.now_us.saturating_add(clock_us).saturating_sub(moment.clock_us);
         let last_us = at(job.deadline_us.saturating_add(grace_us));
         JobDriver {
@@ -130,7 +131,7 @@ impl<F: FaultInjector> JobDriver<F> {
         }
     }
 
-    /// The job as it was when this began.
+    /// The job as it was when this driver started.
     pub fn job(&self) -> &Arc<Job> {
         &self.job
     }
@@ -140,7 +141,7 @@ impl<F: FaultInjector> JobDriver<F> {
         &self.view
     }
 
-    /// The end of a job that may not plan once more; `None` if its function is to run.
+    /// The conflict plan of a job that has used up its replans; `None` if its function may run.
     pub fn conflict_plan(&self) -> Option<Plan> {
         (self.attempts >= REPLANS_MAX).then(|| {
             let why = format!("what the job looked at changed {REPLANS_MAX} times under it");
@@ -148,8 +149,8 @@ impl<F: FaultInjector> JobDriver<F> {
         })
     }
 
-    /// Looks whether the job is to stop: true once it was cancelled or its deadline passed. The
-    /// nodes' agents stop the commands; the function ends when they have ended.
+    /// Returns true once the job was cancelled or its deadline has passed. The nodes' agents then
+    /// stop the commands, and the function returns when those have ended.
     pub fn is_stopping(&mut self, state: &State, now_us: u64) -> bool {
         if self.stop.is_none() {
             let by = state.jobs.get(&self.job.sequence).and_then(|job| job.cancel.as_deref());
@@ -161,8 +162,8 @@ impl<F: FaultInjector> JobDriver<F> {
         self.stop.is_some()
     }
 
-    /// When [`JobDriver::is_stopping`] is to be asked at the latest; once it said yes, when the
-    /// function is not waited for any more. On the monotonic clock, in microseconds.
+    /// The latest time at which to call [`JobDriver::is_stopping`] or, once that has returned true,
+    /// to abandon the function. In microseconds on the monotonic clock.
     pub fn next_deadline_us(&self) -> u64 {
         match &self.stop {
             Some((_, since_us)) => since_us.saturating_add(self.grace_us).min(self.abandon_at_us),
@@ -170,8 +171,8 @@ impl<F: FaultInjector> JobDriver<F> {
         }
     }
 
-    /// Begins the grace anew for a job on devices, until one whole grace has passed without a
-    /// request under way. False if the function is to be given up.
+    /// Restarts the grace period of a job on devices, until one full period has passed with no
+    /// request in progress. Returns false if the function must be abandoned.
     pub fn extend_grace(&mut self, state: &State, now_us: u64) -> bool {
         let Some((_, since_us)) = &mut self.stop else { return false };
         let has_requests = crate::expiry::has_pending_requests(state, self.job.sequence);
@@ -182,7 +183,7 @@ impl<F: FaultInjector> JobDriver<F> {
         extends
     }
 
-    /// The end of a job whose function did not end within the grace.
+    /// The final plan of a job whose function did not return within the grace period.
     pub fn abandoned_plan(&self, state: &State) -> Plan {
         let why =
             self.stop.as_ref().map_or_else(StopReason::deadline_passed, |(why, _)| why.clone());
@@ -197,13 +198,14 @@ impl<F: FaultInjector> JobDriver<F> {
         }
         let live = state.jobs.get(&self.job.sequence);
         if plan.outcome == Outcome::Indeterminate && plan.open.is_empty() {
-            // Apply has it decided again if all of these ends are known by then.
+            // If all of these results are known by the time of apply, the job's outcome is decided
+            // again.
             plan.open = unresolved_commands(live).map(|command| command.name.clone()).collect();
         }
         if plan.outcome == Outcome::Ok {
             let changes = !plan.writes.is_empty() || plan.member.is_some();
             return match &self.stop {
-                // The plan's change has not been applied, and must not be any more.
+                // The job is being stopped, so its change must not be applied.
                 Some((why, _)) if changes => stopped_plan(
                     live,
                     Plan::unsuccessful(plan.base_revision, why.outcome, ""),
@@ -212,7 +214,7 @@ impl<F: FaultInjector> JobDriver<F> {
                 _ => plan,
             };
         }
-        // A BMC writes on after a cancel, and only the job's function knows that.
+        // A BMC keeps writing firmware after a cancel, and only the job function knows about that.
         if plan.outcome == Outcome::Indeterminate && self.job.deadline_starts_at_run() {
             return plan;
         }
@@ -256,13 +258,14 @@ impl<F: FaultInjector> JobDriver<F> {
         match outcome {
             ProposalOutcome::Applied(ApplyResult::Stale) => {
                 self.attempts += 1;
-                // Apply has moved the job's base: another master would begin with the same view.
+                // Apply has updated the job's base revision, so another master would start from the
+                // same view.
                 let live = newest.jobs.get(&self.job.sequence);
                 self.view = base_view(newest, live.unwrap_or(&self.job));
                 RunAction::Replan
             }
             ProposalOutcome::TooBusy => RunAction::ProposeIn(FINISH_RETRY_US),
-            // Leadership is being handed over, and may stay.
+            // A leadership transfer is in progress and may still be aborted.
             ProposalOutcome::NotMaster if leadership.is_leader_in(self.term) => {
                 RunAction::ProposeIn(FINISH_RETRY_US)
             }
@@ -273,9 +276,9 @@ impl<F: FaultInjector> JobDriver<F> {
     }
 }
 
-/// The State that the function sees: one that may have recorded commands gets the configuration it
-/// was scheduled on, or on which a plan of it was stale, one that changes the configuration only
-/// the newest.
+/// The State that the job function sees. A job that may have recorded commands gets the
+/// configuration of its base revision, which is where it was scheduled or last found stale. A job
+/// that only modifies the configuration gets the newest one.
 fn base_view(state: &Arc<State>, job: &Job) -> Arc<State> {
     let base = job.record.scheduling.base_revision;
     match state.bases.get(&base) {
@@ -289,8 +292,8 @@ fn base_view(state: &Arc<State>, job: &Job) -> Arc<State> {
     }
 }
 
-/// Replaces a plan that is too large for a log entry. Nothing of it took effect, so a success
-/// becomes a failure, and any other outcome loses its output.
+/// Replaces a plan that is too large for a log entry. Its writes are dropped, so a success becomes
+/// a failure. Any other outcome only loses its output.
 pub fn replace_oversized_plan(plan: Plan) -> Plan {
     let outcome = match plan.outcome {
         Outcome::Ok => Outcome::Failed,
@@ -300,7 +303,7 @@ pub fn replace_oversized_plan(plan: Plan) -> Plan {
     Plan { open: plan.open, ..Plan::unsuccessful(plan.base_revision, outcome, why) }
 }
 
-/// The commands of a job of which it is not known how they ended.
+/// The job's commands whose result is unknown.
 fn unresolved_commands(live: Option<&Arc<Job>>) -> impl Iterator<Item = &Arc<CommandRecord>> {
     let commands = live.map_or(&[][..], |job| job.record.commands.as_slice());
     commands.iter().filter(|command| !command.is_definite())

@@ -1,13 +1,13 @@
 //! The lines of a command's journal, their summary, and the decisions that follow from it.
 //!
-//! The daemon and the shim are the only writers, and every decision is "lock, read, append":
-//! whichever of a shim that begins and a daemon that fences comes first, the other one sees it.
-//! `P` is how a driver names a process.
+//! The daemon and the shim are the only writers, and each decision locks, reads and then appends.
+//! So if a starting shim races with a fencing daemon, the second one sees the line of the first.
+//! `P` is the driver's type for identifying a process.
 //!
-//! Order of lines in a life: `intent` (daemon, before the spawn) → `running` (shim, before it
+//! The usual order of lines is `intent` (daemon, before the spawn) → `running` (shim, before it
 //! starts the program) → `spawned` → `ended` (shim). An `intent` without `running` means that the
-//! program did not run; `void` takes that intent back, `refused` forbids all later ones. `lost`
-//! is the daemon's finding that a shim went without an end.
+//! program did not run. `void` withdraws that intent, and `refused` forbids all later ones. The
+//! daemon writes `lost` if a shim exited without writing `ended`.
 
 use crate::command_result::JournalEndLine;
 use crate::fault_injection::{FaultInjector, SkippableStep};
@@ -21,20 +21,20 @@ use std::path::PathBuf;
 pub enum JournalLine<P> {
     /// The daemon is about to start a shim.
     Intent {
-        /// Names this attempt; only the shim that was given it may begin.
+        /// Identifies this attempt. Only the shim that received this nonce may start the program.
         nonce: String,
-        /// The epoch of the master that asked.
+        /// The epoch of the master that requested the command.
         epoch: u64,
         /// The digest of the arguments, as in the intent entry of the log.
         digest: String,
         /// Wall clock, microseconds.
         at_us: i64,
     },
-    /// The shim lives and is about to start the program.
+    /// The shim is running and is about to start the program.
     Running {
-        /// The attempt.
+        /// The nonce of the attempt.
         nonce: String,
-        /// The shim.
+        /// The shim's process.
         shim: P,
         /// The cgroup of the program's tree, if one could be made.
         cgroup: Option<PathBuf>,
@@ -46,23 +46,23 @@ pub enum JournalLine<P> {
         /// Its process id.
         pid: i32,
     },
-    /// The program and its tree have ended.
+    /// The program and its process tree have ended.
     Ended(Box<JournalEndLine>),
-    /// The attempt was taken back before the program ran.
+    /// The attempt was withdrawn before the program ran.
     Void {
-        /// The attempt.
+        /// The nonce of the attempt.
         nonce: String,
         why: String,
     },
-    /// The command was given up before it ran; it never will.
+    /// The command was fenced before it ran, and never will run.
     Refused {
-        /// The epoch of the master that asked.
+        /// The epoch of the master that requested the fence.
         epoch: u64,
         why: String,
         /// Wall clock, microseconds.
         at_us: i64,
     },
-    /// The shim is gone and left no end.
+    /// The shim exited without writing `ended`.
     Lost {
         evidence: String,
         /// Wall clock, microseconds.
@@ -72,9 +72,9 @@ pub enum JournalLine<P> {
 
 #[derive(Clone, Debug)]
 pub struct JournalSummary<P> {
-    /// The attempt that stands: nonce, epoch, digest.
+    /// The nonce, epoch and digest of the current attempt.
     pub intent: Option<(String, u64, String)>,
-    /// The shim, its cgroup and the time it began.
+    /// The shim, its cgroup and its start time.
     pub running: Option<(P, Option<PathBuf>, i64)>,
     /// The program's process.
     pub program: Option<i32>,
@@ -82,13 +82,14 @@ pub struct JournalSummary<P> {
     pub refused: Option<String>,
     /// The evidence about a shim that vanished.
     pub lost: Option<String>,
-    /// Whole lines that fail their checksum: somebody else changed the file, or the disk did.
+    /// The number of complete lines that fail their checksum, because of an external edit or disk
+    /// corruption.
     pub damaged: usize,
 }
 
 impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
-    /// Reads a journal's bytes: the summary and the length of the part that ends in whole lines. A
-    /// last line without its line feed was torn by a crash and counts as never written.
+    /// Parses a journal, and returns its summary and the length of its complete lines. A last line
+    /// without a line feed was torn by a crash and is ignored.
     pub fn parse(bytes: &[u8]) -> (JournalSummary<P>, u64) {
         let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let mut summary = JournalSummary::default();
@@ -123,13 +124,13 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         }
     }
 
-    /// Whether the shim of the attempt `nonce` may go on to the program.
+    /// Whether the shim of the attempt `nonce` may start the program.
     pub fn may_begin(&self, nonce: &str, faults: &impl FaultInjector) -> bool {
         self.is_pending(nonce) || faults.skips(SkippableStep::ReadJournal)
     }
 
-    /// Whether the attempt `nonce` stands and nothing of it has begun: only then may it be taken
-    /// back.
+    /// Whether `nonce` is the current attempt and has not started. Only such an attempt may be
+    /// withdrawn.
     pub fn is_pending(&self, nonce: &str) -> bool {
         self.intent.as_ref().is_some_and(|intent| intent.0 == nonce)
             && self.running.is_none()
@@ -151,26 +152,26 @@ impl<P: Serialize + DeserializeOwned> JournalSummary<P> {
         }
     }
 
-    /// Whether a command that is given up is to be refused for ever: not if it may have run, and
-    /// not twice.
+    /// Whether an abandoned command can be fenced with a `refused` line. It cannot if it may have
+    /// run or is already fenced.
     pub fn may_refuse(&self) -> bool {
         let may_have_run = self.running.is_some() || self.ended.is_some() || self.damaged > 0;
         !may_have_run && self.refused.is_none()
     }
 
-    /// Whether there is something to stop.
+    /// Whether the command has an attempt that has neither ended nor been fenced.
     pub fn may_stop(&self) -> bool {
         self.intent.is_some() && self.ended.is_none() && self.refused.is_none()
     }
 
-    /// The attempt that no shim has taken over. A daemon that has just started voids it: the shim
-    /// it is about was another daemon's, and finds the void if it still comes.
+    /// The nonce of an attempt that no shim has picked up. A restarted daemon voids it, because its
+    /// shim belonged to the previous daemon. If that shim still starts, it finds the `void` line.
     pub fn orphaned_attempt(&self) -> Option<&str> {
         let nonce = self.intent.as_ref().map(|intent| intent.0.as_str());
         nonce.filter(|nonce| self.is_pending(nonce))
     }
 
-    /// The command's status. `runs` tells whether a shim is alive.
+    /// The command's status. `is_alive` checks whether a shim is still running.
     pub fn status(&self, is_alive: impl FnOnce(&P) -> bool) -> JournalStatus<'_> {
         if let Some(end) = &self.ended {
             return JournalStatus::Ended(end);
@@ -216,31 +217,31 @@ pub enum StartDecision {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum JournalStatus<'a> {
-    /// Nothing of it has run; it may be started.
+    /// The command has not run and may be started.
     NotStarted,
-    /// A shim was asked to begin and has not yet.
+    /// The intent is in the journal, but the shim has not started the program yet.
     Starting,
-    /// Its shim lives.
+    /// The command's shim is running.
     Running,
-    /// Its shim is gone and left no end: after one more look, under the lock, `lost` is written.
+    /// The shim exited without writing `ended`. The caller checks again under the lock, and then
+    /// writes `lost`.
     Vanished,
-    /// It ended.
     Ended(&'a JournalEndLine),
-    /// It may have run; only a probe can tell.
+    /// The command may have run. Only inspecting its effects can tell.
     Unknown(String),
-    /// It did not run and never will.
+    /// The command did not run and never will.
     Refused(&'a str),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailedStart<'a> {
-    /// `void` is written; the start failed.
+    /// The start failed, and the caller writes `void`.
     Void,
-    /// The shim had begun after all.
+    /// The shim did start the program.
     Begun,
     /// The command was refused meanwhile.
     Refused(&'a str),
-    /// The shim took the attempt back itself; the start failed.
+    /// The start failed, and the shim has already voided the attempt.
     AlreadyVoid,
 }
 
@@ -298,7 +299,7 @@ mod tests {
         let (summary, _) = JournalSummary::<u8>::parse(&bytes);
         assert_eq!(summary.damaged, 1);
         assert!(!summary.is_pending("a"));
-        // Nobody knows what stood there: it is neither started nor called refused.
+        // The damaged line's content is unknown, so the command is neither started nor fenced.
         assert_eq!(summary.decide_start("d", &NoFaults), StartDecision::Known);
         assert!(!summary.may_refuse());
     }

@@ -1,14 +1,15 @@
 //! The decisions of job execution: scheduling, proposals, commands on a node, and timeouts. The
 //! crate does no I/O, so the daemon and the simulation share it.
 //!
-//! Every module is a state machine or a plain function over [`State`] and the
-//! words of its driver: no clock, no thread, no file, nothing random. There are two drivers, the
-//! daemon and the simulation; a driver carries out what it is told, says what came of it, and
-//! decides nothing. [`scheduler`] is a master's look at State, [`job_runner`] the function of one job on
-//! it, [`command`] what that function asks the nodes for; [`agent`] is the node's side of a
-//! command, [`journal`] what it writes down of one
-//! and [`command_result`] how one ends; [`submit`] is a call's way into the log and
-//! [`commit_wait`] the wait for the members. [`fault_injection`] lets a test leave a step out.
+//! Every module is a state machine or a plain function over [`State`] and its driver's inputs,
+//! without clocks, threads, files or randomness. The two drivers are the daemon and the simulation.
+//! A driver performs the requested actions and reports their results, but makes no decisions.
+//!
+//! On the master, [`submit`] admits a call, [`scheduler`] starts due jobs, [`job_runner`] drives one job
+//! function, [`command`] handles that function's commands, and [`commit_wait`] waits for the nodes
+//! to apply a change. On each node, [`agent`] runs the commands, [`journal`] records their
+//! progress, and [`command_result`] describes their results. [`fault_injection`] lets a test skip a
+//! step.
 
 pub mod agent;
 pub mod command;
@@ -26,15 +27,15 @@ use tiebeam_core::State;
 /// A node's leadership, as raft last reported it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// Whether it leads.
+    /// Whether this node is the raft leader.
     pub is_leader: bool,
-    /// The newest term it knows.
+    /// The newest term that this node knows.
     pub term: u64,
 }
 
 impl Leadership {
-    /// Whether this node is the master: it leads, and shows the first entry of its term, so that it
-    /// has applied all that was committed before.
+    /// Whether this node is the leader and has applied the first entry of its term. Only then has
+    /// it applied everything that earlier masters committed.
     pub fn is_master(&self, state: &State) -> bool {
         self.is_leader && state.term == self.term
     }

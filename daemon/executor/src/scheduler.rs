@@ -1,9 +1,9 @@
-//! The master's scheduler. It decides which of the due jobs to start, time out and stamp as
+//! The master's scheduler. It decides which of the due jobs to start, time out and mark as
 //! committed.
 //!
-//! It acts on [`State::due`] and on nothing else, so taking over after a crash is the same as going
-//! on: jobs that State says are running get their function run again, and recorded results come
-//! back at once. Its driver carries the acts out one after the other.
+//! The scheduler acts only on [`State::due`], so a takeover after a crash needs no special
+//! handling. The functions of running jobs are run again, and their recorded results are returned
+//! at once. The driver performs the actions in order.
 
 use crate::Leadership;
 use crate::commit_wait::{self, MemberView};
@@ -14,11 +14,11 @@ use tiebeam_core::commit_wait::CommitStatus;
 use tiebeam_core::proposal::{Body, Cancel, Committed, Schedule};
 use tiebeam_proto::time::Time;
 
-/// Longest delay of the committed stamp, in microseconds.
+/// The longest delay before a change is marked as committed, in microseconds.
 const COMMIT_EVERY_US: u64 = 20_000;
 /// The scheduler also polls at this interval, in microseconds, for the deadlines of waiting jobs.
 pub const POLL_INTERVAL_US: u64 = 1_000_000;
-/// Jobs whose committed stamp travels in one entry.
+/// The maximum number of jobs that one entry marks as committed.
 const COMMITTED_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ pub struct SchedulerInput<'a> {
     pub leadership: Leadership,
     /// The newest applied State.
     pub state: &'a State,
-    /// Its monotonic clock, in microseconds.
+    /// This node's monotonic clock, in microseconds.
     pub now_us: u64,
     /// Cluster time, in microseconds.
     pub clock_us: u64,
@@ -38,18 +38,14 @@ pub struct SchedulerInput<'a> {
 /// An action of the master's scheduler.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SchedulerAction {
-    /// Proposes the end of a job that waited beyond its deadline.
-    TimeOut {
-        /// The job.
-        job: u64,
-    },
+    /// Proposes to time out a job that waited beyond its deadline.
+    TimeOut { job: u64 },
     /// Proposes that the job starts.
     Schedule(u64),
     /// Runs the job's function.
     Run(u64),
     /// Proposes that the changes of these jobs are committed.
     MarkCommitted {
-        /// The jobs.
         jobs: Vec<u64>,
         /// The nodes that have and have not applied the changes.
         status: CommitStatus,
@@ -73,38 +69,38 @@ impl SchedulerAction {
     }
 }
 
-/// When a scheduler looks again.
+/// The time of the scheduler's next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NextWakeup {
-    /// After so many microseconds and not before: stamps of many jobs share an entry.
+    /// After this many microseconds and not earlier, so that many jobs are marked as committed in
+    /// one entry.
     After(u64),
-    /// When something is due or the leadership changed, and after so many microseconds at the
+    /// When work becomes due or the leadership changes, but after this many microseconds at the
     /// latest.
     OnNotify(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchedulerOutput {
-    /// To be done one after the other: each proposal is answered before the next is made.
+    /// The actions to perform in order. Each proposal must complete before the next is made.
     pub actions: Vec<SchedulerAction>,
-    /// When to look again once they are done.
+    /// The time of the next step, once the actions are done.
     pub wakeup: NextWakeup,
 }
 
-/// A master's scheduler; on other nodes it rests.
+/// The job scheduler. It is idle unless this node is the master.
 #[derive(Clone, Debug, Default)]
 pub struct Scheduler<F = NoFaults> {
     faults: F,
     /// Jobs whose function runs in this process.
     running: BTreeSet<u64>,
-    /// When this master first saw changes that wait for their stamp, by job.
+    /// The time at which this master first saw each uncommitted change, by job.
     first_seen_us: BTreeMap<u64, u64>,
-    /// When the deadlines of waiting jobs are looked at again.
+    /// The time of the next check of the waiting jobs' deadlines.
     next_check_us: u64,
 }
 
 impl<F: FaultInjector> Scheduler<F> {
-    /// One that runs nothing yet.
     pub fn new(faults: F) -> Scheduler<F> {
         Scheduler {
             faults,
@@ -114,7 +110,7 @@ impl<F: FaultInjector> Scheduler<F> {
         }
     }
 
-    /// Looks at what is due.
+    /// Returns the actions that are due, and the time of the next step.
     pub fn step(
         &mut self,
         input: SchedulerInput<'_>,
@@ -147,26 +143,26 @@ impl<F: FaultInjector> Scheduler<F> {
         SchedulerOutput { actions, wakeup }
     }
 
-    /// Waiting jobs that are to be given up, looked for now and then.
+    /// The waiting jobs that are past their deadline. The queue is scanned only periodically.
     fn overdue(&mut self, input: SchedulerInput<'_>) -> Vec<u64> {
         if input.now_us < self.next_check_us {
             return Vec::new();
         }
         let overdue = input.state.overdue_jobs(input.clock_us);
-        // There may be more of them; and some may not be taken by the log.
+        // Scan again soon, because there may be more overdue jobs and some proposals may fail.
         let again_us = if overdue.is_empty() { POLL_INTERVAL_US } else { COMMIT_EVERY_US };
         self.next_check_us = input.now_us.saturating_add(again_us);
         overdue
     }
 
-    /// The function of this job does not run here any more: if State still has it running, it is
-    /// run again.
+    /// Records that this job's function has stopped running on this node. If State still has the
+    /// job as running, the next step runs it again.
     pub fn on_job_exit(&mut self, job: u64) {
         self.running.remove(&job);
     }
 
-    /// Stamps for changes whose awaited members have applied them, or have been waited for long
-    /// enough. Changes with the same members pending share an entry.
+    /// The actions that mark changes as committed, once the awaited members have applied them or
+    /// the wait has timed out. Changes with the same pending members share an entry.
     fn commit_actions(
         &mut self,
         input: SchedulerInput<'_>,

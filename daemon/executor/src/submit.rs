@@ -1,8 +1,9 @@
 //! Admission of a call: validation, idempotency, and the choice between running in one entry and
 //! queueing for locks.
 //!
-//! Checks are in this order: are kwargs and parameters well formed, may the caller, was the call
-//! made before. A driver brings what is secret or random: nonce, commitments, the seal.
+//! The checks run in this order: validation of kwargs and parameters, authorization, and
+//! idempotency. The driver supplies everything that is secret or random: the nonce, the commitments
+//! and the sealed parameters.
 
 use crate::fault_injection::{FaultInjector, NoFaults, SkippableStep};
 use serde_json::{Map, Value, json};
@@ -21,9 +22,9 @@ use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical, time::Time};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum AdmissionError {
-    /// It is not well formed.
+    /// The call's kwargs or parameters are invalid.
     Malformed(RpcError),
-    /// The caller may not, and why.
+    /// The caller is not authorized, for this reason.
     Denied(String),
 }
 
@@ -32,14 +33,14 @@ pub enum AdmissionError {
 pub struct AdmittedCall<F = NoFaults> {
     /// The job's declaration.
     pub declaration: &'static Declaration,
-    /// Its parameters, complete.
+    /// The validated parameters.
     pub params: Params,
     pub kwargs: Kwargs,
     pub user: String,
     pub request: Arc<RequestFacts>,
     /// The seed of the commitments' salts.
     pub nonce: String,
-    /// When it was admitted.
+    /// The time of admission.
     pub submitted: Time,
     pub needs: Arc<RequiredRights>,
     pub locks: Arc<[Lock]>,
@@ -51,7 +52,6 @@ pub struct AdmittedCall<F = NoFaults> {
 /// The caller, and the random values that the driver drew for the call.
 #[derive(Clone, Debug)]
 pub struct CallContext {
-    /// The user.
     pub user: String,
     pub request: Arc<RequestFacts>,
     /// A nonce that no other call has.
@@ -65,12 +65,12 @@ pub struct CallContext {
 pub struct RedactedParams {
     /// By name.
     pub parameters: Map<String, Value>,
-    /// Whether a commitment is among them, so that the record keeps the nonce.
+    /// Whether any parameter is a commitment, in which case the record must store the nonce.
     pub has_commitment: bool,
 }
 
-/// Checks a call. `needs` tells what a caller needs for a job with these parameters; `digest` tells
-/// one call from another, and nothing of a password in it.
+/// Validates and authorizes a call. `needs` returns the rights that the job requires with these
+/// parameters. `digest` hashes the call, and must not reveal any password in it.
 ///
 /// # Errors
 /// [`AdmissionError`].
@@ -125,7 +125,7 @@ pub fn admit<F: FaultInjector>(
 }
 
 impl<F: FaultInjector> AdmittedCall<F> {
-    /// The idempotency key and what it is used for: job name and parameters, in one digest.
+    /// The idempotency key, with the digest of the job's name and parameters.
     pub fn request_key(&self) -> Option<RequestKey> {
         let key = self.kwargs.request_id.clone()?;
         if self.faults.skips(SkippableStep::SendRequestId) {
@@ -134,7 +134,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
         Some(RequestKey { key, digest: self.call_digest.clone() })
     }
 
-    /// The id of the job that the same call made before.
+    /// The id of the job that an earlier identical call started.
     pub fn existing_job_id(&self, state: &State) -> Option<String> {
         match state.requests.look_up(&self.user, &self.request_key()?) {
             RequestIdLookup::Same(id) => Some(id),
@@ -146,7 +146,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
     /// parameter.
     ///
     /// # Errors
-    /// What `commit` says.
+    /// Returns the error of `commit`.
     pub fn redacted_params<E>(
         &self,
         state: &State,
@@ -169,8 +169,8 @@ impl<F: FaultInjector> AdmittedCall<F> {
         Ok(redacted)
     }
 
-    /// The submission by this master and term. `inputs` are the encrypted parameters of a queued
-    /// job.
+    /// Builds the submission for this master and term. `inputs` are the encrypted parameters of a
+    /// queued job.
     pub fn submission(
         &self,
         state: &State,
@@ -182,7 +182,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
         let default_s = || settings::integer_setting(&state.config, "jobs", "deadline_s");
         let deadline_s =
             self.kwargs.deadline_s.or(declaration.deadline_s).unwrap_or_else(default_s);
-        // Without it a short record that was erased could be found by trying.
+        // Without the nonce, a short pruned record could be recovered from its hash by brute force.
         let stores_nonce =
             redacted.has_commitment || state.feature_level >= tiebeam_core::level::RECORDED;
         Submission {
@@ -221,7 +221,7 @@ impl<F: FaultInjector> AdmittedCall<F> {
         })
     }
 
-    /// The one entry of a job that was planned between these two wall times.
+    /// Builds the single log entry of a job that was planned between these two wall times.
     pub fn run_once_entry(
         &self,
         submission: Submission,
@@ -241,8 +241,9 @@ impl<F: FaultInjector> AdmittedCall<F> {
         RunOnce { submission, plan, times }
     }
 
-    /// Whether the job may be done in one entry: it can be, and nobody holds, awaits or carries a
-    /// lock in its way. Then its locks are in flight until they are released.
+    /// Whether the job can run in a single entry. Its declaration must allow that, and its locks
+    /// must not conflict with held, awaited or in-flight ones. On success, the locks stay reserved
+    /// until they are released.
     pub fn try_reserve_once(&self, state: &State, inflight_locks: &mut InflightLocks) -> bool {
         self.declaration.execution == ExecutionMode::Once
             && self.kwargs.not_before.is_none()
@@ -250,15 +251,15 @@ impl<F: FaultInjector> AdmittedCall<F> {
     }
 }
 
-/// Locks of plans that are on their way into the log: the third part of the master's lock table,
-/// beside what running and waiting jobs hold in State.
+/// The locks of plans that are proposed but not yet applied. They complement the locks of running
+/// and waiting jobs in State.
 #[derive(Clone, Debug, Default)]
 pub struct InflightLocks {
     locks: LockSet,
 }
 
 impl InflightLocks {
-    /// Reserves `locks`, unless somebody holds, awaits or carries one that conflicts.
+    /// Reserves `locks`, unless they conflict with a held, awaited or in-flight lock.
     pub fn reserve(&mut self, state: &State, locks: &[Lock]) -> bool {
         if state.has_lock_conflict(locks) || self.locks.conflicts(locks) {
             return false;
@@ -267,28 +268,27 @@ impl InflightLocks {
         true
     }
 
-    /// Gives reserved locks back.
+    /// Releases reserved locks.
     pub fn release(&mut self, locks: &[Lock]) {
         self.locks.release(locks);
     }
 }
 
-/// A job that has an id.
+/// A job that was accepted and assigned an id.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StartedJob {
-    /// The id.
     pub id: String,
-    /// Its record, if it has ended already.
+    /// The job's record, if the job has already ended.
     pub record: Option<Arc<JobRecord>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum SubmitOutcome {
-    /// It has an id.
+    /// The job was accepted and has an id.
     Started(StartedJob),
-    /// Its plan looked at what has changed since.
+    /// A path that the plan read has changed since.
     Stale,
-    /// There is no job.
+    /// The call was refused, and no job was created.
     Refused(RpcError),
 }
 
@@ -308,7 +308,7 @@ pub fn submit_outcome(answer: ApplyResult) -> SubmitOutcome {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryDecision {
-    /// It plans once more, against the newest State.
+    /// Plan again, against the newest State.
     Replan,
     /// The call drops its plan and queues for its locks. Either another job took them first, or
     /// every plan was stale.
@@ -320,7 +320,7 @@ pub enum RetryDecision {
 pub struct PlanAttempts(u32);
 
 impl PlanAttempts {
-    /// The end of a job whose plans were all overtaken; `None` if its function is to run.
+    /// The conflict plan of a job that has used up its replans; `None` if its function may run.
     pub fn conflict_plan(&self, revision: u64) -> Option<Plan> {
         (self.0 >= REPLANS_MAX).then(|| {
             let why =
@@ -329,7 +329,7 @@ impl PlanAttempts {
         })
     }
 
-    /// The plan was stale; `newest` is the State now.
+    /// Decides how to retry after a stale plan. `newest` is the current State.
     pub fn on_stale(&mut self, newest: &State, locks: &[Lock]) -> RetryDecision {
         if self.0 >= REPLANS_MAX || newest.has_lock_conflict(locks) {
             return RetryDecision::Queue;

@@ -1,8 +1,8 @@
 //! Reading request bodies under their limits, and draining those that are not wanted.
 //!
-//! A body is read whole: at most [`BODY_BYTES_MAX`] and within [`BODY_READ`], and all bodies
-//! together within the admission's bound. A body that is not wanted (an answer that comes before
-//! it) is still drained within bounds: some HTTP/2 clients fail if the answer overtakes the body.
+//! A body is read completely, up to [`BODY_BYTES_MAX`] and within [`BODY_READ`]. The total size of
+//! all bodies in memory is limited too. If the response does not need the body, the body is still
+//! drained within limits, because some HTTP/2 clients fail if the response arrives first.
 
 use super::connection_limits::{BodyPermit, ConnectionLimits};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
@@ -14,42 +14,41 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::limits::{BODY_BYTES_MAX, BODY_READ};
 
-/// Most bytes that are drained of a body nobody wants.
+/// The maximum number of bytes that are drained from an unwanted body.
 const DRAIN_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
 /// Timeout for a client that expects `100 Continue` over HTTP/2. curl and Go send the body after a
 /// second anyway, and other clients never do.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest time that such draining takes.
+/// The timeout for draining an unwanted body.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A body, and its charge against the bytes of all bodies.
+/// A request body, with the permit that counts it against the memory limit for all bodies.
 #[derive(Debug)]
 pub struct BufferedBody {
-    /// The bytes.
     pub bytes: Vec<u8>,
     _permit: BodyPermit,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// It is longer than allowed.
+    /// The body exceeds its size limit.
     #[error("the body is over its limit")]
     TooLarge,
-    /// It did not arrive in time.
+    /// The body did not arrive in time.
     #[error("the body did not arrive in time")]
     TimedOut,
     /// The client waits for `100 Continue`.
     #[error("the client waits for 100-continue")]
     AwaitsContinue,
-    /// All bodies together are over their limit now.
+    /// The memory limit for all bodies is exhausted.
     #[error("too many bodies are being read now")]
     OverBudget,
-    /// The connection broke inside the body.
+    /// The connection failed while the body was being read.
     #[error("the body broke off")]
     Broken(#[source] hyper::Error),
 }
 
-/// The length that a request announces, if it does.
+/// The request's `Content-Length`, if it has one.
 pub fn content_length(headers: &HeaderMap) -> Option<usize> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.trim().parse().ok()
 }
@@ -60,12 +59,12 @@ pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
     Some(encoding).filter(|encoding| !encoding.trim().eq_ignore_ascii_case("identity"))
 }
 
-/// Reads a whole body of at most `max` bytes. What is left of a body over the limit can still be
-/// drained by the caller.
+/// Reads a complete body of at most `max` bytes. If the body is too large, the caller can still
+/// drain the rest.
 ///
 /// # Errors
 ///
-/// [`BodyError`]; a body whose announced length is over `max` is not touched.
+/// [`BodyError`]. Nothing is read from a body whose `Content-Length` exceeds `max`.
 pub async fn read_body(
     body: &mut Incoming,
     parts: &mut Parts,
@@ -76,7 +75,8 @@ pub async fn read_body(
     if length > max {
         return Err(BodyError::TooLarge);
     }
-    // Reading asks for it: from here on it comes, and `drain` must not take it for unsent.
+    // Reading makes the client send the body. Remove `Expect`, so that `drain` does not treat the
+    // body as unsent.
     let expects = parts.headers.remove(EXPECT).is_some();
     let mut permit = admission.body_permit();
     let mut bytes = Vec::new();
@@ -114,8 +114,8 @@ async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, BodyError> {
     Ok(None)
 }
 
-/// Reads and drops what is left of a body, within bounds. A client that waits for `100 Continue`
-/// has sent nothing and is not asked to.
+/// Reads and discards the rest of a body, within limits. A client that waits for `100 Continue` has
+/// sent no body and is not asked for it.
 pub async fn drain(body: &mut Incoming, headers: &HeaderMap) {
     if body.is_end_stream() || headers.contains_key(EXPECT) {
         return;

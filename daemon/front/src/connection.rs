@@ -18,33 +18,34 @@ use tiebeam_proto::record::TlsFacts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Requests that one HTTP/2 connection may have open at once; a JSON-RPC batch has as many.
+/// The maximum number of concurrent requests on one HTTP/2 connection, which equals the limit of a
+/// JSON-RPC batch.
 const H2_STREAMS_MAX: u32 = 100;
-/// Bytes of a request's headers: a bearer token has 300, a trace header 60.
+/// The maximum size of a request's headers. A bearer token has about 300 bytes, and a trace header
+/// 60.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
 pub enum Peer {
     /// A TCP client.
     Tcp {
-        /// Its address.
         address: SocketAddr,
         /// The TLS session; absent on the plain loopback listener for metrics.
         tls: Option<TlsFacts>,
-        /// Its certificate, if it gave one; the chain is verified.
+        /// The client's certificate, if it presented one. Its chain has been verified.
         certificate: Option<Arc<ClientCertificate>>,
     },
     /// A process on this machine.
     Unix {
-        /// Its user id, from the kernel.
+        /// The process's user id, as the kernel reports it.
         uid: u32,
-        /// Its process id; 0 if the kernel did not say.
+        /// The process id; 0 if the kernel did not report one.
         pid: i32,
     },
 }
 
 impl Peer {
-    /// As the record names it: `address:port`, or `unix:<node>:<uid>:<pid>`.
+    /// The peer as it appears in records: `address:port`, or `unix:<node>:<uid>:<pid>`.
     pub fn record_address(&self, node_id: u32) -> String {
         match self {
             Peer::Tcp { address, .. } => address.to_string(),
@@ -74,7 +75,7 @@ impl Peer {
     }
 }
 
-/// The version of HTTP that the handshake settled.
+/// The HTTP version that the handshake negotiated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpVersion {
     /// HTTP/1.0 and HTTP/1.1.
@@ -85,25 +86,26 @@ pub enum HttpVersion {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionRole {
-    /// Everything.
+    /// All endpoints.
     Rpc,
     /// `GET /metrics` without a login, on loopback (`metrics.listen`).
     Metrics,
-    /// `POST /join` alone: clients must show a certificate, and a node that joins has none yet.
+    /// Only `POST /join`. This role exists because clients must present a certificate, and a
+    /// joining node has none yet.
     Join,
 }
 
-/// The two limits on a connection without a whole request.
+/// The timeouts for a connection that has no complete request.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionTimeouts {
-    /// From the first byte of a head to its last.
+    /// The time allowed from the first to the last byte of a request's head.
     pub head: Duration,
-    /// Without any request.
+    /// The time allowed without any request.
     pub idle: Duration,
 }
 
 impl Default for ConnectionTimeouts {
-    /// The wire's limits.
+    /// The limits that the protocol defines.
     fn default() -> ConnectionTimeouts {
         ConnectionTimeouts { head: HEAD_READ, idle: IDLE }
     }
@@ -111,19 +113,20 @@ impl Default for ConnectionTimeouts {
 
 #[derive(Debug)]
 pub struct Connection {
-    /// The front.
+    /// The state that all connections share.
     pub shared: Arc<FrontShared>,
     /// The other end.
     pub peer: Peer,
     pub role: ConnectionRole,
-    /// Its place among the connections; a `/ws` that outlives hyper's loop keeps it too.
+    /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's
+    /// loop has ended.
     pub permit: OwnedSemaphorePermit,
 }
 
 /// Serves requests until either side closes.
 ///
-/// hyper treats the end of the client's stream as its going away and drops the request: a client
-/// that dies in a `job_wait` must not keep its place among the waiting calls for minutes.
+/// hyper treats the end of the client's stream as a disconnect and drops the request. Otherwise a
+/// client that dies during `job_wait` would count against the limit on waiting calls for minutes.
 pub async fn serve<S>(stream: S, version: HttpVersion, connection: Arc<Connection>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -151,7 +154,7 @@ where
         () = stop.cancelled() => {}
         () = activity.expired() => {}
     }
-    // Whatever is open is finished, however long it takes; only an idle rest is cut.
+    // Let open requests finish, however long they take. Close the connection only once it is idle.
     serving.as_mut().graceful_shutdown();
     tokio::select! {
         biased;
@@ -165,7 +168,7 @@ fn builder(version: HttpVersion) -> Builder<TokioExecutor> {
         HttpVersion::Http1 => Builder::new(TokioExecutor::new()).http1_only(),
         HttpVersion::Http2 => Builder::new(TokioExecutor::new()).http2_only(),
     };
-    // The head's time limit is `ConnectionActivity`'s, which does not run between requests.
+    // `Activity` enforces the header timeout instead, and pauses it between requests.
     builder.http1().header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()

@@ -1,9 +1,9 @@
-//! Limits on connections, on handshakes in all and per source, and on bytes of request bodies.
+//! Limits on connections, on total and per-source handshakes, and on the bytes of request bodies.
 //!
-//! Counters and semaphores only; `listen` asks before it serves a connection, `body` before it
-//! keeps a byte. A connection over the limit is closed at once; a handshake over its limit waits
-//! for its turn inside the handshake's own ten seconds, so that a burst of honest clients gets in
-//! and a flood from one source only stands in its own way.
+//! This module has only counters and semaphores. `listen` checks them before it serves a
+//! connection, and `body` before it buffers bytes. A connection over the limit is closed at once. A
+//! handshake over its limit waits within its own timeout of ten seconds, so that a burst of
+//! legitimate clients gets in and a flood from one source delays only that source.
 
 use nix::sys::resource::{Resource, getrlimit};
 use std::collections::HashMap;
@@ -15,18 +15,18 @@ use tiebeam_proto::limits::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Streams over the limit of connections that may show that they are peers: a cluster's members all
-/// at once, and some clients that come between.
+/// The number of connections that are accepted over the limit, so that they can identify as cluster
+/// peers. It allows for all nodes at once, plus some clients that arrive in between.
 const PEER_RESERVE_MAX: usize = 128;
 
-/// Connections of clients at once: no more than leave three eighths of the files that this process
-/// may have open to the node itself, or the log could not open its next segment.
+/// The limit on client connections. It leaves three eighths of the file descriptor limit to the
+/// node, because the log must always be able to open its next segment.
 fn connections_max() -> usize {
     let (files, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((u64::MAX, u64::MAX));
     usize::try_from(files / 8 * 5).map_or(CONNECTIONS_MAX, |most| most.min(CONNECTIONS_MAX))
 }
 
-/// The counters of one front; shared by all its listeners.
+/// The connection, handshake and body limits that all listeners of a front share.
 #[derive(Debug)]
 pub struct ConnectionLimits {
     connections_max: usize,
@@ -35,7 +35,7 @@ pub struct ConnectionLimits {
     handshakes: Arc<Semaphore>,
     sources: Mutex<HashMap<IpAddr, SourceHandshakes>>,
     bodies_bytes: AtomicUsize,
-    /// Large calls and answers, by user.
+    /// The memory that large calls and responses use, by user.
     pub open_calls: Arc<crate::open_calls::OpenCalls>,
 }
 
@@ -45,7 +45,7 @@ struct SourceHandshakes {
     users: usize,
 }
 
-/// A place in the handshakes, given back on drop.
+/// A permit for one handshake, released on drop.
 #[derive(Debug)]
 pub struct HandshakePermit {
     _all: OwnedSemaphorePermit,
@@ -71,7 +71,8 @@ impl Drop for SourceGuard {
     }
 }
 
-/// An IPv6 source is its /64: one host owns at least that many addresses.
+/// The key by which a source is limited. IPv6 addresses are reduced to their /64, because one host
+/// controls at least that many.
 fn source_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6(Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64)),
@@ -80,7 +81,8 @@ fn source_key(address: IpAddr) -> IpAddr {
 }
 
 impl ConnectionLimits {
-    /// Nothing admitted yet. The limits are those of `proto::limits`, as far as there are files.
+    /// Creates the limits from `proto::limits`. The connection limit is lowered if file descriptors
+    /// are scarce.
     pub fn new() -> Arc<ConnectionLimits> {
         let connections_max = connections_max();
         Arc::new(ConnectionLimits {
@@ -94,23 +96,24 @@ impl ConnectionLimits {
         })
     }
 
-    /// A place for a connection, or `None` if there is none.
+    /// Acquires a connection permit; `None` if the limit is reached.
     pub fn try_acquire_connection(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.connections).try_acquire_owned().ok()
     }
 
-    /// A place for a stream that has to say at once that it is a peer, for when there is no other.
+    /// Acquires a reserve permit, for use when the connection limit is reached. The connection must
+    /// then identify as a cluster peer at once.
     pub fn try_acquire_reserve(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.peer_reserve).try_acquire_owned().ok()
     }
 
-    /// Connections that are open.
+    /// The number of open connections.
     pub fn connections_open(&self) -> usize {
         self.connections_max.saturating_sub(self.connections.available_permits())
     }
 
-    /// Waits for a place in the handshakes; the caller bounds the wait. `None` never happens while
-    /// the front lives (the semaphores are not closed).
+    /// Waits for a handshake permit. The caller must apply a timeout. Returns `None` only if a
+    /// semaphore is closed, which never happens while the front runs.
     pub async fn acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
         let (turns, entry) = self.register_source(address);
         let own = turns.acquire_owned().await.ok()?;
@@ -118,7 +121,7 @@ impl ConnectionLimits {
         Some(HandshakePermit { _all: all, _own: own, _entry: entry })
     }
 
-    /// A place in the handshakes if there is one now, for connections that may not wait.
+    /// Acquires a handshake permit without waiting.
     pub fn try_acquire_handshake(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
         let (turns, entry) = self.register_source(address);
         let own = turns.try_acquire_owned().ok()?;
@@ -140,14 +143,14 @@ impl ConnectionLimits {
         (turns, SourceGuard { admission: Arc::clone(self), source })
     }
 
-    /// A charge for a body that is going to be read, empty so far.
+    /// An empty permit for a body that is about to be read.
     pub fn body_permit(self: &Arc<Self>) -> BodyPermit {
         BodyPermit { admission: Arc::clone(self), bytes: 0 }
     }
 }
 
-/// The bytes of one body in memory, given back on drop. Only bytes that arrived are charged: a
-/// client that announces much and sends nothing takes no room from others.
+/// Counts the bytes of one body in memory, and releases them on drop. Only received bytes count, so
+/// a client that announces a large body and sends nothing cannot block others.
 #[derive(Debug)]
 pub struct BodyPermit {
     admission: Arc<ConnectionLimits>,
@@ -155,7 +158,8 @@ pub struct BodyPermit {
 }
 
 impl BodyPermit {
-    /// Charges `more` bytes; false, and nothing charged, if all bodies together would be too many.
+    /// Adds `more` bytes. Returns false and adds nothing if that would exceed the limit for all
+    /// bodies.
     pub fn try_add(&mut self, more: usize) -> bool {
         let all = &self.admission.bodies_bytes;
         if all.fetch_add(more, Ordering::Relaxed) + more > BODIES_BYTES_MAX {

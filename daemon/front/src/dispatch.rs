@@ -1,8 +1,8 @@
 //! Dispatches one call of any protocol to a built-in method or to the service.
 //!
-//! [`RequestContext`] is what the calls of one request share. The front's own methods are the
-//! introspection of XML-RPC, `system.multicall` and `rpc.discover`; they need no state, so every
-//! node answers them. A panic in a call ends that call alone.
+//! [`RequestContext`] holds the state that the calls of one request share. The built-in methods are
+//! XML-RPC's introspection, `system.multicall` and `rpc.discover`. They need no cluster state, so
+//! every node handles them. A panic in a call fails only that call.
 
 use super::FrontShared;
 use super::connection::Connection;
@@ -34,24 +34,24 @@ pub const BUILTIN_METHODS: [&str; 6] = [
 
 #[derive(Clone)]
 pub struct RequestContext {
-    /// The front.
+    /// The state that all connections share.
     pub shared: Arc<FrontShared>,
     /// The caller; `None` only before a login.
     pub caller: Option<Arc<Caller>>,
     pub facts: Arc<RequestFacts>,
     pub source: RequestSource,
-    /// Fires when calls that wait are to answer: [`Call::stop`].
+    /// Cancelled when waiting calls must return. See [`Call::stop`].
     pub stop: CancellationToken,
-    /// The large answers of the request so far.
+    /// The memory charges for the request's large responses so far.
     pub response_charges: Arc<Mutex<Vec<CallMemoryGuard>>>,
 }
 
-/// Methods that may be called without a login, alone in their request.
+/// Whether a method may be called without a login, if it is the only call in its request.
 pub fn is_login_method(method: &str) -> bool {
     matches!(method, "user_login" | "user_init")
 }
 
-/// The class of a call. A multicall has that of its strictest member.
+/// The method class of a call. A multicall has the strictest class among its calls.
 pub fn call_class(shared: &FrontShared, method: &str, params: &Params) -> MethodClass {
     if method != MULTICALL {
         return method_class(shared, method);
@@ -80,7 +80,7 @@ pub fn unknown_method(method: &str) -> RpcError {
     }
 }
 
-/// The calls inside a multicall, not yet looked at.
+/// The calls inside a multicall, not yet validated.
 fn inner_calls(params: &Params) -> Result<&Vec<Value>, RpcError> {
     let calls = match params {
         Params::Positional(list) => list.first(),
@@ -147,7 +147,8 @@ impl RequestContext {
         let answer = catch_panic(method, calling).await?;
         drop(parameters);
         let bytes = weight(&answer);
-        // The calls of a batch are all admitted before the first answer is counted.
+        // Check the limit again, because all calls of a batch are admitted before the first
+        // response is counted.
         if is_read_only && bytes > tiebeam_proto::limits::SMALL_CALL_BYTES {
             open_calls.admit(self.user())?;
         }
@@ -161,7 +162,7 @@ impl RequestContext {
         self.caller.as_ref().map_or("", |caller| &caller.user)
     }
 
-    /// Counts the body of the request's answer until the client has read it.
+    /// Counts the response body against the user's memory limit until the client has read it.
     pub fn charge_body(&self, body: &mut ResponseBody) {
         self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).clear();
         if let Some(charge) = self.shared.admission.open_calls.charge(self.user(), body.len()) {
@@ -169,7 +170,7 @@ impl RequestContext {
         }
     }
 
-    /// In order, each call on its own; a call that fails leaves a fault in its place.
+    /// Runs the calls in order and independently. A failed call yields a fault at its position.
     async fn multicall(&self, params: &Params) -> Result<Value, RpcError> {
         let (mut results, mut done) = (Vec::new(), false);
         let mut no_master = None;
@@ -185,7 +186,8 @@ impl RequestContext {
                 }
             });
         }
-        // As long as nothing was done the whole can still be sent to the master.
+        // If every call failed with `NoMaster`, none has run, so the entire multicall can still go
+        // to the master.
         no_master.filter(|_error| !done).map_or(Ok(Value::Array(results)), Err)
     }
 
@@ -205,7 +207,7 @@ impl RequestContext {
         self.call_single(method, params).await
     }
 
-    /// The front's own methods, but for multicall.
+    /// Handles the built-in methods other than multicall. Returns `None` for any other method.
     fn call_builtin(&self, method: &str, params: &Params) -> Option<Result<Value, RpcError>> {
         let service = &self.shared.service;
         let about = |answer: &dyn Fn(&str) -> Option<Value>| {
@@ -293,7 +295,7 @@ fn builtin_signature(method: &str) -> Option<&'static [&'static str]> {
     })
 }
 
-/// Awaits a call of the service and answers a panic in it, which says nothing of its inside.
+/// Awaits a service call, and converts a panic into an internal error that reveals no details.
 async fn catch_panic(
     method: &str,
     calling: BoxFuture<'static, Result<Value, RpcError>>,

@@ -1,8 +1,9 @@
 //! Graceful shutdown of the front: a stop signal, and a count of open connections.
 //!
-//! A request that was read is answered. So draining is in this order: listeners close;
-//! connections without a request close; the others finish what they have, and calls that wait see
-//! the signal and answer. Nothing here bounds a request: the process may be killed, not hurried.
+//! Every request that was read gets a response. Draining therefore closes the listeners first, then
+//! the idle connections. The other connections finish their requests, and waiting calls return when
+//! they see the stop signal. This module sets no timeout on a request, so only killing the process
+//! cuts one short.
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio_util::task::TaskTracker;
 /// its last response cannot delay the node.
 pub const IDLE_WHILE_DRAINING: Duration = Duration::from_secs(5);
 
-/// The stop signal and the count of what still runs; clones share both.
+/// The shutdown signals and the trackers of running tasks. Clones share both.
 #[derive(Clone, Debug, Default)]
 pub struct Drain {
     close: CancellationToken,
@@ -28,7 +29,7 @@ impl Drain {
         Drain::default()
     }
 
-    /// The signal, to be awaited or handed to a call.
+    /// The token that is cancelled when connections and waiting calls must stop.
     pub fn stop_token(&self) -> &CancellationToken {
         &self.stop
     }
@@ -38,13 +39,13 @@ impl Drain {
         self.stop.is_cancelled()
     }
 
-    /// The signal for one listener, which may also be closed alone.
+    /// A new close token for one listener. Cancelling it closes only that listener.
     pub fn listener_token(&self) -> CancellationToken {
         self.close.child_token()
     }
 
-    /// Spawns a listener, which ends by its [`Drain::listener_token`] signal. The returned token is
-    /// cancelled when the task has ended.
+    /// Spawns a listener task, which must exit when its [`Drain::listener_token`] is cancelled. The
+    /// returned token is cancelled when the task has ended.
     pub fn spawn_listener<F>(&self, work: F) -> CancellationToken
     where
         F: Future<Output = ()> + Send + 'static,
@@ -58,7 +59,8 @@ impl Drain {
         ended
     }
 
-    /// Spawns a connection, which ends some time after [`Drain::stop_token`].
+    /// Spawns a connection task, which must exit some time after [`Drain::stop_token`] is
+    /// cancelled.
     pub fn spawn_connection<F>(&self, work: F)
     where
         F: Future<Output = ()> + Send + 'static,

@@ -1,8 +1,8 @@
 //! Turns an accepted TCP stream into a TLS connection, for a client or for a peer.
 //!
-//! Runs in the connection's own task under [`HANDSHAKE`], with its turn among the handshakes. A
-//! client that speaks plain HTTP gets one line that says so; a peer is handed to the peer acceptor
-//! before it has taken a turn, and before any cryptography. `listen` calls it.
+//! The handshake runs in the connection's task, within the [`HANDSHAKE`] timeout, and needs a
+//! handshake permit. A plain-HTTP client gets a one-line error. A peer connection is handed to the
+//! peer acceptor before it takes a permit and before any cryptography. Called by `listen`.
 
 use super::FrontShared;
 use super::connection::{ConnectionRole, HttpVersion, Peer};
@@ -23,7 +23,7 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 const HANDSHAKE_RECORD: u8 = 0x16;
 /// A plain-HTTP client may keep sending for this long after it was told to use TLS.
 const PLAIN_LINGER: Duration = Duration::from_secs(1);
-/// A connection above the limit has this long to prove that it is a peer.
+/// Timeout for a connection above the connection limit to send a peer's ClientHello.
 const PEER_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     Content-Type: text/plain; charset=utf-8\r\nContent-Length: 48\r\nConnection: close\r\n\r\n\
@@ -31,22 +31,22 @@ const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
 
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// Nothing, or not everything, arrived in time, or its turn did not come.
+    /// The handshake timed out, waiting either for the client or for a handshake permit.
     #[error("the handshake took too long")]
     TimedOut,
     /// The client went away before its first byte.
     #[error("the client left before the handshake")]
     Disconnected,
-    /// The client spoke plain HTTP and was told.
+    /// The client spoke plain HTTP and was sent a 400 response.
     #[error("the client did not speak TLS")]
     Plain,
     /// The stream broke.
     #[error("the stream broke in the handshake")]
     Stream(#[source] std::io::Error),
-    /// There is no place for another client.
+    /// The limit of client connections is reached.
     #[error("there are too many connections")]
     Full,
-    /// TLS refused, for example a wrong client certificate or no common protocol.
+    /// TLS failed, for example because of a bad client certificate or no common protocol.
     #[error("the TLS handshake failed")]
     Tls(#[source] std::io::Error),
 }
@@ -61,7 +61,7 @@ impl HandshakeError {
     }
 }
 
-/// A stream with TLS on, and what is known of its other end.
+/// An established TLS stream and the details of its remote end.
 #[derive(Debug)]
 pub struct TlsConnection {
     /// The stream.
@@ -81,15 +81,17 @@ pub enum HandshakeOutcome {
     Peer,
 }
 
-/// Takes connections of other members (ALPN [`ALPN_PEER`]). The daemon's peer channel is one.
+/// Accepts connections from other nodes (ALPN [`ALPN_PEER`]). The daemon's peer channel implements
+/// it.
 pub trait PeerAcceptor: Send + Sync + 'static {
-    /// Takes the connection over and returns at once. Everything is up to the acceptor from here
-    /// on: certificates, limits, its end.
+    /// Takes ownership of the connection and returns immediately. The acceptor is then responsible
+    /// for verifying certificates, enforcing limits and closing the connection.
     fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr);
 }
 
-/// Does the handshake, within its time. `has_place` says whether a client may come in: without a
-/// place only peers do, which have places of their own, and there is less time to say so.
+/// Performs the handshake under a timeout. `has_permit` is true if the connection holds a client
+/// permit. Without one the timeout is shorter and only peers are accepted, which have their own
+/// limit.
 ///
 /// # Errors
 ///
@@ -102,7 +104,8 @@ pub async fn handshake(
     has_permit: bool,
 ) -> Result<HandshakeOutcome, HandshakeError> {
     let negotiation = async {
-        // Silent connections wait here without a turn: they take none from those that speak.
+        // Wait for the first byte without a handshake permit, so that silent connections do not
+        // block active ones.
         let mut first = [0];
         match stream.peek(&mut first).await.map_err(HandshakeError::Stream)? {
             0 => return Err(HandshakeError::Disconnected),
@@ -112,8 +115,9 @@ pub async fn handshake(
         }
         let hello = LazyConfigAcceptor::new(Acceptor::default(), stream);
         let hello = hello.await.map_err(HandshakeError::Tls)?;
-        // Without an acceptor the client configuration does not offer it: the peer gets the alert
-        // `no_application_protocol` and knows that this node does not take peers here.
+        // Without an acceptor, fall through to the client configuration, which lacks the peer ALPN.
+        // The resulting `no_application_protocol` alert tells the peer that this port accepts no
+        // peers.
         match shared.peers.get() {
             Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
                 acceptor.accept(hello, address);
@@ -184,8 +188,8 @@ fn iana_suite_name(suite: &str) -> String {
     suite.strip_prefix("TLS13_").map_or_else(|| suite.to_owned(), |rest| format!("TLS_{rest}"))
 }
 
-/// Tells a plain-HTTP client what to do, and reads a little of what it still sends: closing with
-/// unread bytes would reset the connection and lose the answer.
+/// Sends a plain-HTTP client a 400 response, then briefly discards its input. Closing with unread
+/// bytes would reset the connection and lose the response.
 async fn refuse_plain<T>(mut stream: TcpStream) -> Result<T, HandshakeError> {
     stream.write_all(PLAIN_HTTP_RESPONSE).await.map_err(HandshakeError::Stream)?;
     stream.shutdown().await.map_err(HandshakeError::Stream)?;
@@ -199,7 +203,8 @@ async fn refuse_plain<T>(mut stream: TcpStream) -> Result<T, HandshakeError> {
             }
         }
     };
-    // Either the client closed or it had its second: the answer is out.
+    // The response is already sent, so it does not matter whether the client closes or the wait
+    // times out.
     let _ended = tokio::time::timeout(PLAIN_LINGER, linger).await;
     Err(HandshakeError::Plain)
 }

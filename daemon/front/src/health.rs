@@ -1,7 +1,7 @@
 //! The small `GET` endpoints: the master's address, health and metrics.
 //!
-//! They need no login, but for `/metrics`, and no master, so that load balancers and people can ask
-//! any node. Called by `http`.
+//! These endpoints need no master and, except for `/metrics`, no login, so load balancers and
+//! people can query any node. Called by `http`.
 
 use super::response::{self, HttpResponse};
 use super::service::{Caller, Service};
@@ -23,7 +23,7 @@ pub fn master_response(service: &dyn Service, query: Option<&str>) -> HttpRespon
     }
 }
 
-/// `/is_master`: `true` only if a quorum says so.
+/// `/is_master`: `true` only if a quorum confirms that this node is the master.
 pub async fn is_master_response(service: &dyn Service) -> HttpResponse {
     if service.confirm_master().await {
         response::bare_text(StatusCode::OK, "true")
@@ -38,8 +38,8 @@ pub fn health_response((is_healthy, details): (bool, Value)) -> HttpResponse {
     response::json(status, &details)
 }
 
-/// `/metrics` for a caller, or for the plain loopback listener, where there is none. `Accept` says
-/// in which of the two formats.
+/// Serves `/metrics`. `caller` is `None` on the plain loopback listener. The `Accept` header
+/// selects OpenMetrics or the Prometheus text format.
 pub fn metrics(
     service: &dyn Service,
     caller: Option<&Caller>,
@@ -56,8 +56,8 @@ pub fn metrics(
     }
 }
 
-/// OpenMetrics in Prometheus' older text format: a counter's family is named as its samples are,
-/// and there are neither units nor an end mark.
+/// Converts OpenMetrics to the Prometheus text format. Counter families get the `_total` suffix of
+/// their samples, and `# UNIT` and `# EOF` lines are dropped.
 fn to_prometheus_text(text: &str) -> String {
     let type_of = |line: &str| -> Option<String> {
         let (name, kind) = line.strip_prefix("# TYPE ")?.split_once(' ')?;

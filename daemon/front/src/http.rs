@@ -1,8 +1,11 @@
 //! Routes an HTTP request to its endpoint, and runs the checks on it in order.
 //!
-//! `Origin` and `Host`; then, for a call: no login, 401; the body, read and parsed under its
-//! limits; a call for the master on another node, 302 or 503 with the login not looked at; the
-//! login; the call. Whatever comes before the end of a body drains it. `connection` calls
+//! `Origin` and `Host` are checked first. An RPC call then goes through these steps. The body is
+//! read and parsed within its limits. Missing credentials get 401. A call for the master on another
+//! node gets 302 or 503, without verifying the credentials. The login is verified, and the call
+//! runs.
+//!
+//! A response that is sent before the body was read drains the body first. `connection` calls
 //! [`handle_request`] once per request.
 
 use super::api_v1;
@@ -31,9 +34,9 @@ use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
 enum Endpoint {
     Rpc,
     Rest,
-    /// With the methods of the route.
+    /// A route of `/api/v1`, with its allowed HTTP methods.
     Facade(&'static str),
-    /// A page, file or session of the console, with its methods.
+    /// A page, file or session endpoint of the console, with its allowed HTTP methods.
     Console(&'static str),
     /// A call of the console.
     ConsoleRpc,
@@ -64,7 +67,7 @@ impl Endpoint {
         })
     }
 
-    /// As the `Allow` header names them.
+    /// The allowed HTTP methods, formatted for the `Allow` header.
     const fn methods(self) -> &'static str {
         match self {
             Endpoint::Rpc | Endpoint::Rest | Endpoint::Join | Endpoint::ConsoleRpc => "POST",
@@ -106,7 +109,7 @@ pub async fn handle_request(
     answer
 }
 
-/// An answer that does not wait for the body's end still drains it.
+/// Drains the unread request body, then returns `answer`.
 pub(super) async fn drain_and_respond(
     parts: &Parts,
     mut body: Incoming,
@@ -149,7 +152,8 @@ async fn route_request(connection: &Arc<Connection>, parts: Parts, body: Incomin
         Endpoint::Rpc | Endpoint::Rest | Endpoint::ConsoleRpc => {
             handle_rpc(connection, parts, body, found).await
         }
-        // Boxes keep the future of every call small, which is moved several times.
+        // Box the larger futures. This function's future is moved several times per call, so it
+        // should stay small.
         Endpoint::Console(_) => Box::pin(console::handle_request(connection, parts, body)).await,
         // No route reads a body.
         Endpoint::Facade(_) => {
@@ -184,11 +188,11 @@ async fn metrics(connection: &Connection, parts: &Parts) -> HttpResponse {
     }
 }
 
-/// Verifies a claim here.
+/// Verifies the credentials on this node.
 ///
 /// # Errors
 ///
-/// The answer to give instead.
+/// The HTTP response for the failed login.
 pub(super) async fn authenticate(
     connection: &Connection,
     parts: &Parts,
@@ -205,8 +209,8 @@ pub(super) async fn authenticate(
     })
 }
 
-/// The answer to a call of `class` that does not run on this node, if so: nothing of it was
-/// proposed yet. The unix socket is never redirected.
+/// Returns a redirect or 503 if this node neither runs nor forwards a call of `class`. Nothing of
+/// the call has been proposed at that point. Calls on the unix socket are never redirected.
 pub(super) fn redirect_to_master(
     connection: &Connection,
     parts: &Parts,
@@ -260,7 +264,7 @@ async fn handle_rpc(
     let read = body::read_body(&mut body, &mut parts, max, &shared.admission).await;
     let (message, bytes) = match (read, &claim) {
         (Ok(charged), _) => (parse(&charged, endpoint, connection), charged.bytes.len()),
-        // A body that was not read may have been a login, so the request cannot be judged.
+        // The unread body may have been a login call, so 401 could be the wrong response.
         (Err(BodyError::AwaitsContinue), _) => return response::expectation_failed(),
         (
             Err(BodyError::TooLarge | BodyError::TimedOut | BodyError::Broken(_)),
@@ -300,7 +304,8 @@ async fn handle_rpc(
     run_message(connection, &parts, message, class, caller, bytes).await
 }
 
-/// Whether a certificate may be that of any machine: one of a cluster names its user or node.
+/// Whether the certificate has no `tiebeam://` URI. The cluster's own certificates name their user
+/// or node in such a URI.
 fn is_foreign_cert(certificate: &ClientCertificate) -> bool {
     !certificate.uris.iter().any(|uri| uri.starts_with("tiebeam://"))
 }
@@ -312,7 +317,7 @@ fn parse(body: &BufferedBody, endpoint: Endpoint, connection: &Connection) -> Rp
     }
 }
 
-/// The answer to a body that was not read; `max` is its limit.
+/// The error response for a body that could not be read. `max` is the size limit that applied.
 pub(super) async fn body_error_response(
     parts: &Parts,
     body: Incoming,
@@ -351,7 +356,8 @@ async fn run_message(
     let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
     context.charge_body(answer.body_mut());
     match common_error {
-        // Nothing was proposed: the master may have moved while the call was looked at.
+        // Nothing was proposed, so a redirect is safe. The master may have changed while the call
+        // was being checked.
         Some(ErrorCode::NoMaster) => {
             redirect_to_master(connection, parts, MethodClass::Master, "https")
                 .unwrap_or_else(response::no_master)

@@ -1,10 +1,13 @@
 //! Tracks the open requests of a connection, for its idle timeout.
 //!
-//! The idle limit runs only while no request is open, and the head limit only from the first byte
-//! of a head to its last; hyper's own head timer starts with the wait for the next request and
-//! would close idle connections after 10 s. So the connection's bytes and requests are watched
-//! here. An answer counts as long as its bytes move: a slow reader gets all of it, one that stopped
-//! reading is idle. One `ConnectionActivity` per connection, made by `connection`.
+//! The idle timeout runs only while no request is open. The header timeout runs only from the first
+//! byte of a request head to its last. hyper's own header timer starts while waiting for the next
+//! request and would close idle connections after 10 s, so this module tracks bytes and requests
+//! itself.
+//!
+//! Writing response bytes counts as activity. A slow reader therefore gets the full response, and a
+//! client that stops reading becomes idle. `connection` creates one `ConnectionActivity` per
+//! connection.
 
 use std::io;
 use std::pin::Pin;
@@ -17,10 +20,10 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub struct ConnectionActivity {
     state: Mutex<ActivityState>,
-    /// Longest wait without a request.
+    /// Idle timeout, which runs while no request is open.
     idle: Duration,
-    /// Longest time from the first byte of a head to its last; `None` for HTTP/2, where a byte
-    /// may belong to any frame and the idle limit alone holds.
+    /// Timeout from the first byte of a request head to its last. `None` for HTTP/2, where a byte
+    /// may belong to any frame and only the idle timeout applies.
     head: Option<Duration>,
 }
 
@@ -32,7 +35,7 @@ struct ActivityState {
 }
 
 impl ConnectionActivity {
-    /// A connection that begins now, without a request.
+    /// Starts tracking a new connection, which has no open request yet.
     pub fn new(idle: Duration, head: Option<Duration>) -> Arc<ConnectionActivity> {
         let state = ActivityState { open: 0, idle_since: Instant::now(), head_since: None };
         Arc::new(ConnectionActivity { state: Mutex::new(state), idle, head })
@@ -43,7 +46,8 @@ impl ConnectionActivity {
         change(&mut state)
     }
 
-    /// Counts a request as open until the guard is dropped, that is: until its answer is made.
+    /// Counts a request as open until the guard is dropped, which happens once its response is
+    /// built.
     pub fn begin_request(self: &Arc<Self>) -> RequestGuard {
         self.with_state(|now| {
             now.open += 1;
@@ -82,15 +86,17 @@ impl ConnectionActivity {
         })
     }
 
-    /// Resolves when the connection was idle, or a head was coming, for too long.
+    /// Resolves when the idle timeout or the header timeout expires.
     pub async fn expired(&self) {
         self.idle_for(self.idle).await;
     }
 
-    /// Resolves when no request was open for `idle` from now on, or a head came for too long.
+    /// Resolves when no request has been open for `idle`, counted from this call at the earliest,
+    /// or when the header timeout expires.
     pub async fn idle_for(&self, idle: Duration) {
         let from = Instant::now();
-        // No limit both begins and ends within such a sleep, so no request has to wake this task.
+        // Never sleep longer than the shortest timeout. No timeout can then start and expire within
+        // one sleep, so requests need not wake this task.
         let shortest = self.head.map_or(idle, |head| head.min(idle));
         loop {
             let now = Instant::now();
@@ -116,7 +122,7 @@ impl Drop for RequestGuard {
     }
 }
 
-/// A stream whose arriving bytes are noted.
+/// A stream that records its reads and writes as connection activity.
 #[derive(Debug)]
 pub struct TrackedStream<S> {
     stream: S,
@@ -124,7 +130,7 @@ pub struct TrackedStream<S> {
 }
 
 impl<S> TrackedStream<S> {
-    /// Watches `stream` for `activity`.
+    /// Wraps `stream` and reports its I/O to `activity`.
     pub fn new(stream: S, activity: Arc<ConnectionActivity>) -> TrackedStream<S> {
         TrackedStream { stream, activity }
     }

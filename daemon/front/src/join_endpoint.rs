@@ -1,8 +1,8 @@
 //! `/join`: the endpoint for nodes that are not members yet.
 //!
-//! There is no login: the body carries a token, which the service checks. It is for the master
-//! alone, so that wrong tokens are counted and slowed down in one place; any other node says where
-//! that is. Called by `http`.
+//! The request needs no login, because its body carries a join token that the service checks. Only
+//! the master handles it, so that wrong tokens are counted and throttled in one place. Other nodes
+//! redirect to the master. Called by `http`.
 
 use super::body;
 use super::connection::Connection;
@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// Bytes of a request to join: a token, a name, an address, a certificate request.
+/// Size limit of a join request, which holds a token, a name, an address and a certificate request.
 const BODY_BYTES_MAX: usize = 16 << 10;
 
 /// Answers one request to join.

@@ -1,9 +1,10 @@
-//! JSON-RPC 2.0: requests and batches in, answers in the order of the calls out.
+//! JSON-RPC 2.0: parses requests and batches, and returns the responses in the order of the calls.
 //!
-//! The rules where implementations differ: an id may be a string, any number or null and is echoed
-//! as it came; a call without `id` is a notification, which is run and not answered; the members of
-//! a batch run at the same time; a batch over its limit is refused whole. Used by `http` and `ws`,
-//! which differ in how one call is run.
+//! Implementations differ on the following rules. An id may be a string, any number or null, and is
+//! echoed unchanged. A call without `id` is a notification, which runs but gets no response. The
+//! calls of a batch run concurrently. A batch over the size limit is refused entirely.
+//!
+//! Used by `http` and `ws`, which differ in how they run a single call.
 
 use super::method_table::{MethodReply, error_reply};
 use super::response;
@@ -14,23 +15,23 @@ use tiebeam_proto::json::{self, Reason};
 use tiebeam_proto::limits::{BATCH_MAX, NESTING_MAX};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
-/// A body that was read.
+/// A parsed JSON-RPC request body.
 #[derive(Debug)]
 pub enum Message {
-    /// One call, alone.
+    /// A single call outside a batch.
     Single(BatchItem),
     /// A batch with at least one member.
     Batch(Vec<BatchItem>),
-    /// No call at all: one error under the id null.
+    /// The body is invalid. The response is one error with a null id.
     Refused(RpcError),
 }
 
 /// One call of a message.
 #[derive(Debug)]
 pub struct BatchItem {
-    /// The id to answer under; `None` makes it a notification.
+    /// The request id. `None` marks a notification.
     pub id: Option<Value>,
-    /// The call, or what is wrong with it.
+    /// The method and parameters, or the reason that the call is invalid.
     pub call: Result<(String, Params), RpcError>,
 }
 
@@ -44,7 +45,7 @@ pub struct Reply {
     pub common_error: Option<ErrorCode>,
 }
 
-/// Reads a body under the limits.
+/// Parses a body, enforcing the nesting and batch size limits.
 pub fn parse(body: &[u8]) -> Message {
     match parse_json(body) {
         Ok(value) => message_from_value(value),
@@ -52,11 +53,11 @@ pub fn parse(body: &[u8]) -> Message {
     }
 }
 
-/// Reads JSON under the limit of nesting.
+/// Parses JSON, enforcing the nesting limit.
 ///
 /// # Errors
 ///
-/// `parse_error` with the place.
+/// `parse_error` with the position in the input.
 pub fn parse_json(body: &[u8]) -> Result<Value, RpcError> {
     json::parse(body, NESTING_MAX).map_err(|error| {
         let wrong = RpcError::new(error.code(), format!("no JSON: {error}"));
@@ -83,7 +84,7 @@ fn message_from_value(value: Value) -> Message {
     }
 }
 
-/// One call from its value.
+/// Parses one call from its JSON value.
 pub fn parse_item(value: Value) -> BatchItem {
     let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     let Value::Object(mut call) = value else {
@@ -131,8 +132,8 @@ impl Message {
         members.iter().filter_map(|member| member.call.as_ref().ok())
     }
 
-    /// Runs every call by `run` and puts the answers together. `run` may answer by a way of its
-    /// own and return `None`.
+    /// Runs every call with `run` and combines the responses. `run` returns `None` if it has sent
+    /// the response itself.
     pub async fn run<F, R>(self, run: F) -> Reply
     where
         F: Fn(Value, String, Params) -> R,

@@ -1,12 +1,14 @@
 //! The daemon's front: connections, TLS, HTTP and the protocols on it, up to the call of a method.
 //!
-//! One request, file by file: `listen` or `unix` accepts and `connection_limits` admits it;
-//! `handshake` does TLS by `tls`; `connection` runs hyper with the timers of `idle`; `http` checks
-//! `origin`, `login` and `body` in a fixed order; `rpc_body` picks the protocol, one of `jsonrpc`,
-//! `xmlrpc` and `rest`; beside them are `ws`, `api_v1` and `health`. `dispatch` and `method_table`
-//! bring the call to [`service::Service`]; `request_facts` says what its record keeps; `response`
-//! makes the response. `drain` ends all of it. Connections of other members go to the peer
-//! acceptor, after the ClientHello and before anything else.
+//! A request passes through these modules. `listen` or `unix` accepts the connection and
+//! `connection_limits` admits it. `handshake` sets up TLS with the configuration from `tls`.
+//! `connection` runs hyper with the timers of `idle`. `http` checks `origin`, `login` and `body` in
+//! a fixed order. `rpc_body` selects the protocol: `jsonrpc`, `xmlrpc` or `rest`. The other
+//! endpoints are in `ws`, `api_v1` and `health`. `dispatch` and `method_table` pass the call to
+//! [`service::Service`]. `request_facts` collects the details for its record, and `response` builds
+//! the response. `drain` shuts everything down.
+//!
+//! Connections from other nodes go to the peer acceptor right after the ClientHello.
 //!
 //! The front knows nothing of State, jobs or passwords, reads no file but its socket, and never
 //! panics on a request.
@@ -55,26 +57,26 @@ use tls::TlsState;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-/// What all connections share.
+/// State shared by all connections.
 pub struct FrontShared {
     /// The rest of the daemon.
     pub service: Arc<dyn Service>,
-    /// The methods.
+    /// The JSON-RPC method table.
     pub table: MethodTable,
-    /// Places for connections, handshakes and bodies.
+    /// Limits on concurrent connections, handshakes and request bodies.
     pub admission: Arc<ConnectionLimits>,
-    /// The end.
+    /// The graceful shutdown signals.
     pub drain: Drain,
-    /// How long a connection may wait.
+    /// Connection timeouts.
     pub timers: ConnectionTimeouts,
-    /// Numbers of `/ws` sessions given out.
+    /// The next `/ws` session id.
     pub sessions: AtomicUsize,
-    /// Where peers go; empty while this front takes clients only.
+    /// The acceptor for peer connections. Unset while this front serves only clients.
     pub peers: OnceLock<Arc<dyn PeerAcceptor>>,
 }
 
 impl FrontShared {
-    /// A number that no other open `/ws` session has.
+    /// Allocates an id that is unique among the open `/ws` sessions.
     pub fn next_session_id(&self) -> usize {
         self.sessions.fetch_add(1, Ordering::Relaxed)
     }
@@ -92,13 +94,13 @@ impl std::fmt::Debug for FrontShared {
     }
 }
 
-/// Why there is no front.
+/// An error in starting the front.
 #[derive(Debug, thiserror::Error)]
 pub enum FrontError {
     /// Two methods of the service have one name.
     #[error("a method is registered twice")]
     Methods(#[source] jsonrpsee::core::RegisterMethodError),
-    /// The unix socket.
+    /// The unix socket cannot be created.
     #[error("the unix socket cannot be served")]
     Socket(#[source] unix::SocketError),
 }
@@ -109,7 +111,7 @@ pub struct Front {
     shared: Arc<FrontShared>,
 }
 
-/// A listener that serves. It goes on when this is dropped.
+/// A handle to a running listener. Dropping the handle does not stop the listener.
 #[derive(Debug)]
 pub struct ListenerHandle {
     close: CancellationToken,
@@ -117,12 +119,12 @@ pub struct ListenerHandle {
 }
 
 impl ListenerHandle {
-    /// Closes this listener; its connections go on.
+    /// Closes this listener. Its connections stay open.
     pub fn close(&self) {
         self.close.cancel();
     }
 
-    /// The signal by which this listener is closed on purpose.
+    /// The token that is cancelled when this listener is closed deliberately.
     pub fn close_token(&self) -> CancellationToken {
         self.close.clone()
     }
@@ -143,7 +145,7 @@ impl Front {
         Front::with_timers(service, ConnectionTimeouts::default())
     }
 
-    /// A front with other limits on waiting than the wire's: for tests.
+    /// Creates a front with custom timeouts, for tests.
     ///
     /// # Errors
     ///
@@ -165,21 +167,22 @@ impl Front {
         Ok(Front { shared: Arc::new(shared) })
     }
 
-    /// Takes connections of other members on all TLS listeners and hands them to `door`, which the
-    /// drain does not wait for. The first door stays.
+    /// Hands peer connections on all TLS listeners to `acceptor`. The drain does not wait for those
+    /// connections. Only the first call has an effect.
     pub fn set_peer_acceptor(&self, acceptor: Arc<dyn PeerAcceptor>) {
         if self.shared.peers.set(acceptor).is_err() {
             tracing::debug!("the front takes peers already");
         }
     }
 
-    /// Serves clients on `listener` with the TLS state, which may be replaced at any time. Must be
-    /// called inside a tokio runtime, as the two below.
+    /// Serves clients on `listener` with the TLS state, which may be replaced at any time. Like the
+    /// other `serve_` methods, this must be called inside a tokio runtime.
     pub fn serve_tls(&self, listener: TcpListener, tls: Arc<TlsState>) -> ListenerHandle {
         self.accept(listener, listen::ListenerKind::Tls(tls))
     }
 
-    /// Serves `GET /metrics` without TLS and login; the caller sees to it that this is loopback.
+    /// Serves `GET /metrics` without TLS or login. The caller must ensure that `listener` is bound
+    /// to a loopback address.
     pub fn serve_metrics(&self, listener: TcpListener) -> ListenerHandle {
         self.accept(listener, listen::ListenerKind::Metrics)
     }
@@ -208,8 +211,9 @@ impl Front {
         self.shared.admission.connections_open()
     }
 
-    /// Stops: listeners close, idle connections close, open requests are answered; calls that wait
-    /// see [`service::Call::stop`]. Returns when the last connection is gone.
+    /// Shuts down gracefully. Listeners and idle connections close, open requests are answered, and
+    /// [`service::Call::stop`] fires for waiting calls. Returns when the last connection has
+    /// closed.
     pub async fn drain(&self) {
         self.shared.drain.finish().await;
     }

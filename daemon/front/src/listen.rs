@@ -1,7 +1,8 @@
-//! Accept loops: TLS for everybody, and plain loopback for metrics.
+//! Accept loops for the TLS port and for the plain loopback metrics port.
 //!
-//! A loop accepts, asks `connection_limits` for a permit, and hands the stream to a task of its
-//! own; it never waits for a client. It ends by its close signal and drops its listener with that.
+//! A loop accepts a stream, gets a permit from `connection_limits`, and spawns a task for it. The
+//! loop never waits for a client. It exits and drops its listener when its close token is
+//! cancelled.
 
 use super::FrontShared;
 use super::connection::{Connection, ConnectionRole, HttpVersion, Peer, serve};
@@ -15,12 +16,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
-/// Pause after an accept that failed: when file descriptors run out it would fail again at once.
+/// Delay after a failed accept. When file descriptors run out, an immediate retry would fail again.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
 pub(super) enum ListenerKind {
-    /// TLS and everything behind it.
+    /// The full API over TLS.
     Tls(Arc<TlsState>),
     /// Metrics in plain HTTP.
     Metrics,
@@ -55,10 +56,10 @@ fn is_client_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }
 
-/// The place that a stream has among the others.
+/// The permit under which an accepted stream was admitted.
 enum ConnectionPermit {
     Client(OwnedSemaphorePermit),
-    /// Clients have taken all of them: only a peer comes in.
+    /// All client permits are taken, so the connection is accepted only if it comes from a peer.
     PeerOnly {
         _held: OwnedSemaphorePermit,
     },
@@ -94,8 +95,9 @@ fn admit(stream: TcpStream, address: SocketAddr, kind: &ListenerKind, shared: &A
     });
 }
 
-/// Answers are small and wanted at once; a peer that vanished is found by the kernel, because no
-/// timer of ours may close a connection with an open request.
+/// Sets `TCP_NODELAY`, because responses are small and latency matters. Also enables keepalive to
+/// detect vanished clients, because no timer in this crate may close a connection with an open
+/// request.
 fn set_socket_options(stream: &TcpStream) {
     let set = stream
         .set_nodelay(true)

@@ -1,8 +1,8 @@
 //! Extracts a request's credentials: `Authorization`, else the client certificate, else the
 //! socket's peer.
 //!
-//! Nothing is verified here; [`super::service::Service::login`] does that. A header that is not
-//! understood is a claim that cannot be true, not the absence of one. [`challenge`] tells a refused
+//! Nothing is verified here; [`super::service::Service::login`] does that. A header that cannot be
+//! parsed counts as wrong credentials rather than missing ones. [`challenge`] tells a refused
 //! client how to log in.
 
 use super::connection::Peer;
@@ -18,18 +18,19 @@ use std::sync::Arc;
 use zeroize::Zeroizing;
 
 pub enum LoginClaim {
-    /// Nothing.
+    /// The request has no credentials.
     None,
-    /// Something that is no login at all: answered like a wrong password.
+    /// The credentials cannot be parsed. The response is the same as for a wrong password.
     Malformed,
     /// A login that is to be verified.
     Login(Credentials),
 }
 
-/// The claim of a request on a connection.
+/// Extracts the unverified credentials of a request.
 pub fn extract_claim(headers: &HeaderMap, peer: &Peer) -> LoginClaim {
     if let Peer::Unix { uid, pid } = peer {
-        // The kernel vouches for this one; a header could only claim to be somebody else.
+        // The kernel identifies a unix peer. Ignore the header, which could only impersonate
+        // another user.
         return LoginClaim::Login(Credentials::Unix { uid: *uid, pid: *pid });
     }
     if let Some(header) = headers.get(AUTHORIZATION) {
@@ -63,8 +64,8 @@ fn parse_authorization(header: &[u8]) -> Option<Credentials> {
     })
 }
 
-/// A login's characters. Older clients send it in ISO-8859-1 (Python's `requests`, Java): what is
-/// no UTF-8 is read so.
+/// Decodes credentials as UTF-8, falling back to ISO-8859-1. Older clients such as Python's
+/// `requests` and Java send the latter.
 fn decode_credentials(bytes: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
@@ -72,8 +73,8 @@ fn decode_credentials(bytes: &[u8]) -> Zeroizing<String> {
     })
 }
 
-/// The answer to a wrong or missing login. It names the charset of a login (RFC 7617), but not to
-/// Perl's LWP: that takes the bytes of a password for characters then, and encodes them again.
+/// Builds the 401 response for wrong or missing credentials. The challenge names the charset (RFC
+/// 7617), except to Perl's LWP, which would then encode the password's bytes a second time.
 pub fn challenge(parts: &Parts) -> HttpResponse {
     let agent = parts.headers.get(USER_AGENT).map_or(&b""[..], |agent| agent.as_bytes());
     let is_perl = agent.starts_with(b"libwww-perl") || agent.starts_with(b"RPC::XML");

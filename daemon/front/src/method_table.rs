@@ -1,11 +1,12 @@
 //! The JSON-RPC method table, which wraps jsonrpsee's.
 //!
-//! Every method is registered once, with a closure that asks [`RequestContext::call`]; what belongs to a
-//! call (its context, its arguments, already parsed) travels in jsonrpsee's `Extensions`, so that
-//! nothing is written as JSON only to be read again. jsonrpsee writes the response. It has traps,
-//! which this layer keeps from clients: its ids are strings, null and non-negative integers only
-//! (others are answered under a stand-in and the envelope is written anew), its server runs
-//! batches one after another and does not run notifications at all (see `jsonrpc`).
+//! Every method is registered once, with a closure that invokes [`Context::call`]. A call's context
+//! and parsed arguments travel in jsonrpsee's `Extensions`, which avoids serializing and parsing
+//! them again. jsonrpsee writes the response.
+//!
+//! This layer hides jsonrpsee's limitations from clients. Its ids can only be strings, null or
+//! non-negative integers, so other ids get a placeholder and the envelope is rewritten afterwards.
+//! Its server runs batches sequentially and does not run notifications (see `jsonrpc`).
 
 use super::dispatch::{BUILTIN_METHODS, RequestContext, unknown_method};
 use super::service::{Caller, Events, LoginStatus};
@@ -37,7 +38,7 @@ impl CallExtension {
     }
 }
 
-/// An answer as JSON text, and its error code if it is an error.
+/// A serialized JSON-RPC response, with its error code if it is an error.
 #[derive(Debug)]
 pub struct MethodReply {
     /// The whole JSON-RPC response.
@@ -58,7 +59,7 @@ pub struct MethodTable {
 pub struct Subscriber {
     /// Unique among the open connections.
     pub connection: usize,
-    /// The connection's way out.
+    /// The channel for the connection's outgoing messages.
     pub out: mpsc::Sender<Box<RawValue>>,
     /// The limit of its subscriptions.
     pub limit: BoundedSubscriptions,
@@ -69,7 +70,7 @@ impl MethodTable {
     ///
     /// # Errors
     ///
-    /// If a name comes twice.
+    /// If a method name is registered twice.
     pub fn new(methods: &[&'static str]) -> Result<MethodTable, RegisterMethodError> {
         let mut calls = RpcModule::new(());
         for method in BUILTIN_METHODS.iter().chain(methods) {
@@ -108,8 +109,8 @@ impl MethodTable {
         to_method_reply(response, id)
     }
 
-    /// Starts or ends a subscription of a `/ws` connection. The response to `subscribe` goes out
-    /// by the subscriber's own way, before its first event; `None` is returned for it.
+    /// Starts or ends a subscription of a `/ws` connection. Returns `None` for `subscribe` when its
+    /// response is sent through the subscriber's channel, ahead of the first event.
     pub async fn call_subscription(
         &self,
         subscriber: &Subscriber,
@@ -147,7 +148,7 @@ impl MethodTable {
     }
 }
 
-/// A response that is an error of the layer itself.
+/// Builds a JSON-RPC error response without going through jsonrpsee.
 pub fn error_reply(id: &Value, error: &RpcError) -> MethodReply {
     let json = format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{}}}"#, error.to_json());
     MethodReply { json, code: Some(error.code) }
@@ -195,7 +196,7 @@ async fn serve_subscription(pending: PendingSubscriptionSink, extensions: Extens
     }
 }
 
-/// The error of a call or subscription whose login is no longer good.
+/// The error for a call or subscription whose login has expired or was revoked.
 pub fn login_ended_error() -> RpcError {
     RpcError::new(ErrorCode::LoginRequired, "the login has ended")
         .hint("connect again with a new login")
@@ -235,7 +236,8 @@ fn unsubscribe_argument(params: Params) -> Value {
     }
 }
 
-/// The id as jsonrpsee knows it; a stand-in for one that it cannot hold.
+/// Converts an id to jsonrpsee's type. An id that the type cannot represent becomes the placeholder
+/// 0.
 fn native_id(id: &Value) -> Id<'static> {
     match id {
         Value::Null => Id::Null,
@@ -258,7 +260,7 @@ fn to_method_reply(response: MethodResponse, id: &Value) -> MethodReply {
     MethodReply { json, code }
 }
 
-/// Writes a response's envelope anew, under the id that the client sent.
+/// Rewrites a response's envelope with the id that the client sent.
 fn replace_id(response: &RawValue, id: &Value) -> String {
     #[derive(Deserialize)]
     struct Envelope<'a> {
@@ -279,8 +281,8 @@ fn replace_id(response: &RawValue, id: &Value) -> String {
     }
 }
 
-/// The connection's way out; for an id that jsonrpsee cannot hold, one that writes the first
-/// message, which is the response to `subscribe`, under the client's id.
+/// Returns a sender for the connection's outgoing messages. If jsonrpsee cannot represent `id`, the
+/// sender restores it in the first message, which is the response to `subscribe`.
 fn id_restoring_sender(
     out: &mpsc::Sender<Box<RawValue>>,
     id: &Value,

@@ -1,8 +1,9 @@
-//! The memory of large calls that are open, and of their answers until they are sent.
+//! Limits the memory held by large open calls, and by their responses until they are sent.
 //!
-//! A call may wait for minutes, a short batch can ask for a hundred large answers, and a client
-//! need not read them. So both are counted by user. A user who is over the limit gets no further
-//! call begun, and no further large answer of a read. The answer of a change is never dropped.
+//! A call may wait for minutes, a short batch can request a hundred large responses, and a client
+//! need not read them. Calls and responses are therefore counted per user. A user over the limit
+//! can start no further call and gets no further large response to a read. The response to a change
+//! is never dropped.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -17,7 +18,7 @@ pub struct OpenCalls {
     by_user: Mutex<HashMap<String, usize>>,
 }
 
-/// Bytes that are counted until this is dropped.
+/// A guard that counts bytes against a user's limit until it is dropped.
 #[derive(Debug)]
 pub struct CallMemoryGuard {
     calls: Arc<OpenCalls>,
@@ -30,7 +31,7 @@ impl OpenCalls {
         self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a user may begin another call. One who holds nothing always may.
+    /// Checks that a user may start another call. A user who holds no bytes always may.
     ///
     /// # Errors
     /// `too_busy`.
@@ -50,7 +51,8 @@ impl OpenCalls {
             .hint("this call changed nothing; ask for fewer large answers at once"))
     }
 
-    /// Counts the bytes of a call or an answer, unless they are few.
+    /// Counts the bytes of a call or response against the user. Returns `None` for small ones,
+    /// which are not counted.
     pub fn charge(self: &Arc<Self>, user: &str, bytes: usize) -> Option<CallMemoryGuard> {
         if bytes <= SMALL_CALL_BYTES {
             return None;

@@ -1,8 +1,8 @@
 //! Checks `Origin` and `Host`, against cross-site requests and DNS rebinding.
 //!
-//! A page that its user has open can make a browser send requests here, and a name that it
-//! controls can be pointed at this address. Such requests carry `Origin`, `Sec-Fetch-Site` or a
-//! foreign `Host`; they are refused before anything else is looked at. Called by `http` first.
+//! Any open web page can make the browser send requests here, and can point a DNS name that it
+//! controls at this address. Such requests carry `Origin`, `Sec-Fetch-Site` or a foreign `Host`.
+//! `http` runs this check before any other.
 
 use super::api_v1::is_navigation;
 use super::response::{self, HttpResponse};
@@ -16,14 +16,14 @@ use http::uri::Authority;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OriginError {
-    /// It comes from a page whose origin is not in `rpc.origins`.
+    /// The request comes from a page whose origin is not in `rpc.origins`.
     Origin,
-    /// It names a host that is not this cluster.
+    /// The request names a host that does not belong to this cluster.
     Host,
 }
 
 impl OriginError {
-    /// The line for a person.
+    /// The human-readable error message.
     pub const fn message(self) -> &'static str {
         match self {
             OriginError::Origin => {
@@ -34,7 +34,8 @@ impl OriginError {
     }
 }
 
-/// Whether a browser says that it sent this request for a page.
+/// Whether the headers show that a browser sent this request on behalf of a page, rather than as a
+/// navigation.
 pub fn is_fetch(parts: &Parts) -> bool {
     parts.headers.contains_key("sec-fetch-mode") && !is_navigation(parts)
 }
@@ -51,7 +52,8 @@ pub fn check_origin(
     let named = parts.uri.authority().map(Authority::as_str).or_else(|| header("host"));
     let foreign_site =
         site.is_some_and(|site| site != "none" && site != "same-origin") && !is_navigation(parts);
-    // Some libraries for WebSockets name the address that they call; pages there run no script.
+    // Some WebSocket libraries send the server's own address as `Origin`. That is safe to allow,
+    // because no page at that origin runs untrusted scripts.
     let is_own = |origin: &str| {
         let own = origin.strip_prefix("https://");
         own.is_some_and(|own| named.is_some_and(|host| own.eq_ignore_ascii_case(host)))
@@ -72,19 +74,19 @@ pub fn check_origin(
     }
 }
 
-/// Lower-case, without port and without the brackets of IPv6.
+/// The host in lower case, without the port and without IPv6 brackets.
 fn bare_host(authority: &Authority) -> String {
     authority.host().trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase()
 }
 
-/// Lets a page of an allowed origin read the answer.
+/// Adds the CORS headers that let a page of an allowed origin read the response.
 pub fn add_cors_headers(answer: &mut HttpResponse, origin: HeaderValue) {
     let headers = answer.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(VARY, HeaderValue::from_static("Origin"));
 }
 
-/// The answer to a browser that asks, for a page of an allowed origin, whether it may call.
+/// The response to a CORS preflight request from an allowed origin.
 pub fn preflight(methods: &'static str) -> HttpResponse {
     let mut answer = response::no_content();
     let headers = answer.headers_mut();

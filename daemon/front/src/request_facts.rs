@@ -11,11 +11,12 @@ use std::collections::BTreeMap;
 use tiebeam_proto::limits::HEADER_BYTES_MAX;
 use tiebeam_proto::record::RequestFacts;
 
-/// The headers that are kept as they came; `host` and `authorization` have forms of their own.
+/// Headers that are recorded under their own value. `host` and `authorization` are recorded
+/// separately, with credentials removed.
 const RECORDED_HEADERS: [&str; 5] =
     ["user-agent", "content-type", "content-length", "x-request-id", "traceparent"];
 
-/// The facts of one request; `caller` is absent before a login.
+/// Collects the details of one request for its record. `caller` is `None` before a login.
 pub fn request_facts(
     protocol: &str,
     parts: &Parts,
@@ -52,12 +53,12 @@ fn recorded_headers(headers: &HeaderMap) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// A host without the login of a URL, which some clients leave in front of it.
+/// Strips the `user:password@` prefix that some clients leave in front of the host.
 fn strip_userinfo(host: &[u8]) -> &[u8] {
     host.rsplit(|byte| *byte == b'@').next().unwrap_or(host)
 }
 
-/// Text without control characters, at most [`HEADER_BYTES_MAX`] bytes, cut between characters.
+/// Removes control characters and truncates to [`HEADER_BYTES_MAX`] bytes at a character boundary.
 fn sanitize(bytes: &[u8]) -> String {
     let mut text = String::new();
     for c in String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()) {

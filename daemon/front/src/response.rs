@@ -13,12 +13,12 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A whole body in memory.
+/// A response body that is fully buffered in memory.
 #[derive(Debug, Default)]
 pub struct ResponseBody(Option<Bytes>);
 
 impl ResponseBody {
-    /// Takes the bytes away, for `HEAD`.
+    /// Drops the bytes, for a response to `HEAD`.
     pub fn clear(&mut self) {
         self.0 = None;
     }
@@ -28,7 +28,7 @@ impl ResponseBody {
         self.0.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Keeps a charge for as long as the bytes are in memory.
+    /// Attaches `charge` to the bytes, so that it is released when they are freed.
     pub(crate) fn attach_charge(&mut self, charge: CallMemoryGuard) {
         self.0 =
             self.0.take().map(|bytes| Bytes::from_owner(ChargedBytes { bytes, _charge: charge }));
@@ -69,7 +69,7 @@ impl Body for ResponseBody {
 /// A response of the front.
 pub type HttpResponse = Response<ResponseBody>;
 
-/// The header that tells how far this node had applied.
+/// The header that carries this node's applied index.
 pub const TIEBEAM_APPLIED: HeaderName = HeaderName::from_static("tiebeam-applied");
 
 /// JSON's content type.
@@ -95,7 +95,7 @@ pub fn with_body(status: StatusCode, content_type: &'static str, bytes: Vec<u8>)
     answer
 }
 
-/// A response without content: notifications only.
+/// A 204 response, for example to a request that holds only notifications.
 pub fn no_content() -> HttpResponse {
     let mut answer = with_body(StatusCode::NO_CONTENT, JSON, Vec::new());
     answer.headers_mut().remove(CONTENT_LENGTH);
@@ -107,14 +107,14 @@ pub fn json(status: StatusCode, value: &Value) -> HttpResponse {
     with_body(status, JSON, value.to_string().into_bytes())
 }
 
-/// A line for a person.
+/// A human-readable plain-text response, ending in a newline.
 pub fn text(status: StatusCode, line: impl AsRef<str>) -> HttpResponse {
     let mut line = line.as_ref().to_owned();
     line.push('\n');
     with_body(status, TEXT, line.into_bytes())
 }
 
-/// A word for a program, without an end of line.
+/// A plain-text response without a trailing newline, for programs to read.
 pub fn bare_text(status: StatusCode, word: &str) -> HttpResponse {
     with_body(status, TEXT, word.as_bytes().to_vec())
 }
@@ -125,8 +125,8 @@ pub fn metrics(text: String, open: bool) -> HttpResponse {
     with_body(StatusCode::OK, content_type, text.into_bytes())
 }
 
-/// The answer to a wrong or missing login. A browser's `fetch` gets no `basic` challenge: it would
-/// ask its user for a password on behalf of whatever page is open.
+/// 401 for wrong or missing credentials. A browser's `fetch` gets no `basic` challenge, because the
+/// browser would prompt for a password on behalf of whatever page is open.
 pub fn unauthorized(basic: Option<&'static str>) -> HttpResponse {
     let mut answer = text(StatusCode::UNAUTHORIZED, "login required");
     let headers = answer.headers_mut();
@@ -154,8 +154,8 @@ pub fn forbidden(line: &str) -> HttpResponse {
     text(StatusCode::FORBIDDEN, line)
 }
 
-/// 302 with an empty body; a location that is no header value is a fault of the configuration and
-/// is answered as "no master".
+/// 302 with an empty body. A location that is not a valid header value is a configuration error,
+/// and gets the "no master" response.
 pub fn redirect(location: &str) -> HttpResponse {
     let Ok(location) = HeaderValue::try_from(location) else {
         return no_master();
@@ -177,7 +177,8 @@ pub fn unavailable(line: &str) -> HttpResponse {
     answer
 }
 
-/// 405 with the methods that are allowed. A call that comes as a GET was mostly redirected here.
+/// 405 with the allowed methods. A call that arrives as GET was usually a POST that the client
+/// converted when following a redirect.
 pub fn method_not_allowed(allowed: &'static str) -> HttpResponse {
     let line = match allowed {
         "POST" => {

@@ -1,7 +1,7 @@
 //! `/rest`: the two JSON forms that ConfD's clients send.
 //!
-//! Form 1 names an RPC method beside its job and answers with the bare result. Form 2 is JSON-RPC
-//! whose method is the name of a job, run as `job_exec`. Used by `http`.
+//! Form 1 has `method` and `job` keys and returns the bare result. Form 2 is JSON-RPC whose method
+//! is the name of a job, run as `job_exec`. Used by `http`.
 
 use super::FrontShared;
 use super::dispatch::RequestContext;
@@ -27,16 +27,16 @@ const KWARGS: [&str; 11] = [
     "plan",
 ];
 
-/// A body that was read.
+/// A parsed `/rest` request body.
 #[derive(Debug)]
 pub enum Message {
-    /// A method beside its job.
+    /// Form 1: `method`, `job` and `params` without a JSON-RPC envelope.
     Bare(Result<(String, Params), RpcError>),
-    /// JSON-RPC.
+    /// Form 2: a JSON-RPC request.
     Enveloped(BatchItem),
 }
 
-/// Reads a body under the limits; which names are methods and which are jobs decides form 2.
+/// Parses a body in either form. Form 2 needs `shared` to distinguish method names from job names.
 pub fn parse(body: &[u8], shared: &FrontShared) -> Message {
     match jsonrpc::parse_json(body) {
         Err(error) => Message::Bare(Err(error)),
@@ -57,7 +57,7 @@ fn parse_form_1(value: Value) -> Result<(String, Params), RpcError> {
     };
     let given = request.remove("params").filter(|params| !params.is_null());
     let job = request.remove("job").filter(|job| !job.is_null());
-    // Some clients number their requests; the answer has no place for it.
+    // Some clients send a request id. Ignore it, because the bare response has no field for it.
     request.remove("id");
     if let Some(key) = request.keys().next() {
         return Err(unknown_key_error(key));
@@ -90,13 +90,15 @@ fn unknown_key_error(key: &str) -> RpcError {
         .hint("a job's parameters, `dry_run` and the like go into `params`")
 }
 
-/// Arguments by name, where ConfD's `job_id` is our `id`, or by position.
+/// Parses the named or positional arguments of a call that has no `job`. ConfD's `job_id` is
+/// renamed to `id`.
 fn method_params(given: Option<Value>) -> Result<Params, RpcError> {
     match given {
         None => Ok(Params::none()),
         Some(Value::Array(list)) => Ok(Params::Positional(list)),
         Some(Value::Object(mut map)) => {
-            // With two ids none is chosen, and the method refuses the unknown parameter.
+            // If both `id` and `job_id` are given, leave both. The method then refuses `job_id` as
+            // unknown.
             if !map.contains_key("id")
                 && let Some(id) = map.remove("job_id")
             {
@@ -128,7 +130,7 @@ fn parse_form_2(value: Value, shared: &FrontShared) -> BatchItem {
     BatchItem { id: Some(id.unwrap_or_default()), call }
 }
 
-/// A job's parameters as `kwargs`; an object that already has exactly their form is taken as such.
+/// Wraps a job's parameters in a `kwargs` object, unless they already have exactly that form.
 fn to_kwargs(params: Params) -> Result<Value, RpcError> {
     match params {
         Params::Positional(list) if list.is_empty() => Ok(json!({"params": {}})),
@@ -155,7 +157,7 @@ impl Message {
         }
     }
 
-    /// Runs the call; the error code is returned beside the answer.
+    /// Runs the call. Returns the response and the call's error code, if any.
     pub async fn run(self, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
         match self {
             Message::Bare(call) => {

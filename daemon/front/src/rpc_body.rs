@@ -9,7 +9,7 @@ use super::{jsonrpc, rest, xmlrpc};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params};
 
-/// A body that was read, or what is wrong with it: that too is an answer of its protocol.
+/// A parsed request body or its parse error. Errors are reported in the request's protocol too.
 #[derive(Debug)]
 pub enum RpcMessage {
     /// JSON-RPC.
@@ -21,11 +21,11 @@ pub enum RpcMessage {
 }
 
 impl RpcMessage {
-    /// Reads a body of the RPC paths: XML if its first non-blank byte is `<`, else JSON.
-    /// Content-Type is not looked at: real clients send the wrong one.
+    /// Parses a body sent to an RPC path, as XML if its first non-blank byte is `<` and as JSON
+    /// otherwise. `Content-Type` is ignored, because real clients send the wrong one.
     pub fn parse(body: &[u8]) -> RpcMessage {
         let without_bom = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
-        // Text of two bytes a character is XML that somebody's library wrote; its answer is, too.
+        // A UTF-16 body comes from an XML library, so parse it and respond as XML.
         let is_utf16 = matches!(body, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, b'<', ..]);
         match without_bom.iter().find(|byte| !byte.is_ascii_whitespace()) {
             Some(b'<') => RpcMessage::Xml(xmlrpc::parse(body)),
@@ -75,8 +75,8 @@ impl RpcMessage {
         }
     }
 
-    /// Runs every call in it. The error code that all its answers have is returned beside the
-    /// answer, because a few codes are answers of HTTP.
+    /// Runs every call in the message. Also returns the error code that all calls share, if any,
+    /// because some codes map to an HTTP status.
     pub async fn run(self, context: Arc<RequestContext>) -> (HttpResponse, Option<ErrorCode>) {
         match self {
             RpcMessage::Xml(message) => xmlrpc::run(message, &context).await,

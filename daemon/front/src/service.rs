@@ -1,8 +1,8 @@
 //! The trait through which the front calls the rest of the daemon. It keeps State out of the front.
 //!
-//! The front knows connections, requests and protocols; it knows nothing of State, jobs or
-//! passwords. Whatever it needs from there is asked through [`Service`]. The daemon implements the
-//! trait once; tests implement it with a small double. Nothing here does any work.
+//! The front handles connections, requests and protocols. It knows nothing of State, jobs or
+//! passwords, and reaches them only through [`Service`]. The daemon implements the trait once, and
+//! tests use a small double. This module holds only declarations.
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -15,8 +15,8 @@ use tiebeam_proto::{Params, RpcError};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-/// The protocol of calls that come from `/api/v1`. The service passes those on to the master,
-/// because clients drop their login at a redirect.
+/// The protocol name of calls from `/api/v1`. The service forwards those to the master, because
+/// clients drop their credentials on a redirect.
 pub const API_V1_PROTOCOL: &str = "api";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,13 +37,13 @@ pub enum AuthMethod {
     Unix {
         /// The peer's user id.
         uid: u32,
-        /// The peer's process id; 0 if the kernel did not say.
+        /// The peer's process id, or 0 if the kernel did not report it.
         pid: i32,
     },
 }
 
 impl AuthMethod {
-    /// The word in `user_state` and in the audit trail.
+    /// The method's name in `user_state` and in the audit trail.
     pub const fn name(&self) -> &'static str {
         match self {
             AuthMethod::Basic => "basic",
@@ -61,10 +61,10 @@ pub struct Caller {
     pub user: String,
     /// The method of authentication.
     pub via: AuthMethod,
-    /// When the proof ends, for a token: microseconds of cluster time, which is the same on every
-    /// node and never jumps.
+    /// The token's expiry, if a token was used, in microseconds of cluster time. That clock is the
+    /// same on every node and never jumps.
     pub expires_us: Option<u64>,
-    /// The user's credential revision in State when he was verified.
+    /// The user's credential revision in State at the time of verification.
     pub credential_revision: u64,
 }
 
@@ -84,7 +84,7 @@ pub struct ClientCertificate {
     pub emails: Vec<String>,
 }
 
-/// A claim of a request, not yet verified. It has no `Debug`: it holds secrets.
+/// The unverified credentials of a request. The type has no `Debug`, because it holds secrets.
 pub enum Credentials {
     /// `Authorization: Basic`.
     Basic {
@@ -108,7 +108,7 @@ pub enum Credentials {
     Unix {
         /// Its user id.
         uid: u32,
-        /// Its process id; 0 if the kernel did not say.
+        /// The process id, or 0 if the kernel did not report it.
         pid: i32,
     },
 }
@@ -140,7 +140,8 @@ pub enum Routing {
     Here,
     /// Another node.
     Master {
-        /// Its address as `host:port`, IPv6 in brackets: it is put into `Location` as it is.
+        /// The master's address as `host:port`, with IPv6 in brackets. It is copied verbatim into
+        /// `Location`.
         address: String,
     },
     /// This node knows no master.
@@ -151,20 +152,21 @@ pub enum Routing {
 pub enum MethodClass {
     /// There is no such method.
     Unknown,
-    /// On every node.
+    /// The method runs on any node.
     Here,
-    /// On the master only.
+    /// The method runs only on the master.
     Master,
 }
 
-/// Whether a login that was good when `/ws` was opened is still good.
+/// Whether the login that opened a `/ws` session is still valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginStatus {
     /// The login is still valid.
     Valid,
-    /// Its token expired: calls are answered with -32008 until the client connects again.
+    /// The token has expired. Calls fail with -32008 until the client reconnects.
     Expired,
-    /// Its user's rights, password or `login_enabled` changed, or the token was ended: closed.
+    /// The user's rights, password or `login_enabled` changed, or the token was revoked. The
+    /// session is closed.
     Revoked,
 }
 
@@ -176,14 +178,14 @@ pub struct Call {
     /// The request's details for the record. The callee adds `request_id`.
     pub facts: Arc<RequestFacts>,
     pub source: RequestSource,
-    /// Fires when this node drains, on `/ws` also when the session's login is revoked: a call that
-    /// waits then answers at once.
+    /// Cancelled when this node drains, or on `/ws` when the session's login is revoked. A waiting
+    /// call then returns immediately.
     pub stop: CancellationToken,
 }
 
-/// A node's request to join (`/join`). It has no `Debug`: it holds a token.
+/// A node's request to join (`/join`). The type has no `Debug`, because it holds a token.
 pub struct JoinCall {
-    /// The body, as it came.
+    /// The raw request body.
     pub body: Zeroizing<Vec<u8>>,
     pub facts: RequestFacts,
     pub source: RequestSource,
@@ -202,32 +204,33 @@ pub struct MasterInfo {
 
 /// A subscriber's events, pulled one by one.
 ///
-/// The front pulls the next event when the last one was handed to the connection. So a slow
-/// subscriber costs no memory here: a stream that has fallen behind the retained window yields
-/// `{"gap": {"from", "to"}}` and goes on. It ends when the subscriber may see nothing more.
+/// The front pulls the next event only after handing the previous one to the connection, so a slow
+/// subscriber costs no memory here. A stream that has fallen behind the retained window yields
+/// `{"gap": {"from", "to"}}` and continues. It ends when the subscriber has no right to any further
+/// event.
 pub type Events = BoxStream<'static, Value>;
 
-/// What the front asks of the daemon.
+/// The daemon's interface to the front.
 ///
-/// Futures may be dropped at any await point when the client goes away: what must not be lost is
-/// to be proposed or spawned by the callee. A panic in [`Service::call`] is answered with -32603
-/// and logged; the connection lives on.
+/// Futures may be dropped at any await point when the client disconnects. The implementation must
+/// therefore propose or spawn any work that must not be lost. A panic in [`Service::call`] is
+/// logged and answered with -32603, and the connection stays open.
 pub trait Service: Send + Sync + 'static {
     /// This node's id, for the record's `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
     /// The node that answers calls on replicated state. Called once per request; must not block.
     fn routing(&self) -> Routing;
-    /// Whether [`Service::call`] passes calls of class [`MethodClass::MasterInfo`] on to the master by
-    /// itself (`rpc.on_follower: forward`). Calls of the unix socket are always given to it.
+    /// Whether [`Service::call`] forwards calls of class [`MethodClass::Master`] to the master
+    /// (`rpc.on_follower: forward`). Calls on the unix socket are passed to it regardless.
     fn forwards_to_master(&self) -> bool {
         false
     }
-    /// Whether calls that it passes on may be given to it while there is no master: it waits a
-    /// little for one.
+    /// Whether the service accepts calls for forwarding while there is no master, and briefly waits
+    /// for one.
     fn waits_for_master(&self) -> bool {
         false
     }
-    /// Whether this node takes the call by itself, because there is no master now.
+    /// Whether this node handles the call locally because there is currently no master.
     fn can_answer_locally(&self, _method: &str, _params: &Params) -> bool {
         false
     }
@@ -235,7 +238,7 @@ pub trait Service: Send + Sync + 'static {
     fn is_read_only(&self, _method: &str, _params: &Params) -> bool {
         false
     }
-    /// Every RPC method, without `system.*`, `rpc.discover`, `subscribe` of `/ws`. Asked once.
+    /// All RPC methods except `system.*`, `rpc.discover` and the `subscribe` of `/ws`. Called once.
     fn methods(&self) -> Vec<&'static str>;
     /// The class of a method, which decides where it runs.
     fn method_class(&self, method: &str) -> MethodClass;
@@ -248,16 +251,16 @@ pub trait Service: Send + Sync + 'static {
     /// Whether there is a job of this name, for `/rest` form 2.
     fn is_job(&self, name: &str) -> bool;
 
-    /// Verifies a login. Slow-down of failures is inside; a success is cached inside.
+    /// Verifies credentials. The implementation throttles failures and caches successes.
     fn login(
         &self,
         credentials: Credentials,
         source: RequestSource,
     ) -> BoxFuture<'static, Result<Arc<Caller>, LoginError>>;
-    /// Whether a login is still good, for each call on `/ws`.
+    /// Whether a login is still valid. Checked for each call on `/ws`.
     fn login_status(&self, caller: &Caller) -> LoginStatus;
-    /// Resolves when a login is revoked; never, if it is not. Asked for `/ws` sessions; calls that
-    /// wait over HTTP look for themselves.
+    /// Resolves when the login is revoked, and otherwise stays pending. Used for `/ws` sessions.
+    /// Calls that wait over HTTP check for revocation themselves.
     fn revoked(&self, caller: Arc<Caller>) -> BoxFuture<'static, ()>;
 
     /// Runs a method.
@@ -277,14 +280,15 @@ pub trait Service: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// A filter that is wrong or asks for too much.
+    /// If the filter is invalid or asks for too much.
     fn subscribe(
         &self,
         caller: Arc<Caller>,
         filter: Value,
     ) -> BoxFuture<'static, Result<Events, RpcError>>;
 
-    /// Lets a node join: the status and the JSON of the answer. Called on the master only.
+    /// Handles a node's join request, and returns the HTTP status and JSON body. Called on the
+    /// master only.
     fn join(&self, call: JoinCall) -> BoxFuture<'static, (StatusCode, Value)> {
         drop(call);
         Box::pin(async { (StatusCode::NOT_FOUND, Value::Null) })
@@ -292,11 +296,11 @@ pub trait Service: Send + Sync + 'static {
 
     /// The master of the newest term this node knows.
     fn master(&self) -> Option<MasterInfo>;
-    /// Whether this node is the master and a quorum said so within one election timeout.
+    /// Whether this node is the master and a quorum confirmed that within one election timeout.
     fn confirm_master(&self) -> BoxFuture<'static, bool>;
-    /// `/health/live`: whether the node lives, and one object about it.
+    /// `/health/live`: whether the node is alive, and a JSON object with details.
     fn liveness(&self) -> (bool, Value);
-    /// `/health/ready`: whether the node serves, and one object about it.
+    /// `/health/ready`: whether the node is ready to serve, and a JSON object with details.
     fn readiness(&self) -> (bool, Value);
     /// The applied index, for the header `Tiebeam-Applied` of calls that any node answers.
     fn applied_index(&self) -> u64;
@@ -314,7 +318,8 @@ pub trait Service: Send + Sync + 'static {
     fn console_cookie(&self) -> Option<String> {
         None
     }
-    /// A token that counts only with the page's key, and what the page has to know.
+    /// Opens a console session. Returns a token that is valid only together with the page's key,
+    /// and the session details for the page.
     fn open_session(
         &self,
         _: SessionCredential,
@@ -323,7 +328,7 @@ pub trait Service: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
         Box::pin(async { Err(LoginError::Wrong) })
     }
-    /// The output that a code of `console_code` stands for.
+    /// Returns the command output that a code from `console_code` refers to.
     fn download(&self, _code: String) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         Box::pin(async { Err("this node has no console".to_owned()) })
     }

@@ -1,9 +1,9 @@
 //! The front's TLS: certificate, client certificates, ALPN, and their change while running.
 //!
-//! [`TlsState`] holds one complete rustls configuration behind an atomic pointer. A handshake takes
-//! the one that is current; a replacement therefore never touches a connection that is open, and
-//! session tickets of an older configuration end with it. This module reads no file and asks no
-//! State: the daemon hands it certificates, keys and the mode.
+//! [`TlsState`] holds one complete rustls configuration behind an atomic pointer. Each handshake
+//! uses the current one. A replacement therefore never affects open connections, and it invalidates
+//! the session tickets of the old configuration. This module reads neither files nor State. The
+//! daemon passes in certificates, keys and the mode.
 
 use super::service::ClientCertificate;
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -18,30 +18,31 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 pub const ALPN_PEER: &[u8] = b"tiebeam-peer/1";
 /// ALPN of HTTP/2.
 pub const ALPN_H2: &[u8] = b"h2";
-/// ALPN of a node that joins: HTTP/1.1 under the node's own certificate, whatever clients see, so
-/// that a token's fingerprint of the cluster's authority can be checked.
+/// ALPN of a joining node. It selects HTTP/1.1 with the node's own certificate, regardless of the
+/// one served to clients, so that the joiner can check the CA fingerprint in its token.
 pub const ALPN_JOIN: &[u8] = b"tiebeam-join/1";
 /// ALPN of HTTP/1.1.
 pub const ALPN_HTTP1: &[u8] = b"http/1.1";
 
-/// `ssl.cert_verify`: what is asked of clients.
+/// The client certificate requirement, from `ssl.cert_verify`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientCertMode {
     /// No certificate is asked for.
     #[default]
     None,
-    /// One may be given, and is then verified.
+    /// A certificate is optional, and is verified if presented.
     Optional,
-    /// One must be given.
+    /// A certificate is required.
     Required,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A certificate authority for clients is no certificate that can be trusted.
+    /// A client CA certificate is not usable as a trust anchor.
     #[error("a client certificate authority cannot be used")]
     Authority(#[source] rustls::Error),
-    /// The verifier for client certificates cannot be made, for example without an authority.
+    /// The client certificate verifier cannot be built, for example because there is no CA
+    /// certificate.
     #[error("client certificates cannot be verified")]
     Verifier(#[source] VerifierBuilderError),
     /// The certificate chain and the key do not go together, or one of them is unusable.
@@ -62,12 +63,12 @@ pub struct TlsState {
 }
 
 impl TlsState {
-    /// A state that serves this chain (leaf first), and asks clients for certificates of
-    /// `client_ca` as `mode` says.
+    /// Creates a state that serves `chain` (leaf first). Client certificates are requested
+    /// according to `mode` and verified against `client_ca`.
     ///
     /// # Errors
     ///
-    /// [`TlsError`] if the parts do not make a configuration.
+    /// [`TlsError`] if the arguments do not form a valid configuration.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -82,7 +83,7 @@ impl TlsState {
         })
     }
 
-    /// Replaces everything for handshakes from now on; connections that are open stay as they are.
+    /// Replaces the client configuration for future handshakes. Open connections are unaffected.
     ///
     /// # Errors
     ///
@@ -100,11 +101,11 @@ impl TlsState {
         Ok(())
     }
 
-    /// Serves this chain, which ends in the cluster's authority, to nodes that join.
+    /// Sets the chain that is served to joining nodes. It ends in the cluster's CA certificate.
     ///
     /// # Errors
     ///
-    /// [`TlsError`]; the former one then stays.
+    /// [`TlsError`]. The previous chain then stays in use.
     pub fn set_join_chain(
         &self,
         chain: Vec<CertificateDer<'static>>,
@@ -116,7 +117,7 @@ impl TlsState {
         Ok(())
     }
 
-    /// Whether nobody is a client who shows no certificate.
+    /// Whether every client must present a certificate.
     pub fn requires_certificates(&self) -> bool {
         self.required.load(Ordering::Relaxed)
     }
@@ -134,7 +135,7 @@ fn build_server_config(
     client_ca: &[CertificateDer<'static>],
     mode: ClientCertMode,
 ) -> Result<ServerConfig, TlsError> {
-    // Named, not found by itself: two providers in one process make the search panic.
+    // Select the provider explicitly. Auto-detection panics if the process contains two providers.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let versions = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
@@ -158,8 +159,8 @@ fn build_server_config(
     Ok(config)
 }
 
-/// Reads what the front and the login need from a verified leaf; `None` if it is no X.509
-/// certificate after all.
+/// Extracts the subject and alternative names from a verified leaf certificate. Returns `None` if
+/// it does not parse as X.509.
 pub fn read_certificate(leaf: &CertificateDer<'_>) -> Option<ClientCertificate> {
     let (_rest, certificate) = X509Certificate::from_der(leaf.as_ref()).ok()?;
     let subject = certificate.subject();

@@ -22,19 +22,19 @@ const MODE: u32 = 0o660;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    /// Something that is no socket is in the way.
+    /// The path exists and is not a socket.
     #[error("{0} exists and is no socket")]
     NotASocket(PathBuf),
-    /// A process is serving on it.
+    /// Another process is listening on the socket.
     #[error("another process serves {0}")]
     InUse(PathBuf),
     /// The socket of an earlier run cannot be removed.
     #[error("the old socket {0} cannot be removed")]
     Remove(PathBuf, #[source] io::Error),
-    /// It cannot be made.
+    /// The socket cannot be bound.
     #[error("the socket {0} cannot be made")]
     Bind(PathBuf, #[source] io::Error),
-    /// Its mode cannot be set.
+    /// The socket's file mode cannot be set.
     #[error("the mode of the socket {0} cannot be set")]
     Mode(PathBuf, #[source] io::Error),
 }

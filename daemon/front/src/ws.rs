@@ -1,10 +1,9 @@
 //! `/ws`: JSON-RPC 2.0 over a WebSocket, with subscriptions.
 //!
-//! The upgrade is checked like any call for the master, with `wss:` in its redirect. Then one
-//! session has three tasks: one reads messages, one writes them, and the one between runs the
-//! calls, a bounded number at a time. The frames are soketto's; the rules are `jsonrpc`'s, so a
-//! call means the same here as over HTTP. What jsonrpsee's own server would do otherwise is in
-//! `method_table`. Called by `http`.
+//! The upgrade request is checked like any call for the master, but redirects to `wss:`. A session
+//! then has three tasks: a reader, a writer, and one that runs a bounded number of calls at a time.
+//! soketto handles the frames and `jsonrpc` the protocol, so a call behaves the same as over HTTP.
+//! `method_table` lists the differences from jsonrpsee's own server. Called by `http`.
 
 use super::connection::Connection;
 use super::dispatch::{self, RequestContext};
@@ -37,11 +36,13 @@ use tokio::time::Instant;
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt};
 use tokio_util::sync::CancellationToken;
 
-/// Messages of one session that are being answered at once; more wait in the socket.
+/// Maximum number of messages that one session handles concurrently. Further messages wait in the
+/// socket.
 const CALLS_MAX: usize = 64;
 /// Subscriptions of one session; a console has one per view.
 const SUBSCRIPTIONS_MAX: u32 = 32;
-/// Messages on their way out: beyond, events wait in their stream and calls in their place.
+/// Capacity of the outgoing queue. When it is full, events stay in their stream and calls wait to
+/// send their response.
 const OUTBOX_CAPACITY: usize = 64;
 /// The interval of WebSocket pings.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -50,7 +51,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Io = Compat<BufWriter<TokioIo<Upgraded>>>;
 
-/// Answers the request for an upgrade; the session then runs by itself.
+/// Handles the upgrade request and spawns the session's task.
 pub async fn handle_upgrade(connection: &Arc<Connection>, parts: Parts) -> HttpResponse {
     let LoginClaim::Login(credentials) = extract_claim(&parts.headers, &connection.peer) else {
         return challenge(&parts);
@@ -92,9 +93,10 @@ struct WebSocketSession {
     caller: Arc<Caller>,
     facts: RequestFacts,
     subscriber: Subscriber,
-    /// The daemon drains or the login was revoked: calls that wait answer, events end.
+    /// Cancelled when the daemon drains or the login is revoked. Waiting calls then return and
+    /// subscriptions end.
     stop: CancellationToken,
-    /// The client does not read.
+    /// Cancelled when a response cannot be sent because the client does not read.
     broken: CancellationToken,
 }
 
@@ -107,9 +109,10 @@ enum IncomingFrame {
 enum CloseReason {
     /// The daemon shuts down. Calls that were already read are answered.
     Drained,
-    /// The login was revoked, or a message was too large: closed as soon as calls have answered.
+    /// The login was revoked, or a message was too large. The session closes once the running calls
+    /// have responded.
     Refused,
-    /// The client is gone: nobody waits for answers.
+    /// The client is gone, so pending responses are dropped.
     Disconnected,
 }
 
@@ -153,7 +156,8 @@ async fn serve(
         }
         CloseReason::Refused => {
             let answering = async { while calls.join_next().await.is_some() {} };
-            // Whatever has not answered by then is cut: the caller may not wait for it any more.
+            // Calls that are still running after the timeout are aborted, because the caller has
+            // lost the right to wait for them.
             let _in_time = tokio::time::timeout(IDLE_WHILE_DRAINING, answering).await;
         }
         CloseReason::Disconnected => {}
@@ -250,7 +254,7 @@ impl WebSocketSession {
         }
     }
 
-    /// A session outlives logins and masters, so each call looks again.
+    /// Checks the login and the master for each call, because either may change during a session.
     fn check_call(&self, method: &str, params: &Params) -> Result<(), RpcError> {
         let shared = &self.connection.shared;
         let service = &shared.service;
@@ -284,7 +288,7 @@ impl WebSocketSession {
     }
 }
 
-/// Brings messages in, one at a time: the next is read when the last one was taken.
+/// Reads messages one at a time. The next one is read only after the previous one was queued.
 async fn read_loop(mut receiver: soketto::Receiver<Io>, frames: mpsc::Sender<IncomingFrame>) {
     loop {
         let mut message = Vec::new();

@@ -7,10 +7,10 @@ use http::StatusCode;
 use serde_json::Value;
 use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
 
-/// A body that was read.
+/// A parsed XML-RPC call, or its parse error.
 pub type Message = Result<(String, Params), RpcError>;
 
-/// Reads a body under the limits.
+/// Parses an XML-RPC call, enforcing the codec's limits.
 pub fn parse(body: &[u8]) -> Message {
     match xml::parse_call(body) {
         Ok(call) => Ok((call.method, Params::Positional(call.params))),
@@ -18,7 +18,8 @@ pub fn parse(body: &[u8]) -> Message {
     }
 }
 
-/// Runs the call; faults travel with HTTP 200. The code is returned beside the answer.
+/// Runs the call. Faults are sent with HTTP 200. Returns the response and the call's error code, if
+/// any.
 pub async fn run(message: Message, context: &RequestContext) -> (HttpResponse, Option<ErrorCode>) {
     let outcome = match message {
         Ok((method, params)) => context.call(&method, params).await,
@@ -33,13 +34,14 @@ pub async fn run(message: Message, context: &RequestContext) -> (HttpResponse, O
     }
 }
 
-/// Whether the client is Ruby's own, which fails at an answer with `<nil/>`.
+/// Whether the client is Ruby's standard XML-RPC client, which fails on a response with `<nil/>`.
 fn client_rejects_nil(context: &RequestContext) -> bool {
     let agent = context.facts.user_agent.as_deref();
     agent.is_some_and(|agent| agent.starts_with("XMLRPC::Client (Ruby"))
 }
 
-/// Without members that are null; in a list, where each has its place, they become empty texts.
+/// Removes null members from objects. Other nulls become empty strings, so that list items keep
+/// their positions.
 fn without_nulls(value: Value) -> Value {
     match value {
         Value::Null => Value::String(String::new()),

@@ -1,9 +1,9 @@
 //! Captures a command's output. Bytes up to a limit are stored and hashed, and further ones are
 //! counted. Their last 32 KiB go into the excerpt.
 //!
-//! Owns the output file while the shim writes it, the replacement of secrets before a byte of them
-//! reaches a file, and the excerpt that records carry. Called by the shim (writing) and the host
-//! (reading). It stops no program: a full disk ends the keeping, not the command.
+//! This module writes the output file, redacts secrets before any of their bytes reach a file, and
+//! builds the excerpt for the record. The shim uses it to write and the host to read. A full disk
+//! stops the capture but not the command.
 
 use sha2::{Digest, Sha256};
 use std::{
@@ -15,29 +15,30 @@ use std::{
 };
 use zeroize::Zeroizing;
 
-/// Bytes of the beginning and of the end that an excerpt shows, each.
+/// An excerpt shows this many bytes from the start of the output, and as many from its end.
 pub const EXCERPT_BYTES: usize = 32 << 10;
 /// The replacement for a secret in an output.
 const REDACTED: &[u8] = b"[secret]";
-/// Shorter values are not replaced: they would turn up in any text.
+/// Shorter values are not redacted, because they would match in almost any output.
 const SECRET_BYTES_MIN: usize = 4;
-/// Shorter lines of an input are not replaced by themselves: scripts have many such words.
+/// Shorter lines of an input are not redacted individually, because scripts contain many such short
+/// words.
 const LINE_BYTES_MIN: usize = 8;
-/// A secret of twice this size or more is looked for in pieces: so little is held back, and a byte
-/// of output costs about the same after an input of 4 MiB as after a password.
+/// A secret of at least twice this size is matched in pieces. That keeps the buffer small, and
+/// keeps the cost per output byte about the same for a 4 MiB input as for a password.
 const PIECE_BYTES: usize = 4 << 10;
-/// Bits of a number that stands for the first four bytes of a secret: an input of 1 MiB has 14,000
-/// lines of a key, and few of an output's bytes are to look like the beginning of one.
+/// Width of the hash of a secret's first four bytes. A 1 MiB input can have 14,000 key lines, and
+/// the prefix filter must still reject most positions in the output.
 const PREFIX_HASH_BITS: u32 = 18;
 
 /// Replaces secrets in a stream, also where one arrives in pieces.
 pub(crate) struct Redactor {
     /// Sorted, so that secrets with a common prefix are adjacent.
     secrets: Vec<Zeroizing<Vec<u8>>>,
-    /// For each of them the longest other one that it begins with.
+    /// For each secret, the index of the longest other secret that is a prefix of it.
     longest_prefix: Vec<Option<usize>>,
-    /// By the first four bytes, whether a secret may begin so: most of an output needs no other
-    /// look.
+    /// Whether a secret may start with given four bytes, indexed by their hash. This filter rules
+    /// out most positions without a search.
     prefix_filter: Vec<bool>,
     held: Zeroizing<Vec<u8>>,
     /// The number of following bytes that belong to a secret which is already replaced.
@@ -77,8 +78,8 @@ impl Redactor {
         Redactor { secrets, longest_prefix, prefix_filter, held: Zeroizing::default(), replaced: 0 }
     }
 
-    /// Takes bytes and returns those that are decided; what may be the beginning of a secret is
-    /// held back until more comes.
+    /// Redacts the next chunk and returns the bytes that are safe to emit. A possible start of a
+    /// secret is buffered until more input arrives.
     pub fn redact(&mut self, bytes: &[u8]) -> Vec<u8> {
         if self.secrets.is_empty() {
             return bytes.to_vec();
@@ -87,7 +88,7 @@ impl Redactor {
         self.redact_buffered(false)
     }
 
-    /// The bytes that are still held back.
+    /// Ends the stream and returns the remaining buffered bytes, redacted.
     pub fn finish(&mut self) -> Vec<u8> {
         self.redact_buffered(true)
     }
@@ -116,15 +117,16 @@ impl Redactor {
         out
     }
 
-    /// Length of the longest secret that these bytes begin with; 0 if there is none. `None` if a
-    /// longer one may begin here, unless these are the last bytes.
+    /// Length of the longest secret that `bytes` starts with, or 0 if there is none. Returns `None`
+    /// if more input could complete a longer secret, unless `last` is set.
     fn longest_match(&self, bytes: &[u8], last: bool) -> Option<usize> {
         let behind = self.secrets.partition_point(|secret| secret.as_slice() <= bytes);
         // Secrets are sorted, so any that begins with these bytes comes next.
         if !last && self.secrets.get(behind).is_some_and(|secret| secret.starts_with(bytes)) {
             return None;
         }
-        // Whatever they begin with, the one right before them is that or begins with it, too.
+        // Any secret that is a prefix of `bytes` is either the one sorted just before `bytes`, or a
+        // prefix of that one.
         let mut found = behind.checked_sub(1);
         while let Some(at) = found.filter(|at| !bytes.starts_with(&self.secrets[*at])) {
             found = self.longest_prefix[at];
@@ -133,7 +135,7 @@ impl Redactor {
     }
 }
 
-/// For each of the sorted secrets the longest other one that it begins with.
+/// For each of the sorted secrets, the index of the longest other secret that is a prefix of it.
 fn longest_prefixes(secrets: &[Zeroizing<Vec<u8>>]) -> Vec<Option<usize>> {
     let mut prefixes: Vec<Option<usize>> = Vec::with_capacity(secrets.len());
     for (at, secret) in secrets.iter().enumerate() {
@@ -148,23 +150,23 @@ fn longest_prefixes(secrets: &[Zeroizing<Vec<u8>>]) -> Vec<Option<usize>> {
 
 /// The slot in the filter for a secret that begins with these four bytes. Slots may collide.
 fn prefix_slot(four: [u8; 4]) -> usize {
-    // The upper bits of the product hang on all four.
+    // Take the upper bits of the product, which depend on all four bytes.
     (u32::from_le_bytes(four).wrapping_mul(0x9e37_79b1) >> (32 - PREFIX_HASH_BITS)) as usize
 }
 
-/// A long secret in pieces of about the same size; it must not be empty.
+/// Splits a long secret into pieces of about equal size. `secret` must not be empty.
 fn split_secret(secret: &[u8]) -> std::slice::Chunks<'_, u8> {
     let count = (secret.len() / PIECE_BYTES).max(1);
     secret.chunks(secret.len().div_ceil(count))
 }
 
-/// The output of one command while it is written.
+/// Writes one command's output to its file.
 pub(crate) struct OutputCapture {
     file: File,
     end_path: PathBuf,
     redactor: Redactor,
     digest: Sha256,
-    /// The limit that was given; `limit` falls when the disk is full.
+    /// The configured limit. `limit` drops below it when the disk is full.
     configured_limit: u64,
     limit: u64,
     stored_bytes: u64,
@@ -181,7 +183,7 @@ pub(crate) struct CaptureSummary {
 }
 
 impl OutputCapture {
-    /// Begins an output file of at most `limit` bytes; the end of what lies beyond goes to
+    /// Creates an output file of at most `limit` bytes. The tail of any further output goes to
     /// `end_path`.
     pub fn create(
         path: &Path,
@@ -205,7 +207,7 @@ impl OutputCapture {
         })
     }
 
-    /// Takes what the program printed.
+    /// Redacts and stores the next chunk of the program's output.
     pub fn write(&mut self, bytes: &[u8]) {
         let redacted = self.redactor.redact(bytes);
         self.store(&redacted);
@@ -221,7 +223,7 @@ impl OutputCapture {
                 self.digest.update(within);
             }
             Err(error) => {
-                // Drop the partly written chunk, so that the digest covers exactly `kept`.
+                // Drop the partly written chunk, so that the digest covers exactly `stored_bytes`.
                 let _ = self.file.set_len(self.stored_bytes);
                 self.limit = self.stored_bytes;
                 self.write_error.get_or_insert(format!("the output could not be kept: {error}"));
@@ -231,8 +233,8 @@ impl OutputCapture {
         self.buffer_tail(beyond);
     }
 
-    /// Keeps the end of what lies beyond the limit. With a limit below a record's excerpt, no tail
-    /// is kept.
+    /// Buffers the tail of the output beyond the limit. No tail is stored if the limit is smaller
+    /// than a record's excerpt.
     fn buffer_tail(&mut self, bytes: &[u8]) {
         if self.configured_limit < 2 * EXCERPT_BYTES as u64 {
             return;
@@ -276,8 +278,8 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The text of an output for a record: all of it up to 64 KiB, else both ends and how much lies
-/// between. Second value: whether something is missing.
+/// Builds the output excerpt for a record. Up to 64 KiB it is the full output. Otherwise it has
+/// both ends and the number of omitted bytes. The flag is true if anything was omitted.
 pub(crate) fn read_excerpt(
     output: &Path,
     output_end: &Path,
@@ -297,7 +299,7 @@ pub(crate) fn read_excerpt(
     }
     let first = read_range(output, 0, EXCERPT_BYTES)?;
     if is_contiguous {
-        // The last bytes that were kept belong to the end, too.
+        // The last bytes of the output file are part of the excerpt's tail too.
         let room = EXCERPT_BYTES - last.len();
         let kept_last = read_range(output, total - EXCERPT_BYTES as u64, room)?;
         last = [kept_last, last].concat();
@@ -308,14 +310,15 @@ pub(crate) fn read_excerpt(
     Ok((format!("{first}\n[{between} bytes not shown]\n{last}"), true))
 }
 
-/// The end of a text that survives truncation.
+/// The end of a string that survives truncation.
 #[derive(Clone, Copy)]
 enum KeepSide {
     First,
     Last,
 }
 
-/// Cuts a text to at most `bytes` bytes: bytes that are no UTF-8 have grown to three each.
+/// Truncates a string to at most `bytes` bytes. This is needed because lossy decoding expands each
+/// invalid byte to three.
 fn clip(text: &str, bytes: usize, side: KeepSide) -> (String, bool) {
     let part = match side {
         KeepSide::First => text.get(..text.floor_char_boundary(bytes)),
@@ -396,15 +399,16 @@ mod tests {
         for size in [1, 7, 100] {
             let one = printed("my pass phrase\n", "got 'my pass phrase', my pass", size);
             assert_eq!(one, "got '[secret]', my pass");
-            // A key: each line of it, however it is cut up; its frame tells nothing.
+            // Each line of a key is redacted, however the output is chunked. The BEGIN and END
+            // lines are not secret.
             let key = "-----BEGIN KEY-----\nMIIEvQIBAD\r\nkqhkiG9w0B\nAA==\n-----END KEY-----\n";
             assert_eq!(printed(key, &format!("<{key}>"), size), "<[secret]\n>");
             let part = printed(key, "-----BEGIN KEY-----\nkqhkiG9w0B,MIIEvQIBAD", size);
             assert_eq!(part, "-----BEGIN KEY-----\n[secret],[secret]");
-            // The same in a variable, as a shell prints it: without the ends of its lines.
+            // The same key in a variable, printed by a shell without its line breaks.
             let part = redact_secrets(&[key], "KEY----- MIIEvQIBAD kqhkiG9w0B", size);
             assert_eq!(part, "KEY----- [secret] [secret]");
-            // What a script prints is no line of it.
+            // A script's output is not redacted just because it matches a line of the script.
             let script = "set -e\nif true; then\necho done\nfi\n";
             assert_eq!(printed(script, "done, set -e\n", size), "done, set -e\n");
         }
@@ -422,7 +426,7 @@ mod tests {
         out.extend(redactor.finish());
         let out = String::from_utf8(out).unwrap();
         assert_eq!(out.replace("[secret]", ""), "\n");
-        // Without its first line it is another text, but most of it is the same.
+        // Without its first line the input does not match as a whole, but most of its pieces do.
         let most = redact_in_chunks(redactor, &input["row 0\n".len()..], 1000);
         assert!(most.len() < 3 * PIECE_BYTES && most.starts_with("row 1\n"), "{}", most.len());
     }

@@ -1,11 +1,12 @@
 //! A command, its result, and the request in which the daemon passes it to the shim.
 //!
-//! A command has a shape for each who handles it, and none sees more than it needs: the agent gives
-//! a [`CommandStart`] with its [`CommandSpec`], the shim gets an `ShimRequest`, and its child,
-//! which becomes the program, only the `LaunchSpec` in it.
+//! Each stage gets only the data that it needs. The agent passes a [`CommandStart`] with its
+//! [`CommandSpec`]. The shim gets a `ShimRequest`. The shim's child, which executes the program,
+//! gets only the `LaunchSpec` from that request.
 //!
-//! Owns the frame that goes through the shim's standard input. The frame is the only way in which
-//! arguments, environment and secrets travel: never a command line, an environment or a file.
+//! This module also defines the frame that is sent to the shim's standard input. Arguments,
+//! environment and secrets reach the shim only in that frame, never in a command line, an
+//! environment or a file.
 
 use super::HostError;
 use serde::{Deserialize, Serialize};
@@ -23,9 +24,10 @@ use zeroize::Zeroizing;
 pub const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// Default time between SIGTERM and SIGKILL, microseconds.
 pub const STOP_GRACE_US: u64 = 10_000_000;
-/// Bytes of standard input: a request's body has 1 MiB, a stored secret or file part less.
+/// Size limit of standard input. A request body has at most 1 MiB, and a stored secret or file part
+/// has less.
 pub const STDIN_BYTES_MAX: usize = 4 << 20;
-/// Bytes of a frame's JSON part: arguments and environment come out of one request body.
+/// Size limit of a frame's JSON part. Its arguments and environment come from one request body.
 const FRAME_JSON_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone)]
@@ -36,22 +38,24 @@ pub struct CommandSpec {
     pub env: BTreeMap<String, String>,
     /// Working folder; `/` if absent.
     pub cwd: Option<PathBuf>,
-    /// OS user; if absent the first of `exec.users`, or for a declared command the daemon's own.
+    /// The OS user. Defaults to the first of `exec.users`, or for a declared command to the
+    /// daemon's own user.
     pub user: Option<String>,
     /// Standard input. Secrets belong here.
     pub stdin: Zeroizing<Vec<u8>>,
-    /// Time until the tree is stopped, microseconds; absent: only the job's deadline counts.
+    /// Timeout in microseconds, after which the process tree is stopped. If absent, only the job's
+    /// deadline applies.
     pub timeout_us: Option<u64>,
     /// Time between SIGTERM and SIGKILL, microseconds.
     pub grace_us: u64,
     /// Bytes of output that are kept; the rest is counted.
     pub output_bytes_max: u64,
-    /// Values that are replaced by `[secret]` before output reaches a file: all of each, and its
-    /// lines that are one word of at least 8 bytes.
+    /// Values that are replaced by `[secret]` before output reaches a file. Each is matched in
+    /// full, and so is each of its lines that is a single word of at least 8 bytes.
     pub secrets: Vec<Zeroizing<String>>,
-    /// Whether standard input is replaced likewise.
+    /// Whether standard input is redacted from the output like `secrets`.
     pub stdin_is_secret: bool,
-    /// Whether processes that outlive the program run on.
+    /// Whether processes that outlive the program are left running instead of being killed.
     pub leave_running: bool,
 }
 
@@ -73,7 +77,7 @@ impl CommandSpec {
         }
     }
 
-    /// Whether a process can be given this at all.
+    /// Checks that the arguments, environment, working directory and input are valid for a process.
     pub(crate) fn validate(&self) -> Result<(), HostError> {
         let bad = |reason: &str| Err(HostError::BadSpec { reason: reason.to_owned() });
         if self.argv.first().is_none_or(String::is_empty) {
@@ -101,7 +105,7 @@ impl CommandSpec {
 }
 
 impl std::fmt::Debug for CommandSpec {
-    /// Shows the program only: arguments and environment may be somebody's secrets.
+    /// Omits arguments and environment, because they may contain secrets.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.debug_struct("CommandSpec")
             .field("program", &self.argv.first())
@@ -110,15 +114,15 @@ impl std::fmt::Debug for CommandSpec {
     }
 }
 
-/// Tells a caller's program from one of the daemon's own.
+/// The source of a command's program, which determines the exec policy rules that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProgramOrigin {
-    /// The caller's (`command_run`): `exec.allow` and `exec.users` decide.
+    /// The caller chose the program (`command_run`). `exec.allow` and `exec.users` apply.
     Caller,
     /// A job's declaration fixes program and arguments (`systemctl start …`): only
     /// `exec.enabled` applies, and the default user is the daemon's own.
     Declared,
-    /// The daemon's own program, as a probe: it runs whatever `exec` says.
+    /// The daemon's own binary, run as a probe. The `exec` settings cannot forbid it.
     BuiltIn,
 }
 
@@ -129,7 +133,7 @@ pub struct CommandStart {
     pub job: String,
     /// The key, unique within the job.
     pub key: String,
-    /// The epoch of the master that asks; kept, never compared.
+    /// The epoch of the requesting master. It is recorded but never compared.
     pub epoch: u64,
     /// The digest of the arguments in the intent entry; the same key with another digest is an
     /// error.
@@ -159,7 +163,7 @@ pub(crate) struct LaunchSpec {
     pub path: String,
     pub cgroup: Option<PathBuf>,
     pub parent: i32,
-    /// Files that it may have open; the shim's own limit if absent.
+    /// The program's limit of open files. Defaults to the shim's own limit.
     #[serde(default)]
     pub open_files_max: Option<u64>,
 }
@@ -171,10 +175,10 @@ pub(crate) struct ShimRequest {
     pub grace_us: u64,
     pub output_bytes_max: u64,
     pub secrets: Vec<String>,
-    /// Absent in the order of a daemon that is older than its binary on the disk.
+    /// Absent in requests from a running daemon that is older than the binary on disk.
     #[serde(default)]
     pub stdin_is_secret: bool,
-    /// Absent likewise.
+    /// Absent in requests from an older daemon, like `stdin_is_secret`.
     #[serde(default)]
     pub leave: bool,
 }
@@ -194,8 +198,8 @@ pub(crate) fn write_frame<T: Serialize>(
     out.flush()
 }
 
-/// Reads a frame's JSON and the length of the input that follows, and not a byte more. The
-/// reader must not be buffered if somebody else is to read the input.
+/// Reads exactly a frame's JSON and the length of the input that follows. The reader must be
+/// unbuffered if another process is to read the input.
 pub(crate) fn read_frame<T: serde::de::DeserializeOwned>(
     from: &mut impl Read,
 ) -> io::Result<(T, usize)> {

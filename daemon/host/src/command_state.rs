@@ -1,8 +1,8 @@
 //! Determines a command's state by comparing its journal with the live processes.
 //!
-//! Owns the step from "a shim was there" to "it is gone and left no end": the leftovers are
-//! killed, the finding goes into the journal. Also moves large outputs to the blobs. Called by
-//! the host for every question about a command; it starts nothing.
+//! If a shim has exited without recording a result, this module kills its leftover processes and
+//! records the loss in the journal. It also moves large outputs to the blob store. The host calls
+//! it for every status query. It starts no process.
 
 use super::{
     CommandEnd, CommandResult, CommandState, HostError, HostInner,
@@ -59,7 +59,7 @@ fn recorded_state(
     }))
 }
 
-/// Kills what a vanished shim left and says what is known.
+/// Kills the processes that a vanished shim left behind, and returns the evidence text.
 fn kill_leftovers(summary: &JournalSummary) -> String {
     let Some((shim, cgroup, _)) = &summary.running else {
         return String::new();
@@ -157,7 +157,8 @@ fn build_command_end(
     })
 }
 
-/// A shim that was killed between its last line and the removal of its cgroup leaves it to us.
+/// Removes the cgroup of a shim that was killed after its last journal line but before its own
+/// cleanup.
 pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
     if let Some((shim, Some(cgroup), _)) = &summary.running
         && cgroup.exists()
@@ -169,8 +170,8 @@ pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
     }
 }
 
-/// Moves an output that the record cannot hold to the blobs. Returns where it is, and whether it
-/// is a blob. The shim has synced it; to do it again does nothing.
+/// Moves an output that does not fit in the record to the blob store. Returns its path and whether
+/// it is a blob. The shim has already synced the file. Idempotent.
 fn store_output(
     inner: &HostInner,
     dir: &CommandDir,
@@ -237,7 +238,7 @@ mod tests {
         assert_eq!(end_flags("text", &[b'x'; 60_000], 60_000), (false, false));
         assert_eq!(end_flags("long", &[b'x'; 70_000], 70_000), (true, true));
         assert_eq!(end_flags("limited", &[b'x'; 1000], 90_000), (true, true));
-        // No text: as one it has three times as many bytes.
+        // Invalid UTF-8 grows to three times its size when decoded.
         assert_eq!(end_flags("binary", &[0xff; 60_000], 60_000), (true, true));
         assert_eq!(end_flags("latin-1", b"Gr\xfc\xdfe", 5), (false, true));
     }

@@ -1,7 +1,7 @@
 //! The errors of running a command, with one variant for each operation that can fail.
 //!
-//! Called by everything in `host`; the node agent turns these into results of commands. A
-//! message names the node setting that stands in the way, where one does.
+//! The node agent converts these errors into command results. If a node setting causes the error,
+//! the message names it.
 
 use std::{io, path::Path, path::PathBuf};
 use tiebeam_proto::report;
@@ -9,7 +9,7 @@ use tiebeamd_store::blobs::BlobError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// A job id or a key that is no safe name of a folder.
+    /// A job id or key that is not safe as a directory name.
     #[error("{text:?} is not a {what} that the command journal takes")]
     BadName {
         /// `job id` or `command key`.
@@ -19,7 +19,7 @@ pub enum HostError {
     /// A command that cannot be started as it is described.
     #[error("this command cannot be started: {reason}")]
     BadSpec {
-        /// The fault, without the value.
+        /// A description of the problem. It omits the offending value.
         reason: String,
     },
     /// This node's own settings forbid the command.
@@ -30,7 +30,7 @@ pub enum HostError {
         /// The request, and the reason for refusing it.
         reason: String,
     },
-    /// More commands at once than a node runs.
+    /// The node's limit of concurrent commands is reached.
     #[error("this node runs {limit} commands already")]
     TooMany {
         /// The limit.
@@ -51,7 +51,7 @@ pub enum HostError {
         job: String,
         /// The key.
         key: String,
-        /// The reason for giving the command up.
+        /// The reason that the command was fenced.
         why: String,
     },
     /// It is unknown whether the command ran.
@@ -71,10 +71,10 @@ pub enum HostError {
         /// The key.
         key: String,
     },
-    /// The shim said that it could not begin; the command did not run.
+    /// The shim reported that it could not start the command, which did not run.
     #[error("the command did not run: {reason}")]
     ShimFailed {
-        /// The shim's own words.
+        /// The shim's error message.
         reason: String,
     },
     /// The shim's program could not be started; the command did not run.
@@ -91,13 +91,13 @@ pub enum HostError {
     File {
         /// The failed operation, as a verb.
         operation: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
         /// The system's reason.
         #[source]
         source: io::Error,
     },
-    /// The whole output could not be moved to the blobs.
+    /// The full output could not be moved to the blob store.
     #[error("the whole output is not among the blobs")]
     Blob(#[source] BlobError),
     /// A process could not be signalled or watched.
@@ -110,7 +110,7 @@ pub enum HostError {
         #[source]
         source: io::Error,
     },
-    /// The runtime is shutting down; what was begun is in the journal.
+    /// The runtime is shutting down. Any work that had begun is recorded in the journal.
     #[error("the daemon is stopping")]
     Stopping,
 }

@@ -1,10 +1,11 @@
 //! The last step of starting a command: the shim's child executes the program.
 //!
-//! Owns everything a process does to itself before it turns into the program: session, cgroup,
-//! user, limits, folder. It reads what to do from the front of its standard input and leaves the
-//! rest of that input to the program. What goes wrong is written to the file `launch` of the
-//! command's folder, made by the shim and opened before the user changes: so a program that exits
-//! with 127 and one that could not be started are never confused, not on a full disk either.
+//! This module sets up the process before `exec`: session, cgroup, user, limits and working
+//! directory. It reads a frame from standard input and leaves the remaining input to the program.
+//!
+//! Errors are written to the file `launch` in the command's directory. The shim creates that file,
+//! and it is opened before the user changes. A failed start can therefore always be distinguished
+//! from a program that exits with 127, even on a full disk.
 
 use super::{
     command::{LaunchSpec, read_frame},
@@ -29,10 +30,10 @@ use std::{
 
 /// The exit status of a launch that failed; the file `launch` says why.
 const EXIT_LAUNCH_FAILED: u8 = 127;
-/// Under memory pressure a command goes before the daemon does.
+/// Makes the OOM killer prefer a command to the daemon.
 const OOM_SCORE_ADJUST: &str = "500";
 
-/// Becomes the program. Returns only if that failed.
+/// Replaces this process with the program. Returns only on failure.
 pub(crate) fn run(dir: &CommandDir) -> ExitCode {
     let _ = prctl::set_dumpable(false);
     super::shim::close_inherited_fds();
@@ -54,10 +55,11 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
     SigSet::empty().thread_set_mask().map_err(context("the signal mask"))?;
     setsid().map_err(context("setsid"))?;
     if let Some(cgroup) = &launch.cgroup {
-        // Without it the shim finds the tree by descent.
+        // If joining the cgroup fails, the shim finds the processes by ancestry.
         let _ = fs::write(cgroup.join("cgroup.procs"), "0");
     }
-    // The daemon has them off for itself; a database, say, is slower without.
+    // Enable transparent huge pages again. The daemon disables them for itself, but programs such
+    // as databases are slower without them.
     let _ = rustix::thread::disable_transparent_huge_pages(false);
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJUST);
     umask(Mode::from_bits_truncate(0o022));
@@ -65,9 +67,11 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
         super::open_files::lower_limit(limit).map_err(context("the limit of open files"))?;
     }
     change_user(&launch)?;
-    // Setuid programs (sudo, ping without capabilities) give nothing to a command.
+    // Prevent setuid programs (sudo, or ping without capabilities) from granting privileges to a
+    // command.
     prctl::set_no_new_privs().map_err(context("no_new_privs"))?;
-    // After the change of user, which clears it. If the shim went before, nobody watches over us.
+    // Set this after changing the user, which clears it. If the shim has already exited the signal
+    // never comes, so check the parent next.
     prctl::set_pdeathsig(Signal::SIGKILL).map_err(context("the parent-death signal"))?;
     if getppid().as_raw() != launch.parent {
         return Err("the shim has gone".to_owned());
@@ -130,7 +134,7 @@ fn change_user(launch: &LaunchSpec) -> Result<(), String> {
     setresuid(uid, uid, uid).map_err(context("the user"))
 }
 
-/// Names what an error is about.
+/// Returns a closure that prefixes an error with `what`.
 fn context<E: std::fmt::Display>(what: &str) -> impl FnOnce(E) -> String {
     let what = what.to_owned();
     move |error| format!("{what}: {error}")

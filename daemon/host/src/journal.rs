@@ -1,9 +1,10 @@
 //! The command journal: a durable record of the commands that this node started, ended or refused,
 //! one directory each.
 //!
-//! Owns `<journal>/<job>/<key>/` and the file `journal` in it: checksummed JSON lines, appended
-//! under an exclusive lock and synced. What the lines mean and what may follow from them is in
-//! [`tiebeam_executor::journal_path`]. It starts nothing and signals nothing.
+//! This module owns `<journal>/<job>/<key>/` and the file `journal` in it. The file holds
+//! checksummed JSON lines, which are appended under an exclusive lock and synced.
+//! [`tiebeam_executor::journal`] defines their meaning and the allowed transitions. This module
+//! neither starts nor signals processes.
 
 use super::{HostError, process::ProcessIdentity};
 use std::{
@@ -14,7 +15,7 @@ use std::{
 };
 use tiebeamd_store::durable::{self, sync_folder_io};
 
-/// Bytes of a journal file that are read: a life has about ten lines, none longer than 8 KiB.
+/// Read limit for a journal file. A command writes about ten lines, none longer than 8 KiB.
 const JOURNAL_BYTES_MAX: u64 = 1 << 20;
 
 /// A line of a journal of this node.
@@ -32,8 +33,8 @@ impl CommandDir {
     /// The folder of (`job`, `key`) under `journal`.
     ///
     /// # Errors
-    /// [`HostError::BadName`] unless the id is `<number>.<number>` and the key 1 to 64 of
-    /// `a-z 0-9 . _ -` and more than dots.
+    /// [`HostError::BadName`] unless the id is `<number>.<number>` and the key has 1 to 64
+    /// characters of `a-z 0-9 . _ -`, not all of them dots.
     pub fn new(journal: &Path, job: &str, key: &str) -> Result<CommandDir, HostError> {
         if !is_job_id(job) {
             return Err(HostError::BadName { what: "job id", text: truncate_name(job) });
@@ -44,7 +45,7 @@ impl CommandDir {
         Ok(CommandDir { folder: journal.join(job).join(key) })
     }
 
-    /// Makes the folder so that it outlives a power cut. It may exist.
+    /// Creates the directory durably, if it does not exist.
     pub fn create(&self) -> Result<(), HostError> {
         let job = self.folder.parent().unwrap_or(&self.folder);
         for folder in [job, self.folder.as_path()] {
@@ -69,12 +70,12 @@ impl CommandDir {
         self.folder.join("output")
     }
 
-    /// The last bytes of what lies beyond the limit.
+    /// The file with the tail of the output beyond the limit.
     pub fn output_tail_path(&self) -> PathBuf {
         self.folder.join("output.end")
     }
 
-    /// Exists if somebody asked for a stop.
+    /// The marker file that exists once a stop was requested.
     pub fn stop_marker_path(&self) -> PathBuf {
         self.folder.join("stop")
     }
@@ -89,8 +90,8 @@ impl CommandDir {
         self.folder.join("shim")
     }
 
-    /// Reads the summary without the lock. What it says may be overtaken at once; only a decision
-    /// under [`Journal::lock`] counts.
+    /// Reads the summary without locking, so the result may already be stale. Make decisions only
+    /// under [`Journal::lock`].
     pub fn read_summary(&self) -> Result<JournalSummary, HostError> {
         let path = self.journal_path();
         match File::open(&path) {
@@ -103,7 +104,7 @@ impl CommandDir {
     }
 }
 
-/// A journal that nobody else writes while this value lives.
+/// A command's journal, exclusively locked until this value is dropped.
 #[derive(Debug)]
 pub struct Journal {
     file: File,
@@ -114,8 +115,8 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Locks and reads the journal of a place, whose folder must exist. Blocks while the other
-    /// side writes a line.
+    /// Locks and reads a command's journal. Its directory must exist. Blocks while the daemon or
+    /// the shim holds the lock.
     pub fn lock(dir: &CommandDir) -> Result<Journal, HostError> {
         let path = dir.journal_path();
         let mut file = OpenOptions::new()
@@ -131,8 +132,8 @@ impl Journal {
         Ok(Journal { file, path, valid_len, summary })
     }
 
-    /// Appends a line and syncs it: when this returns it outlives a power cut. After an error
-    /// the file is as it was.
+    /// Appends a line and syncs it, so that it survives a power cut. On error the file is left
+    /// unchanged.
     pub fn append(&mut self, line: JournalLine) -> Result<(), HostError> {
         self.write(&line).map_err(HostError::file("append to", &self.path))?;
         if let Err(error) = self.sync() {
@@ -143,7 +144,7 @@ impl Journal {
         self.advance(line)
     }
 
-    /// Makes what was written durable, and with the first line the file's name.
+    /// Syncs the file. For the first line it also syncs the directory entry.
     fn sync(&self) -> Result<(), HostError> {
         self.file.sync_data().map_err(HostError::file("sync", &self.path))?;
         match self.path.parent().filter(|_| self.valid_len == 0) {
@@ -152,7 +153,7 @@ impl Journal {
         }
     }
 
-    /// Appends a line that outlives this process and the daemon, but not a power cut.
+    /// Appends a line without syncing. The line survives a process crash, but not a power cut.
     pub fn append_unsynced(&mut self, line: JournalLine) -> Result<(), HostError> {
         self.write(&line).map_err(HostError::file("append to", &self.path))?;
         self.advance(line)
@@ -185,7 +186,7 @@ fn read_summary(file: &mut File) -> io::Result<(JournalSummary, u64)> {
     Ok(JournalSummary::parse(&bytes))
 }
 
-/// Makes a folder of mode 0700 whose name outlives a power cut. It may exist.
+/// Creates a directory with mode 0700 durably, if it does not exist.
 pub(crate) fn make_folder(folder: &Path) -> io::Result<()> {
     durable::make_folder(folder, 0o700).map_err(|error| error.source)
 }
@@ -206,7 +207,7 @@ pub(crate) fn list_subdirs(parent: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Whether this is a job id as the journal takes it: `<node>.<sequence>`.
+/// Whether `text` is a valid job id for the journal: `<node>.<sequence>`.
 pub(crate) fn is_job_id(text: &str) -> bool {
     let number = |part: &str| {
         (1..=20).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
@@ -214,7 +215,7 @@ pub(crate) fn is_job_id(text: &str) -> bool {
     text.split_once('.').is_some_and(|(node, sequence)| number(node) && number(sequence))
 }
 
-/// Whether this is a command's key as the journal takes it.
+/// Whether `text` is a valid command key for the journal.
 pub(crate) fn is_command_key(text: &str) -> bool {
     let allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-');
     (1..=64).contains(&text.len())
@@ -274,7 +275,7 @@ mod tests {
         let dir = CommandDir::new(&folder, "11.1", "k").unwrap();
         dir.create().unwrap();
         let mut journal = Journal::lock(&dir).unwrap();
-        // What has another name by now cannot be synced.
+        // After the rename, syncing the directory under its old path fails.
         fs::rename(&dir.folder, folder.join("moved")).unwrap();
         assert!(journal.append(intent("a")).is_err());
         assert!(fs::read(folder.join("moved/journal")).unwrap().is_empty());

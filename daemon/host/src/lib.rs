@@ -1,10 +1,11 @@
 //! Runs commands on this node. Each starts at most once, under a shim, and is found again after a
 //! crash.
 //!
-//! Owns `<data>/journal/` and the outputs in `<data>/blobs/`. The node agent calls it with a
-//! command that the log holds; it answers with how the command ended, or with what is known if that
-//! cannot be told. It never decides *whether* a command should run: that is the agent's, after it
-//! has applied the intent entry. Request path: it returns errors, never panics.
+//! This crate owns `<data>/journal/` and the outputs in `<data>/blobs/`. The node agent calls it
+//! with a command from the log. It returns the command's result, or the available evidence if the
+//! result is unknown. It never decides *whether* a command should run. The agent does that after
+//! applying the intent entry. This code is on the request path, so it returns errors and never
+//! panics.
 //!
 //! One start, step by step:
 //!
@@ -17,9 +18,9 @@
 //!    syncs the output, and syncs `ended`;
 //! 6. whoever waits reads the journal. A daemon that was started since does the same.
 //!
-//! A crash after 2 and before 4 left a command that did not run: the next daemon voids the
-//! attempt and may start another. After 4 only the journal's `ended` is believed; a shim that
-//! went without one leaves a command of which nobody knows, and this module says so.
+//! After a crash between steps 2 and 4 the command has not run. The next daemon voids the attempt
+//! and may start another. After step 4 only an `ended` line in the journal counts as a result. If
+//! the shim exits without writing one, the command's result is reported as unknown.
 
 mod capture;
 mod command;
@@ -61,15 +62,15 @@ use std::{
 use tiebeamd_store::blobs::BlobStore;
 use tiebeamd_store::durable::sync_folder_io;
 
-/// Commands that a node runs at once: each is a shim, a program and two pipes.
+/// Maximum number of concurrent commands on a node. Each costs a shim, a program and two pipes.
 pub const COMMANDS_MAX: usize = 256;
-/// Time that an archived job's entries stay, microseconds.
+/// Retention time of an archived job's journals, in microseconds.
 pub const JOURNAL_RETENTION_US: i64 = 7 * 24 * 3600 * 1_000_000;
-/// Bytes of one [`CommandHost::tail`].
+/// Maximum number of bytes that one [`CommandHost::tail`] returns.
 pub const TAIL_BYTES: usize = 64 << 10;
-/// How often a shim that has not begun is looked for.
+/// Interval for polling a command whose shim has not started it yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause before an attempt is voided again for which the disk had no room.
+/// Delay before retrying to void an attempt after the disk was full.
 const VOID_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A command that the journal held when the daemon started.
@@ -79,27 +80,27 @@ pub struct RecoveredCommand {
     pub job: String,
     /// The key.
     pub key: String,
-    /// The epoch of the master that had asked; 0 if nobody had.
+    /// The epoch of the master that requested the command, or 0 if the journal has no intent.
     pub epoch: u64,
-    /// Where it is.
+    /// The command's state at startup.
     pub state: RecoveredState,
 }
 
-/// Where a command was when the daemon started. What an ended one printed is read on demand
-/// ([`CommandHost::wait`]): there may be a week of them.
+/// A command's state when the daemon started. The output of an ended command is read on demand
+/// ([`CommandHost::wait`]), because the journal may hold a week of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveredState {
-    /// Nothing of it has run; it may be started.
+    /// The command has not run and may be started.
     NotStarted,
-    /// Its shim lives: [`CommandHost::wait`] attaches to it.
+    /// The shim is still running. [`CommandHost::wait`] attaches to it.
     Running,
-    /// It ended.
+    /// The command has ended.
     Ended,
-    /// It did not run and never will.
+    /// The command did not run and never will.
     Refused,
-    /// It may have run; only a probe can tell.
+    /// The command may have run. Only a probe can determine whether it did.
     Unknown {
-        /// What is known.
+        /// The known facts about the command.
         evidence: String,
     },
 }
@@ -113,7 +114,7 @@ pub struct OutputChunk {
     pub offset: u64,
 }
 
-/// The commands of this node. A clone is the same host.
+/// Runs and tracks this node's commands. Clones share the same state.
 #[derive(Clone)]
 pub struct CommandHost {
     inner: Arc<HostInner>,
@@ -126,16 +127,17 @@ struct HostInner {
     policy: ArcSwap<ExecPolicy>,
     /// Shims that this daemon started and that have not ended.
     shims: AtomicUsize,
-    /// Folders of commands that an earlier daemon had begun to start, and that could not be voided.
+    /// Directories of start attempts that an earlier daemon left unfinished and that could not be
+    /// voided yet.
     orphans: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl CommandHost {
-    /// Opens the journal in `data` and finds out about every command in it. What an earlier
-    /// daemon had begun to start and no shim has taken over is voided here.
+    /// Opens the journal in `data` and recovers the state of every command in it. Start attempts of
+    /// an earlier daemon that no shim has taken over are voided.
     ///
-    /// `shim` is the program to start shims with: the daemon's own binary. Blocks on the disk;
-    /// to be called before anything is started.
+    /// `shim` is the program that runs as the shim, which is the daemon's own binary. Blocks on
+    /// disk I/O. Call this before starting any command.
     ///
     /// # Errors
     /// If the folders cannot be made or read. A single damaged journal is no error: its command
@@ -145,7 +147,7 @@ impl CommandHost {
         shim: PathBuf,
         policy: ExecPolicy,
     ) -> Result<(CommandHost, Vec<RecoveredCommand>), HostError> {
-        // The shim works in another folder.
+        // Use an absolute path, because the shim has a different working directory.
         let data = &std::path::absolute(data).map_err(HostError::file("resolve", data))?;
         let inner = HostInner {
             journal: data.join("journal"),
@@ -163,7 +165,7 @@ impl CommandHost {
         Ok((CommandHost { inner: Arc::new(inner) }, found))
     }
 
-    /// The whole outputs that records do not hold.
+    /// The store of full outputs that do not fit in records.
     pub fn blobs(&self) -> &BlobStore {
         &self.inner.blobs
     }
@@ -173,18 +175,19 @@ impl CommandHost {
         &self.inner.shim
     }
 
-    /// The policy that holds now.
+    /// The current exec policy.
     pub fn policy(&self) -> Arc<ExecPolicy> {
         self.inner.policy.load_full()
     }
 
-    /// Takes another policy, e.g. after the node settings were read again. Running commands go on.
+    /// Replaces the exec policy, for example after the node settings were reloaded. Running
+    /// commands are unaffected.
     pub fn set_policy(&self, policy: ExecPolicy) {
         self.inner.policy.store(Arc::new(policy));
     }
 
-    /// Starts a command; returns when its shim has taken it over, durably. Starting the same
-    /// (job, key) again does nothing, wherever it is.
+    /// Starts a command, and returns once its shim has durably taken it over. Starting the same job
+    /// and key again does not run the command again, whatever its state.
     ///
     /// Runs to its end even if the returned future is dropped.
     ///
@@ -194,8 +197,8 @@ impl CommandHost {
         self.run_blocking(move |inner| start::start_command(inner, &command)).await
     }
 
-    /// Waits until a command ends, whichever daemon started it. A refused one and one of which
-    /// nobody knows have ended, with that result.
+    /// Waits until a command ends, even if an earlier daemon started it. A refused command, or one
+    /// whose result is unknown, counts as ended with that result.
     ///
     /// # Errors
     /// [`HostError::NotStarted`], or a journal that cannot be read.
@@ -230,8 +233,9 @@ impl CommandHost {
         shim.exited().await.map_err(watch)
     }
 
-    /// Where a command is. Finds out about a shim that vanished. Of one that an earlier daemon had
-    /// begun to start, it tells when the disk has room to void that: no shim will come.
+    /// Returns a command's state, and detects a vanished shim. For a start attempt that an earlier
+    /// daemon left unfinished, this waits until the disk has room to void it, because no shim will
+    /// take it over.
     pub async fn status(&self, job: &str, key: &str) -> Result<CommandState, HostError> {
         let dir = self.command_dir(job, key)?;
         loop {
@@ -251,17 +255,17 @@ impl CommandHost {
         .await
     }
 
-    /// Asks a command to end: SIGTERM to its tree, SIGKILL after the grace. Its end is
-    /// `cancelled`, or `failed` if there is no room to note who asked. One that has ended stays as
-    /// it is; one that has not started is left for [`CommandHost::fence_command`]. Returns at once;
-    /// [`CommandHost::wait`] tells when it is over.
+    /// Sends SIGTERM to a command's process tree, and SIGKILL after the grace period. The result is
+    /// `cancelled`, or `failed` if the stop marker cannot be written. A command that has ended is
+    /// unaffected, and one that has not started needs [`CommandHost::fence`]. Returns immediately.
+    /// Use [`CommandHost::wait`] to wait for the end.
     pub async fn stop(&self, job: &str, key: &str) -> Result<(), HostError> {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |_| stop_command(&dir)).await
     }
 
-    /// Gives a command up: one that has not run can, from now on, never run here. The answer is
-    /// durable. `why` is what a later [`CommandHost::start`] is told.
+    /// Durably ensures that a command which has not started can never run on this node. A later
+    /// [`CommandHost::start`] fails with `why` as its reason.
     pub async fn fence(
         &self,
         job: &str,
@@ -286,8 +290,8 @@ impl CommandHost {
         .await
     }
 
-    /// The newest output, at most `bytes_max` bytes, and the offset at which it ends: all that is
-    /// kept of it so far. Nothing if there is none yet.
+    /// Returns the last `bytes_max` bytes of the output stored so far, and the offset of their end.
+    /// The chunk is empty if there is no output yet.
     pub async fn latest_output(
         &self,
         job: &str,
@@ -306,9 +310,10 @@ impl CommandHost {
         .await
     }
 
-    /// Drops the entries of jobs that were archived [`JOURNAL_RETENTION_US`] ago. `archived_us` gives
-    /// the time at which this node applied a job's archive; `None` keeps the job. Returns how
-    /// many jobs were dropped; one that cannot be dropped keeps no other. Blocks on the disk.
+    /// Removes the journals of jobs that were archived more than [`JOURNAL_RETENTION_US`] ago, and
+    /// returns the number of those jobs. `archived_us` gives the time at which this node applied a
+    /// job's archive, or `None` to retain the job. A failure to remove one job does not stop the
+    /// others. Blocks on disk I/O.
     pub fn prune_journals(
         &self,
         now_us: i64,
@@ -368,8 +373,8 @@ impl HostInner {
                     tracing::warn!(folder = %folder.display(), key, "no command's folder");
                     continue;
                 };
-                // A full disk or one bad file keeps nobody from starting: who asks for the command
-                // looks again.
+                // A full disk or one bad file must not prevent startup. The command's state is read
+                // again when it is queried.
                 let (epoch, state) = self.recover_command(&dir).unwrap_or_else(|error| {
                     let evidence = error.chain();
                     tracing::warn!(job, key, evidence, "what became of a command is not known");
@@ -394,9 +399,10 @@ impl HostInner {
         self.orphans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Voids what could not be voided when this daemon started.
+    /// Retries voiding an attempt that could not be voided at startup.
     fn retry_void(&self, dir: &CommandDir) {
-        // Locked to the end: the next attempt is this daemon's own.
+        // Hold the lock throughout, so that a new attempt by this daemon is never voided by
+        // mistake.
         let mut orphans = self.orphans();
         if orphans.contains(&dir.folder) && command_state::void_orphan(dir).is_ok() {
             orphans.remove(&dir.folder);
@@ -421,7 +427,8 @@ impl HostInner {
         })
     }
 
-    /// Removes the entries of a job; false if a shim of it lives.
+    /// Removes a job's journals. Returns false, and removes nothing, if one of its shims is still
+    /// running.
     fn drop_job(&self, job: &str) -> Result<bool, HostError> {
         let runs = self.has_running_shim(job)?;
         if !runs {
@@ -431,7 +438,7 @@ impl HostInner {
         Ok(!runs)
     }
 
-    /// Whether a shim of this job lives.
+    /// Whether any shim of this job is still running.
     fn has_running_shim(&self, job: &str) -> Result<bool, HostError> {
         let folder = self.journal.join(job);
         for key in list_subdirs(&folder).map_err(HostError::file("list", &folder))? {
@@ -445,7 +452,7 @@ impl HostInner {
         Ok(false)
     }
 
-    /// Where a command's output is: in its folder, or among the blobs.
+    /// The path of a command's output, in its directory or in the blob store.
     fn output_path(&self, dir: &CommandDir, summary: &journal::JournalSummary) -> PathBuf {
         let own = dir.output_path();
         let digest = summary.ended.as_ref().and_then(|end| end.output_sha256.as_ref());
@@ -461,12 +468,12 @@ fn stop_command(dir: &CommandDir) -> Result<(), HostError> {
     if !summary.may_stop() {
         return Ok(());
     }
-    // First the file, then the look at the journal: a shim that begins does it the other way
-    // round, so one of the two sees the other.
+    // Write the marker before reading the journal. A starting shim writes the journal before
+    // reading the marker, so at least one side sees the other's write.
     let path = dir.stop_marker_path();
     let marker = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
-    // Without the file, on a full disk say, the command is stopped all the same: it ends as one
-    // that somebody else stopped.
+    // Stop the command even if the marker could not be written, for example on a full disk. The
+    // shim then reports an external stop.
     if let Some((shim, ..)) = dir.read_summary()?.running {
         let signal = |source| HostError::Process { operation: "signal", pid: shim.pid, source };
         shim.signal(Signal::TERM).map(drop).map_err(signal)?;
@@ -492,7 +499,8 @@ fn fence_command(
         CommandState::Unknown { evidence } => FenceResult::Unknown { evidence },
         CommandState::Running => FenceResult::Started,
         CommandState::Refused { .. } => FenceResult::Refused,
-        // Not reached: the line above excludes both. What is not proven is not claimed.
+        // The block above rules out both states. If one occurs anyway, report unknown, because the
+        // refusal is not proven.
         CommandState::NotStarted | CommandState::Starting => {
             FenceResult::Unknown { evidence: "the refusal is not in the journal".to_owned() }
         }

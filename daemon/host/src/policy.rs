@@ -1,8 +1,8 @@
 //! The exec policy: the programs that this node may run, and the OS users for them.
 //!
-//! Owns [`ExecPolicy`], the `exec` part of the node settings, and the decision it makes. Whoever
-//! is root on a node decides for that node; nothing of it is replicated. It reads the file system
-//! and the user database and starts nothing.
+//! [`ExecPolicy`] is the `exec` section of the node settings. It is not replicated, so each node's
+//! root user controls it. This module reads the file system and the user database, and starts no
+//! process.
 
 use super::{
     HostError,
@@ -50,7 +50,7 @@ const ENV_REFUSED: &[&str] = &[
     "TMPPREFIX",
     "ZDOTDIR",
 ];
-/// The same, by how their names begin.
+/// Name prefixes of variables that are refused for the same reason.
 const ENV_REFUSED_PREFIXES: &[&str] = &["BASH_FUNC_", "LD_", "PERL", "PYTHON", "_RLD"];
 
 /// The `exec` part of a node's own settings.
@@ -81,7 +81,7 @@ impl Default for ExecPolicy {
 }
 
 impl ExecPolicy {
-    /// Whether this node runs programs that somebody names.
+    /// Checks that command execution is enabled on this node.
     ///
     /// # Errors
     /// [`HostError::NotAllowed`].
@@ -93,11 +93,11 @@ impl ExecPolicy {
         Err(HostError::NotAllowed { setting: "exec.enabled", reason })
     }
 
-    /// Decides about a site's check as about a caller's command: the program's file, and the user
-    /// and group to change to.
+    /// Authorizes the program of a site-defined check under the rules for a caller's command.
+    /// Returns the program's path, and the uid and gid to switch to, if any.
     ///
     /// # Errors
-    /// The policy forbids the program, or there is none.
+    /// If the policy forbids the program, or the program does not exist.
     pub fn authorize_check(
         &self,
         argv: &[String],
@@ -107,7 +107,7 @@ impl ExecPolicy {
         Ok((program, account.change.then_some((account.uid, account.gid))))
     }
 
-    /// Decides about a command.
+    /// Checks a command against the policy, and resolves its program and user.
     ///
     /// # Errors
     /// [`HostError::NotAllowed`] with the setting that forbids it; [`HostError::BadSpec`] if
@@ -157,7 +157,7 @@ impl ExecPolicy {
         Err(HostError::NotAllowed { setting: "exec.allow", reason })
     }
 
-    /// The file that a program's name stands for.
+    /// Resolves a program's name or absolute path to its file.
     fn find_program(&self, named: &str) -> Result<PathBuf, HostError> {
         let absent = || HostError::BadSpec { reason: format!("there is no program {named:?}") };
         if named.contains('/') {
@@ -193,7 +193,7 @@ impl ExecPolicy {
         };
         let refused = |reason: String| HostError::NotAllowed { setting: "exec.users", reason };
         if origin == ProgramOrigin::Caller {
-            // By number, too: a second name of uid 0 is root all the same.
+            // Also check the uid, because an alias of uid 0 is still root.
             let is_listed = |wanted: &str| self.users.iter().any(|allowed| allowed == wanted);
             if !is_listed(&user.name) || (user.uid.is_root() && !is_listed("root")) {
                 return Err(refused(format!("this node runs no commands as {}", user.name)));
@@ -223,10 +223,10 @@ fn lookup_user(name: Option<&str>, own: Uid) -> Result<Option<User>, HostError> 
     found.map_err(|error| HostError::BadSpec { reason: format!("the user database: {error}") })
 }
 
-/// A path with its folder resolved and its last part as it is named.
+/// Canonicalizes a path's directory but leaves its file name unresolved.
 ///
-/// So `/bin/ls` and `/usr/bin/ls` are one program where one folder links to the other, but two
-/// links to one file that acts by its name (busybox) remain two programs.
+/// `/bin/ls` and `/usr/bin/ls` are then the same program if one directory links to the other. Two
+/// links to a multi-call binary such as busybox remain different programs.
 fn canonicalize_parent(path: &Path) -> Option<PathBuf> {
     if !path.is_absolute() {
         return None;

@@ -1,8 +1,8 @@
 //! Reads processes from `/proc`: liveness, ancestry and exit.
 //!
-//! A process is named by its id, its start time and the boot it lives in, so that a process id
-//! that was given again is never taken for the process that had it before. Called by the shim
-//! (on its tree) and by the host (on shims). It signals only what it was given.
+//! A process is identified by its pid, start time and boot id, so that a reused pid is never
+//! mistaken for the earlier process. The shim uses this module for its process tree, and the host
+//! for shims. It signals only the processes that it is given.
 
 use nix::errno::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
@@ -13,7 +13,7 @@ use tokio::io::{Interest, unix::AsyncFd};
 /// The interval for polling a process on kernels without pidfd (before 5.3).
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// One process, for as long as this machine is up.
+/// Identifies one process uniquely, despite pid reuse and reboots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessIdentity {
     /// Its id.
@@ -35,7 +35,7 @@ pub struct ProcStat {
 }
 
 impl ProcStat {
-    /// Whether it still runs: a zombie has only its exit status left.
+    /// Whether the process is still running. A zombie counts as ended.
     pub fn is_running(&self) -> bool {
         !matches!(self.state, 'Z' | 'X' | 'x')
     }
@@ -84,33 +84,33 @@ pub fn descendants(ancestor: i32) -> Vec<i32> {
 }
 
 impl ProcessIdentity {
-    /// The mark of a living process.
+    /// The identity of an existing process.
     pub fn from_pid(pid: i32) -> io::Result<ProcessIdentity> {
         let start_ticks = read_stat(pid).ok_or(io::ErrorKind::NotFound)?.start_ticks;
         Ok(ProcessIdentity { pid, start_ticks, boot_id: boot_id()? })
     }
 
-    /// The mark of this process.
+    /// The identity of the current process.
     pub fn current() -> io::Result<ProcessIdentity> {
         ProcessIdentity::from_pid(nix::unistd::getpid().as_raw())
     }
 
-    /// Whether this very process still runs.
+    /// Whether this process is still running. Another process with the same pid does not count.
     pub fn is_running(&self) -> bool {
         self.is_from_current_boot()
             && read_stat(self.pid)
                 .is_some_and(|now| now.is_running() && now.start_ticks == self.start_ticks)
     }
 
-    /// Whether the machine is still up since this process was seen.
+    /// Whether the process was started during the current boot.
     pub fn is_from_current_boot(&self) -> bool {
         boot_id().is_ok_and(|now| now == self.boot_id)
     }
 
-    /// Signals this very process; false if it is gone.
+    /// Sends a signal to this process. Returns false if it has exited.
     ///
-    /// The handle is opened before the start time is compared: from then on the id cannot be
-    /// given to another process behind our back.
+    /// The pidfd is opened before the start time is compared, so the signal cannot reach a process
+    /// that reuses the pid.
     pub fn signal(&self, signal: Signal) -> io::Result<bool> {
         match self.open_pidfd() {
             Ok(None) => Ok(false),
@@ -128,7 +128,7 @@ impl ProcessIdentity {
         }
     }
 
-    /// Ends when this very process has ended.
+    /// Resolves when this process has exited.
     pub async fn exited(&self) -> io::Result<()> {
         match self.open_pidfd() {
             Ok(None) => Ok(()),
@@ -143,7 +143,7 @@ impl ProcessIdentity {
         }
     }
 
-    /// A handle on this very process, zombies included no more; `None` if it is gone.
+    /// Opens a pidfd for this process. Returns `None` if it has exited or is a zombie.
     fn open_pidfd(&self) -> io::Result<Option<OwnedFd>> {
         let Some(pid) = Pid::from_raw(self.pid) else {
             return Ok(None);
@@ -156,12 +156,13 @@ impl ProcessIdentity {
     }
 }
 
-/// Whether this says that there is no pidfd: older containers refuse calls that they do not know.
+/// Whether the error means that pidfd is unavailable. Older container runtimes refuse unknown
+/// system calls with `EPERM`.
 fn is_pidfd_unsupported(error: &io::Error) -> bool {
     [Errno::ENOSYS, Errno::EPERM].iter().any(|no| error.raw_os_error() == Some(*no as i32))
 }
 
-/// Whether a signal reached its process; not one that is gone.
+/// Whether a signal was delivered. `ESRCH` means that the process has exited, and yields false.
 fn was_sent(sent: rustix::io::Result<()>) -> io::Result<bool> {
     match sent {
         Ok(()) => Ok(true),
@@ -171,8 +172,8 @@ fn was_sent(sent: rustix::io::Result<()>) -> io::Result<bool> {
 }
 
 /// Registers a process handle, which is readable once its process has ended.
-// The safe constructor is deprecated in favour of an unsafe one that asks for what an `OwnedFd`
-// always keeps: the descriptor is its own and open until it is dropped.
+// The safe constructor is deprecated in favour of an unsafe one. An `OwnedFd` always meets that
+// one's requirement, because it owns its descriptor and keeps it open until dropped.
 #[expect(deprecated, reason = "unsound for other types only; this crate forbids unsafe code")]
 fn register_pidfd(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(handle, Interest::READABLE)
@@ -197,7 +198,7 @@ mod tests {
         assert!(own.is_running());
         let earlier = ProcessIdentity { start_ticks: own.start_ticks - 1, ..own.clone() };
         assert!(!earlier.is_running());
-        // Were it taken for us, this would end the test.
+        // If `earlier` were mistaken for this process, the signal would kill the test.
         assert!(!earlier.signal(Signal::KILL).unwrap());
         let other_boot = ProcessIdentity { boot_id: "another".into(), ..own };
         assert!(!other_boot.is_running());

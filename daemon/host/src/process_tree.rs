@@ -1,9 +1,9 @@
 //! Finds and stops all processes of a command.
 //!
-//! Owns the cgroup of a command. With a version 2 cgroup (`Delegate=yes` in the unit) the kernel
-//! knows the whole tree and ends it at once; without one, the shim is the reaper of its orphans
-//! and looks for descendants until none is left. Either way a child that called `setsid` is
-//! found. Only the shim's own descendants and the members of its own cgroup are ever signalled.
+//! This module owns a command's cgroup. With cgroup v2 (`Delegate=yes` in the unit), the kernel
+//! tracks the whole tree and kills it at once. Otherwise the shim acts as subreaper and scans for
+//! descendants until none is left. Both methods find a child that called `setsid`. Only the shim's
+//! descendants and the members of its cgroup are ever signalled.
 
 use super::process::{descendants, read_stat};
 use nix::{
@@ -25,7 +25,7 @@ use std::{
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Removal of a cgroup that is still in use is retried for this long.
 const REMOVE_WAIT: Duration = Duration::from_secs(1);
-/// Time between two looks.
+/// Interval for polling processes that are being killed.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The processes of one command.
@@ -45,22 +45,23 @@ pub(crate) struct ChildExit {
 }
 
 impl ProcessTree {
-    /// A tree below this process, and the place of its cgroup where there is a hierarchy for it.
-    /// The cgroup is not made yet: first the journal names it, so that none is ever left behind
-    /// that no journal knows.
+    /// The tree of this process's descendants, with a cgroup path if cgroup v2 is available. The
+    /// cgroup is not created yet. The journal must record its path first, so that a crash cannot
+    /// leak an unknown cgroup.
     pub fn below_self(name: &str) -> ProcessTree {
         let reaper = nix::unistd::getpid().as_raw();
         ProcessTree { cgroup: child_cgroup_path(name), reaper }
     }
 
-    /// Makes the cgroup. Where that cannot be done the tree has none from now on.
+    /// Creates the cgroup. On failure the tree continues without one.
     pub fn create_cgroup(&mut self) {
         self.cgroup = self.cgroup.take().filter(|cgroup| make_cgroup(cgroup));
     }
 
     /// The processes that a vanished shim left, found by its cgroup.
     pub fn from_cgroup(cgroup: Option<PathBuf>) -> ProcessTree {
-        // No process descends from process id 0 but the kernel's own, so none is looked for.
+        // A reaper of 0 disables the search for descendants. Only the kernel's own processes
+        // descend from pid 0.
         ProcessTree { cgroup, reaper: 0 }
     }
 
@@ -79,12 +80,12 @@ impl ProcessTree {
     /// Signals every process once.
     pub fn signal(&self, signal: Signal) {
         for pid in self.members() {
-            // A process that ended in between is what was wanted.
+            // Ignore errors, because a process that has already exited needs no signal.
             let _ = kill(Pid::from_raw(pid), signal);
         }
     }
 
-    /// Kills every process once. One that was forked meanwhile is there for the next time.
+    /// Sends SIGKILL to every process once. A process forked meanwhile is left for the next call.
     pub fn kill(&self) {
         if let Some(cgroup) = &self.cgroup {
             let _ = fs::write(cgroup.join("cgroup.kill"), "1");
@@ -92,8 +93,9 @@ impl ProcessTree {
         self.signal(Signal::SIGKILL);
     }
 
-    /// Kills and collects until none is left: the program's own exit status must have been
-    /// collected before. Returns how many there were and how many would not die.
+    /// Kills and reaps processes until none is left, or until the timeout. The program's own exit
+    /// status must already have been collected. Returns the numbers of processes found and of
+    /// survivors.
     pub fn kill_and_reap(&self) -> (usize, usize) {
         let begun = Instant::now();
         let mut found = self.members();
@@ -112,8 +114,8 @@ impl ProcessTree {
         (found.len(), left.len())
     }
 
-    /// Lets every process run on where nobody looks for it: beside the shim, in the cgroup above,
-    /// and no more likely than others to go when memory is short.
+    /// Detaches all processes so that they keep running. They move to the parent cgroup, which
+    /// holds the shim, and their OOM score adjustment is reset.
     pub fn detach(&self) {
         let above = self.cgroup.as_ref().and_then(|cgroup| cgroup.parent());
         for pid in self.members() {
@@ -125,8 +127,8 @@ impl ProcessTree {
         }
     }
 
-    /// Removes the cgroup. A process that joined it this moment is killed; one that does not die
-    /// keeps it.
+    /// Removes the cgroup, killing any process that has just joined it. The cgroup remains if a
+    /// process does not die.
     pub fn remove(&self) {
         let Some(cgroup) = &self.cgroup else { return };
         let begun = Instant::now();

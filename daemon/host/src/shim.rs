@@ -1,10 +1,10 @@
 //! The shim: a process that supervises one command and outlives the daemon.
 //!
-//! Owns the command's program from its start to the last of its processes: it captures the
-//! output, keeps the time, stops the tree when asked (SIGTERM, or the file `stop`), and writes
-//! the end into the journal. It has one thread and no runtime. Started by the host as
-//! `tiebeamd exec-shim`; it knows nothing of jobs, of the cluster or of the daemon's files beyond
-//! its command's folder.
+//! The shim supervises the program from its start until its last process exits. It captures the
+//! output, enforces the timeout, stops the process tree on request (SIGTERM, or the file `stop`),
+//! and writes the result to the journal. It has one thread and no async runtime. The host starts it
+//! as `tiebeamd exec-shim`. It knows nothing of jobs or the cluster, and uses none of the daemon's
+//! files outside its command's directory.
 
 use super::HostError;
 use super::capture::{OutputCapture, Redactor};
@@ -47,9 +47,9 @@ const LINGER: Duration = Duration::from_millis(500);
 /// free disk space.
 const APPEND_RETRY_DELAY: Duration = Duration::from_millis(500);
 const APPEND_RETRY_LIMIT: Duration = Duration::from_secs(3600);
-/// Time between two SIGKILLs of a tree that goes on forking.
+/// Interval between SIGKILLs for a process tree that keeps forking.
 const KILL_INTERVAL: Duration = Duration::from_millis(20);
-/// Processes that outlived a program and are named.
+/// Maximum number of leftover processes that the evidence lists by name.
 const LISTED_PROCESSES_MAX: usize = 3;
 /// Bytes read from the program at once: a pipe's capacity.
 const READ_BYTES: usize = 64 << 10;
@@ -78,7 +78,7 @@ pub fn shim_main() -> ExitCode {
 
 struct ShimArguments {
     folder: PathBuf,
-    /// Absent for the last stage before the program.
+    /// Absent when this process is the shim's child, which executes the program.
     nonce: Option<String>,
 }
 
@@ -96,7 +96,7 @@ impl ShimArguments {
     }
 }
 
-/// Takes the attempt back, if it still stands: the program did not run.
+/// Voids the attempt if it is still pending, to record that the program did not run.
 fn void_attempt(dir: &CommandDir, nonce: &str, why: &str) {
     let Ok(mut journal) = Journal::lock(dir) else {
         return;
@@ -130,7 +130,7 @@ fn harden_process() -> Result<SignalFd, String> {
     setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(context("the core limit"))?;
     prctl::set_child_subreaper(true).map_err(context("subreaper"))?;
     let mut blocked = SigSet::empty();
-    // A terminal's signals are for the daemon; the shim outlives it.
+    // Block terminal signals too. They are meant for the daemon, and the shim must outlive it.
     let signals = [
         Signal::SIGTERM,
         Signal::SIGCHLD,
@@ -149,7 +149,7 @@ fn harden_process() -> Result<SignalFd, String> {
         .map_err(context("signalfd"))
 }
 
-/// Names what an error is about.
+/// Returns a closure that prefixes an error with `what`.
 fn context<E: std::fmt::Display>(what: &'static str) -> impl FnOnce(E) -> String {
     move |error| format!("{what}: {error}")
 }
@@ -164,11 +164,11 @@ pub(crate) fn wall_us() -> i64 {
 enum StopCause {
     Timeout,
     Cancelled,
-    /// Somebody else than the daemon ended the shim: the host is shut down, for one.
+    /// A process other than the daemon sent SIGTERM to the shim, for example at system shutdown.
     External,
 }
 
-/// One command under way.
+/// Supervises one running command.
 struct Supervisor<'a> {
     dir: &'a CommandDir,
     signals: SignalFd,
@@ -188,18 +188,19 @@ struct Supervisor<'a> {
 }
 
 impl<'a> Supervisor<'a> {
-    /// Reads the order, makes the attempt its own in the journal, and starts the program.
+    /// Reads the request, claims the attempt in the journal, and starts the program.
     ///
-    /// `None`: the command has ended already (stopped before it began, or it could not start),
-    /// and the journal says so. An error: the program did not run, the attempt may be withdrawn.
+    /// Returns `None` if the command has already ended and the journal records that, because it was
+    /// stopped early or could not start. On error the program did not run, and the attempt may be
+    /// voided.
     fn begin(dir: &'a CommandDir, nonce: &str) -> Result<Option<Supervisor<'a>>, String> {
         let signals = harden_process()?;
         let (mut request, input) = read_request()?;
         let mut tree = ProcessTree::below_self(&cgroup_name(dir, nonce));
         claim_attempt(dir, nonce, &tree)?;
-        // From here on the journal says that the program may run: every way out writes an end.
-        // Nothing of the command's folder but the journal was touched before: it may be another
-        // attempt's.
+        // The journal says from here on that the program may run, so every exit path must write a
+        // result. Until this point only the journal was touched, because the directory could belong
+        // to another attempt.
         crash_point("shim.running");
         let _ = writeln!(io::stdout(), "{RUNNING}");
         if dir.stop_marker_path().exists() {
@@ -257,7 +258,7 @@ impl<'a> Supervisor<'a> {
         })
     }
 
-    /// Watches until the program and its tree have ended and the journal says how.
+    /// Supervises until the program and its process tree have ended, then journals the result.
     fn run(mut self) -> ExitCode {
         if let Ok(mut journal) = Journal::lock(self.dir) {
             let _ = journal.append_unsynced(JournalLine::Spawned { pid: self.program });
@@ -271,13 +272,15 @@ impl<'a> Supervisor<'a> {
             self.enforce_deadlines();
         }
         let remark = self.handle_leftovers();
-        // Somebody outside the tree may have the pipe, too, and never stop (`systemd-run --pipe`).
+        // Limit the final read, because a process outside the tree may hold the pipe and keep
+        // writing (`systemd-run --pipe`).
         let until = Instant::now() + LINGER;
         while self.read_output() && Instant::now() < until {}
         self.finish(remark)
     }
 
-    /// Ends what outlived the program, or lets go of it if that is to run on. Says what there was.
+    /// Kills the processes that outlived the program, or detaches them if they are to keep running.
+    /// Returns a description of them for the evidence.
     fn handle_leftovers(&self) -> Option<String> {
         let rest = self.tree.members();
         let named = describe_processes(&rest);
@@ -310,7 +313,7 @@ impl<'a> Supervisor<'a> {
         let next = [self.deadline, self.kill_at, linger].into_iter().flatten().min();
         let time = next.map(|at| at.saturating_duration_since(Instant::now()));
         let time = time.and_then(|time| Timespec::try_from(time).ok());
-        // Interrupted or not: every step that follows looks for itself.
+        // Ignore the result, even an interruption. Each following step checks its own readiness.
         let _ = poll(&mut polled, time.as_ref());
     }
 
@@ -331,7 +334,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Reads once what is there. False if there is nothing more now.
+    /// Performs one non-blocking read of the output pipe. Returns false if no more data is
+    /// available.
     fn read_output(&mut self) -> bool {
         let Some(pipe) = &mut self.output_pipe else {
             return false;
@@ -372,7 +376,7 @@ impl<'a> Supervisor<'a> {
         self.tree.signal(Signal::SIGTERM);
     }
 
-    /// Writes the end.
+    /// Writes the command's result to the journal and removes the cgroup.
     fn finish(self, rest: Option<String>) -> ExitCode {
         let exit = self.exit.map(|(exit, _)| exit);
         let (status, signal) = exit.map_or((None, None), |exit| (exit.status, exit.signal));
@@ -398,7 +402,8 @@ impl<'a> Supervisor<'a> {
             status: status.filter(|_| launched),
             signal,
             started_us: self.started_us,
-            // By the monotonic clock: a step of the wall clock does not make a command end early.
+            // Use the monotonic clock for the duration, so that a wall clock step cannot distort
+            // it.
             ended_us: self.started_us.saturating_add(took),
             output_bytes: captured.output_bytes,
             kept_bytes: captured.kept_bytes,
@@ -413,7 +418,7 @@ impl<'a> Supervisor<'a> {
     }
 }
 
-/// Processes by name and id, the first of them.
+/// Formats the first few processes by name and pid, and counts the rest.
 fn describe_processes(pids: &[i32]) -> String {
     let name = |pid: &i32| {
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
@@ -426,8 +431,8 @@ fn describe_processes(pids: &[i32]) -> String {
     named.join(", ")
 }
 
-/// Reads the whole order. If the daemon died before it had said everything this is an error, and
-/// nothing begins.
+/// Reads the complete request and the program's input. Fails if the daemon died while sending them,
+/// so that nothing is started.
 fn read_request() -> Result<(ShimRequest, Zeroizing<Vec<u8>>), String> {
     let mut from =
         io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(context("stdin"))?;
@@ -438,7 +443,7 @@ fn read_request() -> Result<(ShimRequest, Zeroizing<Vec<u8>>), String> {
     Ok((request, input))
 }
 
-/// The cgroup's name: readable, and never one that another command or attempt has.
+/// A readable cgroup name that is unique to this command and attempt.
 fn cgroup_name(dir: &CommandDir, nonce: &str) -> String {
     let part = |name: Option<&std::ffi::OsStr>| {
         name.map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
@@ -460,14 +465,14 @@ fn claim_attempt(dir: &CommandDir, nonce: &str, tree: &ProcessTree) -> Result<()
     journal.append(line).map_err(|error| error.chain())
 }
 
-/// Starts the last stage: this binary again, so that the change of user happens in a process
-/// without a parent's memory to copy.
+/// Spawns this binary again as the launcher of the program. The user is then changed in a fresh
+/// process, without copying a parent's memory.
 fn spawn_launcher(
     dir: &CommandDir,
     launch: &LaunchSpec,
     input: &[u8],
 ) -> io::Result<(i32, StdinWriter, PipeReader)> {
-    // Room for why the program cannot be started: the disk may be full by then.
+    // Reserve space for a launch error, because the disk may be full when one occurs.
     fs::write(dir.launch_error_path(), "\n")?;
     let (output_reader, output_writer) = io::pipe()?;
     let mut command = Command::new("/proc/self/exe");
@@ -507,7 +512,7 @@ fn record_not_started(dir: &CommandDir, tree: &ProcessTree, result: CommandResul
     tree.remove();
 }
 
-/// Appends the end, as often as it takes.
+/// Appends the result to the journal, retrying for up to an hour.
 fn write_end(dir: &CommandDir, end: JournalEndLine) {
     let begun = Instant::now();
     let append = || -> Result<(), HostError> {

@@ -1,10 +1,10 @@
 //! Starts a command: it journals the intent, spawns the shim, sends the request and awaits the
 //! confirmation.
 //!
-//! Owns the daemon's side of a start. It blocks (the disk, a pipe) and therefore runs on a
-//! blocking thread; it starts the shim with `posix_spawn` (nothing that would make the standard
-//! library fork: a copy of a large daemon's page tables stalls all its threads). Called by
-//! [`super::Host::start_command`] only.
+//! This is the daemon's side of a start. It blocks on the disk and on a pipe, so it runs on a
+//! blocking thread. The shim must be started with `posix_spawn`. Avoid options that make the
+//! standard library fork, because copying a large daemon's page tables stalls all its threads.
+//! Called only by [`super::CommandHost::start`].
 
 use super::command::{CommandStart, ShimRequest, write_frame};
 use super::journal::{CommandDir, Journal, JournalLine};
@@ -26,7 +26,7 @@ use tiebeamd_store::crash_point::crash_point;
 /// The size limit of a shim's last message.
 const MESSAGE_BYTES_MAX: u64 = 4096;
 
-/// Starts a command, if nothing of it has begun.
+/// Starts a command, unless it was already started.
 pub(super) fn start_command(
     inner: &Arc<HostInner>,
     command: &CommandStart,
@@ -57,7 +57,8 @@ pub(super) fn start_command(
     }
 }
 
-/// Writes the intent; `None` if the command is under way or over.
+/// Journals the intent and returns the attempt's nonce. Returns `None` if the command is already
+/// running or has ended.
 fn write_intent(
     inner: &HostInner,
     dir: &CommandDir,
@@ -85,7 +86,7 @@ fn write_intent(
     }
 }
 
-/// Starts the shim, gives it the order and waits for its word.
+/// Spawns the shim, sends it the request and waits for its confirmation.
 fn run_shim(
     inner: &Arc<HostInner>,
     dir: &CommandDir,
@@ -98,7 +99,8 @@ fn run_shim(
     reap_in_background(inner, child);
     if let Some(mut pipe) = stdin {
         crash_point("command.spawned");
-        // A shim that does not read has said why, or is dead; its word decides.
+        // Ignore write errors. A shim that does not read has reported an error or died, and its
+        // message below decides the result.
         let _ = write_frame(&mut pipe, request, input);
         crash_point("command.ordered");
     }
@@ -154,7 +156,7 @@ fn reap_in_background(inner: &Arc<HostInner>, mut child: Child) {
     });
 }
 
-/// Takes the attempt back after a failed start, unless the shim had begun after all.
+/// Voids the attempt after a failed start, unless the shim has claimed it after all.
 fn void_failed_start(
     dir: &CommandDir,
     nonce: &str,

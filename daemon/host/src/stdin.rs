@@ -1,7 +1,8 @@
 //! Writes a command's standard input without blocking, because the program may read it late or
 //! never.
 //!
-//! Owns the shim's end of the pipe. It never blocks: the shim has to keep time meanwhile.
+//! The writer owns the shim's end of the pipe. It must not block, because the shim has deadlines to
+//! enforce.
 
 use rustix::fs::OFlags;
 use std::{
@@ -18,7 +19,7 @@ pub(crate) struct StdinWriter {
 }
 
 impl StdinWriter {
-    /// Takes a pipe and all that is to go through it.
+    /// Creates a writer that sends `bytes` through `pipe`.
     pub fn new(pipe: Option<ChildStdin>, bytes: Zeroizing<Vec<u8>>) -> io::Result<StdinWriter> {
         if let Some(pipe) = &pipe {
             set_nonblocking(pipe)?;
@@ -31,7 +32,8 @@ impl StdinWriter {
         self.pipe.as_ref()
     }
 
-    /// Writes what the pipe takes and closes it after the last byte, or when nobody reads.
+    /// Writes as much as the pipe accepts. Closes the pipe after the last byte, or when the reader
+    /// has closed it.
     pub fn write_some(&mut self) {
         let Some(pipe) = &mut self.pipe else { return };
         while let Some(rest) = self.bytes.get(self.written..).filter(|rest| !rest.is_empty()) {
@@ -48,7 +50,7 @@ impl StdinWriter {
     }
 }
 
-/// Makes this end of a pipe answer at once; the other end is not changed.
+/// Makes this end of a pipe non-blocking. The other end is unaffected.
 pub(crate) fn set_nonblocking(pipe: &impl AsFd) -> io::Result<()> {
     let flags = rustix::fs::fcntl_getfl(pipe)?;
     Ok(rustix::fs::fcntl_setfl(pipe, flags | OFlags::NONBLOCK)?)

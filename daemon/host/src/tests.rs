@@ -1,6 +1,7 @@
-//! The host with real processes: the shim is this crate's own binary.
+//! Tests of `Host` with real processes and the real shim.
 //!
-//! `TIEBEAM_SHIM` names the binary; without it, `tiebeamd` beside the folder of this test.
+//! `TIEBEAM_SHIM` names the shim binary. The default is `tiebeamd` in the parent of the test
+//! binary's directory.
 
 use super::{
     CommandEnd, CommandHost, CommandResult, CommandSpec, CommandStart, CommandState, ExecPolicy,
@@ -22,10 +23,10 @@ use zeroize::Zeroizing;
 
 mod restart;
 
-/// The job of every test: folders differ, so ids need not.
+/// The job id of all tests. Each test has its own directory, so they can share the id.
 const JOB: &str = "11.48213";
 
-/// A data folder that goes with the test, and whatever still runs in it with it.
+/// A temporary data directory that is removed on drop.
 struct HostTestDir {
     folder: PathBuf,
 }
@@ -97,7 +98,7 @@ async fn run(host: &CommandHost, start: CommandStart) -> CommandEnd {
     host.wait(JOB, &key).await.unwrap()
 }
 
-/// Waits until a file has a line, and returns its words as process ids.
+/// Waits until the file contains a complete line, and parses it as process ids.
 async fn wait_for_pids(path: &Path) -> Vec<i32> {
     let text = eventually_async("a line of process ids", async || {
         fs::read_to_string(path).ok().filter(|text| text.ends_with('\n'))
@@ -124,7 +125,7 @@ async fn a_command_reports_the_exit_status_and_output_of_its_program() {
     assert_eq!((end.result, end.status), (CommandResult::Failed, Some(3)));
     let end = run(&host, shell("killed", "kill -9 $$")).await;
     assert_eq!((end.result, end.status, end.signal), (CommandResult::Failed, None, Some(9)));
-    // A program's own 127 and one that cannot be started are told apart.
+    // Exit status 127 from the program is distinguished from a failure to start it.
     let end = run(&host, shell("own-127", "exit 127")).await;
     assert_eq!((end.status, end.evidence), (Some(127), None));
     let mut spec = CommandSpec::new(["/bin/cat"]);
@@ -176,7 +177,7 @@ async fn stdin_and_environment_reach_only_the_program() {
     host.start(command("secrets", spec)).await.unwrap();
     for pid in [data.shim_process("secrets").pid, nix::unistd::getpid().as_raw()] {
         for file in ["cmdline", "environ"] {
-            // Not even the own user may read a shim's environment; root may, and finds nothing.
+            // Only root can read a shim's environment, and it must contain no secrets.
             let Ok(bytes) = fs::read(format!("/proc/{pid}/{file}")) else { continue };
             let text = String::from_utf8_lossy(&bytes);
             assert!(!text.contains("-secret"), "{pid}/{file}: {text}");
@@ -237,7 +238,8 @@ async fn a_result_is_reported_even_if_its_output_blob_cannot_be_stored() {
     let (host, _) = data.open();
     let output = vec![b'x'; 100_000];
     let digest = tiebeam_proto::canonical::hex(&Sha256::digest(&output));
-    // The file of this name, with the blob's jobs, can neither be read nor written.
+    // Put a directory in place of the blob's `.jobs` file, so that it can be neither read nor
+    // written.
     fs::create_dir_all(data.folder.join(format!("blobs/{digest}.jobs/full"))).unwrap();
     let mut spec = CommandSpec::new(["/bin/cat"]);
     spec.stdin = Zeroizing::new(output.clone());
@@ -267,7 +269,7 @@ async fn a_command_ends_while_another_process_writes_to_its_output_pipe() {
     start.spec.output_bytes_max = 1000;
     host.start(start).await.unwrap();
     let mut pipe = eventually_async("the program's output can be opened", async || {
-        // Until it is the program, its last stage is closed to others.
+        // Other processes cannot open this descriptor until the launcher has executed the program.
         let program = data.command_dir("pipe").read_summary().unwrap().program.unwrap_or_default();
         let printed = format!("/proc/{program}/fd/1");
         fs::OpenOptions::new().write(true).open(printed).ok()
@@ -280,7 +282,8 @@ async fn a_command_ends_while_another_process_writes_to_its_output_pipe() {
     printing.join().unwrap();
 }
 
-/// A script that starts a child and a child of its own session, and writes their process ids.
+/// Returns a script that starts descendants, some in new sessions, and writes their process ids to
+/// `path`.
 fn process_tree_script(path: &Path) -> String {
     format!(
         "trap '' TERM; sleep 1000 & a=$!; setsid sleep 1000 & b=$!; \
@@ -296,7 +299,7 @@ async fn a_timeout_ends_the_whole_tree() {
     let (host, _) = data.open();
     let path = data.folder.join("pids");
     let mut start = shell("late", &process_tree_script(&path));
-    // Longer than a busy machine takes to start all of them.
+    // The timeout is long enough for a busy machine to start all the processes.
     start.spec.timeout_us = Some(5_000_000);
     start.spec.grace_us = 200_000;
     host.start(start).await.unwrap();
@@ -359,7 +362,7 @@ async fn a_stop_ends_the_command_even_if_the_stop_file_cannot_be_written() {
     start.spec.grace_us = 200_000;
     host.start(start).await.unwrap();
     let family = wait_for_pids(&path).await;
-    // A file of this name cannot be made.
+    // A dangling symlink makes the creation of the stop file fail.
     std::os::unix::fs::symlink("/nowhere/stop", data.command_dir("unnoted").stop_marker_path())
         .unwrap();
     let error = host.stop(JOB, "unnoted").await.unwrap_err();
@@ -410,13 +413,13 @@ async fn unsafe_names_are_rejected_and_old_journals_are_swept() {
         assert!(matches!(host.fence(job, key, 1, "x").await, Err(HostError::BadName { .. })));
     }
     run(&host, shell("old", "true")).await;
-    // The end is in the journal a moment before the shim has gone.
+    // The shim exits shortly after it writes the result to the journal.
     data.shim_process("old").exited().await.unwrap();
     assert!(host.last_write_us(JOB) > Some(0));
     let week = super::JOURNAL_RETENTION_US;
     assert_eq!(host.prune_journals(week + 1, |_| None).unwrap(), 0);
     assert_eq!(host.prune_journals(week + 1, |_| Some(1)).unwrap(), 0);
-    // One that cannot be read, and comes first.
+    // Add an unreadable journal that sorts first.
     let bad = CommandDir::new(&data.folder.join("journal"), "11.1", "bad").unwrap();
     fs::create_dir_all(bad.journal_path()).unwrap();
     assert_eq!(host.prune_journals(week + 2, |_| Some(1)).unwrap(), 1);

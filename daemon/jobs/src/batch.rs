@@ -1,7 +1,7 @@
 //! Runs a command on many nodes in batches, and merges the results.
 //!
-//! One node of many that fails makes the whole job fail, with each node's result in the output; it
-//! is never plain ok. A node whose end is not known makes it indeterminate.
+//! If any node fails, the job fails, and the output has each node's result. If any node's result is
+//! unknown, the job is indeterminate.
 
 use crate::error::{check_range, invalid};
 use crate::node_selector;
@@ -19,7 +19,7 @@ pub(crate) const BATCH: Param = Param::optional(
     ParamType::IntOrLine,
     "nodes at once, one group after the other: a number or \"20%\"; all if not given",
 );
-/// When to leave the groups that are not begun.
+/// The parameter that skips the remaining batches after a number of failures.
 pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
     "stop_after_failures",
     ParamType::Int,
@@ -37,13 +37,13 @@ pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
 
 #[derive(Clone, Debug)]
 pub(crate) struct NodeResult {
-    /// Its part of the output.
+    /// This node's entry in the job's output.
     pub output: Value,
     pub outcome: Outcome,
     /// The error, if the outcome is not ok.
     pub error: String,
-    /// Whether the whole job has to stop: it was cancelled, its deadline passed, or the command is
-    /// not waited for any more.
+    /// Whether the job must stop, because it was cancelled, its deadline passed, or it has stopped
+    /// waiting for the command.
     pub stops_job: bool,
 }
 
@@ -91,13 +91,13 @@ impl NodeResult {
         NodeResult { output, outcome, error: why, stops_job: outcome == Outcome::Cancelled }
     }
 
-    /// The same as a failure.
+    /// Turns this result into a failure with the given reason.
     pub fn into_failure(self, why: impl Into<String>) -> NodeResult {
         NodeResult { outcome: Outcome::Failed, error: why.into(), ..self }
     }
 }
 
-/// The word for a command that has no record of its own.
+/// The `result` value for a command that has no record.
 fn result_name(error: &JobError) -> &'static str {
     match error {
         JobError::NotRun(_) => "not_run",
@@ -108,9 +108,9 @@ fn result_name(error: &JobError) -> &'static str {
 /// The batch size, and the number of failures after which to stop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchPolicy {
-    /// Nodes of a batch.
+    /// The number of nodes per batch.
     pub size: usize,
-    /// Nodes that may fail before no further batch is begun.
+    /// The number of failed nodes at which no further batch is started.
     pub failures_max: usize,
 }
 
@@ -139,7 +139,7 @@ impl BatchPolicy {
     }
 }
 
-/// Does `each` on every node and gathers the ends.
+/// Runs `each` on every node, batch by batch, and merges the results.
 pub(crate) async fn run_in_batches(
     run: &Run,
     nodes: &[u32],

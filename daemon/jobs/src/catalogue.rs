@@ -122,7 +122,7 @@ pub fn find_job_or_internal(name: &str) -> Option<&'static Job> {
     find_job(name).or(unlisted.into_iter().find(|job| job.declaration.name == name))
 }
 
-/// The jobs of a cluster at this feature level, in the order of names.
+/// The jobs that are available at this feature level, sorted by name.
 pub fn jobs_at_level(level: u32) -> impl Iterator<Item = &'static Job> {
     JOBS.iter().copied().filter(move |job| job.declaration.since_level <= level)
 }
@@ -145,7 +145,8 @@ pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredRi
     }
 }
 
-/// The same with the caller's permits.
+/// The rights that a job requires, including the scope that the caller's permits are checked
+/// against.
 pub fn scoped_rights(
     state: &State,
     caller: Principal<'_>,

@@ -8,11 +8,11 @@ use tiebeam_core::schema::ConfigViolation;
 use tiebeam_core::tree::TreeError;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
-/// The error of a job function. Its text is for the caller: it names the fault and the way out, and
-/// never holds a secret.
+/// The error of a job function. The message is shown to the caller. It names the problem and the
+/// remedy, and never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JobError {
-    /// It could not be done.
+    /// The job could not do its work.
     #[error("{0}")]
     Failed(String),
     /// A precondition of the caller does not hold.
@@ -21,16 +21,16 @@ pub enum JobError {
     /// The job was cancelled while it ran.
     #[error("{0}")]
     Cancelled(String),
-    /// Its deadline passed and nothing of it runs any more.
+    /// The job's deadline passed, and none of its work is still running.
     #[error("{0}")]
     Timeout(String),
     /// It is unknown whether the job took effect.
     #[error("{0}")]
     Indeterminate(String),
-    /// A command's node was offline all the time that it was waited for: nothing began there.
+    /// A command's node stayed offline for the entire wait, so the command never started.
     #[error("{0}")]
     NotRun(String),
-    /// A command's node fell silent, and whether the command took effect there is not known yet.
+    /// A command's node stopped responding. It is not known yet whether the command took effect.
     #[error("{0}")]
     Silent(String),
     /// The rules refuse the change.
@@ -78,7 +78,7 @@ impl JobError {
         (job.deadline_us <= clock_us).then(|| JobError::Timeout("the job's deadline passed".into()))
     }
 
-    /// A failure with this text.
+    /// Creates a `Failed` error with this message.
     pub fn failed(text: impl Into<String>) -> JobError {
         JobError::Failed(text.into())
     }
@@ -97,7 +97,8 @@ impl From<CommandRefusal> for JobError {
     }
 }
 
-/// A refusal that State had no reason for when the call was admitted.
+/// Converts a validation error that only arose after the call was admitted, because State has
+/// changed.
 impl From<RpcError> for JobError {
     fn from(error: RpcError) -> JobError {
         JobError::Failed(error.with_hint())
@@ -122,7 +123,8 @@ impl From<ConfigViolation> for JobError {
     }
 }
 
-/// A refusal of a parameter before there is a job; never holds the parameter's value.
+/// Creates the error that rejects a parameter before a job exists. The error never contains the
+/// parameter's value.
 pub(crate) fn invalid(field: impl Into<String>, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
 }

@@ -6,10 +6,10 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tiebeam_core::declaration::Declaration;
 
-/// A job function: an output (null for none), or why not.
+/// A job's function. It returns the output (null for none) or an error.
 pub type JobFn = fn(Run) -> BoxFuture<'static, Result<Value, JobError>>;
 
-/// A job.
+/// A built-in job: its declaration and its function.
 #[derive(Clone, Copy)]
 pub struct Job {
     pub declaration: Declaration,

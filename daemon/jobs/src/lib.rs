@@ -1,12 +1,14 @@
-//! The built-in jobs, one file each in the folder of their group, and the small API that they use.
+//! The built-in jobs and the small API that they use. Each job has one file, in its group's
+//! directory.
 //!
-//! A job is a static [`Job`]: a declaration (the one source of help, schema, rights, locks and
-//! secrets) and one async function that sees only a [`run::Run`]. Job functions touch no file,
-//! clock or network; they ask the [`world::World`]. To add a job, write its file and name it in
-//! [`JOBS`]; the tests of this crate check everything else.
+//! A job is a static [`Job`]. It consists of a declaration (the only source of help, schema,
+//! rights, locks and secrets) and one async function that receives only a [`run::Run`]. Job
+//! functions access files, clocks and the network only through the [`world::World`]. To add a job,
+//! write its file and list it in [`JOBS`]. The tests of this crate check everything else.
 //!
-//! Jobs of every group may use `node_selector` (which nodes are meant) and `batch` (doing something on
-//! many nodes); `reserved` has the names of later jobs. A group knows no other group.
+//! Jobs of every group may use `node_selector` to choose nodes and `batch` to work on many nodes.
+//! `reserved` lists the names of future jobs. Groups are meant to be independent of each other,
+//! although `firmware` and `storage` build on `devices`.
 
 mod batch;
 mod catalogue;

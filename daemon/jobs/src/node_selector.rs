@@ -1,7 +1,7 @@
 //! Selects nodes by ids, names, `label=value`, `group:g` or `all`.
 //!
-//! The answer depends on the configuration alone, never on who answers just now: a job that is run
-//! again by a new master must ask for the same commands.
+//! The selection depends only on the configuration, never on which nodes are online. A job that a
+//! new master reruns must request the same commands.
 
 use crate::{JobError, Run};
 use serde_json::Value;
@@ -14,11 +14,11 @@ const GROUP_PREFIX: &str = "group:";
 /// The help text of a parameter that selects nodes.
 pub(crate) const NODES_HELP: &str = "which nodes: an id, a name, `label=value`, `group:g`, `all`, or a \
                                 list of these; all if not given";
-/// The same where it must be given.
+/// The help text of a mandatory parameter that selects nodes.
 pub(crate) const REQUIRED_NODES_HELP: &str =
     "which nodes: an id, a name, `label=value`, `group:g`, `all`, or a list of these";
-/// The label that names a node's groups, separated by commas: a node may be in several, which
-/// `label=value` cannot say.
+/// The label that lists a node's groups, separated by commas. A node may be in several groups,
+/// which `label=value` cannot express.
 const GROUP_LABEL: &str = "group";
 
 /// The nodes that the parameter `field` names, in the order of ids; all if it is not given.
@@ -35,8 +35,8 @@ pub(crate) fn resolve(run: &Run, field: &str, wanted: &Value) -> Result<Vec<u32>
         .map_err(|why| JobError::Failed(format!("`{field}`: {why}")))
 }
 
-/// The nodes that a list of selectors names in this State, if it is not all of them; `None` for
-/// all, and for a list that names none.
+/// Resolves selectors against this State. Returns `None` if they select all nodes or cannot be
+/// resolved.
 pub(crate) fn resolve_subset(state: &State, wanted: &Value) -> Option<Vec<u32>> {
     let members = node_entries_in(state);
     resolve_selectors(&members, wanted).ok().filter(|chosen| chosen.len() < members.len())
@@ -53,15 +53,15 @@ fn resolve_selectors(members: &BTreeMap<u32, Value>, wanted: &Value) -> Result<V
     Ok(chosen.into_iter().collect())
 }
 
-/// Whether a list of selectors can name one node at most, whatever the configuration says.
+/// Whether the selectors match at most one node, regardless of the configuration.
 pub(crate) fn is_single_node(wanted: Option<&Value>) -> bool {
     let selectors = wanted.and_then(Value::as_array).map(Vec::as_slice);
     let Some([Value::String(only)]) = selectors else { return false };
     only != "all" && !only.contains('=') && !only.starts_with(GROUP_PREFIX)
 }
 
-/// The nodes that the parameter `field` names and that may run commands; a warning names those
-/// that may not.
+/// Returns the nodes that the parameter `field` selects, except suspended ones. Warns about the
+/// nodes that it skips.
 pub(crate) fn select_active_nodes(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
     let nodes = find_nodes(run, field)?;
     let (suspended, active): (Vec<u32>, Vec<u32>) =
@@ -96,14 +96,14 @@ fn node_entries_in(state: &State) -> BTreeMap<u32, Value> {
     nodes.filter_map(|(id, entry)| Some((id.parse().ok()?, entry.clone()))).collect()
 }
 
-/// Nodes in words: `node 11` or `nodes 11, 12`.
+/// Formats nodes as `node 11` or `nodes 11, 12`.
 pub(crate) fn format_nodes(nodes: &[u32]) -> String {
     let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let word = if ids.len() == 1 { "node" } else { "nodes" };
     format!("{word} {}", ids.join(", "))
 }
 
-/// Names nodes with a verb: `node 11 is` or `nodes 11, 12 are each`.
+/// Formats nodes with a verb: `node 11 is` or `nodes 11, 12 are each`.
 pub(crate) fn format_nodes_are(nodes: &[u32]) -> String {
     let verb = if nodes.len() == 1 { "is" } else { "are each" };
     format!("{} {verb}", format_nodes(nodes))

@@ -1,11 +1,12 @@
-//! Names of jobs that a later version brings: refused by name, never taken for a mistyped one.
+//! Job names that are reserved for later versions. A call to one gets a specific error instead of
+//! being treated as a typo.
 //!
-//! These names must not get another meaning meanwhile. They are in no listing and have no help. A
-//! lookup checks them before it reports an unknown job.
+//! These names must not be used for anything else. They are not listed and have no help. A lookup
+//! checks them before it reports an unknown job.
 
 use tiebeam_proto::RpcError;
 
-/// Whole names, in order.
+/// Exact reserved names, sorted for binary search.
 const NAMES: [&str; 21] = [
     "config_confirm",
     "db_create",
@@ -30,7 +31,8 @@ const NAMES: [&str; 21] = [
     "token_revoke",
 ];
 
-/// Names that were given up, each with the job that took its place: a node is a member.
+/// Retired names, each with the job that replaces it. In job names, `node` means only a cluster
+/// member.
 const REPLACED: [(&str, &str); 12] = [
     ("firmware_rolling_update", "firmware_update"),
     ("hw_discover", "device_discover"),
@@ -61,14 +63,14 @@ fn successor(name: &str) -> Option<&'static str> {
     REPLACED.iter().find(|(old, _)| *old == name).map(|(_, new)| *new)
 }
 
-/// Whether a later version brings a job of this name, or another job took its place.
+/// Whether the name is reserved for a later version, or has been replaced by another job.
 pub fn is_reserved(name: &str) -> bool {
     NAMES.binary_search(&name).is_ok()
         || successor(name).is_some()
         || FAMILIES.iter().any(|family| name.starts_with(family)) && crate::find_job(name).is_none()
 }
 
-/// The refusal of a call of a reserved job.
+/// The error for a call to a reserved job.
 pub fn reserved_name_error(name: &str) -> RpcError {
     if let Some(job) = successor(name) {
         let error = RpcError::invalid("name", format!("the job {name} has another name"));

@@ -29,13 +29,13 @@ struct RunInner {
     caller: String,
     params: Params,
     draft: Mutex<Draft>,
-    /// Keys of the commands that it asked for.
+    /// The keys of the commands that this run has requested.
     requested: Mutex<BTreeSet<String>>,
     world: Arc<dyn World>,
 }
 
 impl Run {
-    /// A run by `caller` against `base`.
+    /// Creates a run for `caller` on the State `base`.
     pub fn new(caller: String, params: Params, base: Arc<State>, world: Arc<dyn World>) -> Run {
         let draft = Mutex::new(Draft::new(base));
         let requested = Mutex::default();
@@ -55,12 +55,12 @@ impl Run {
         &self.shared.caller
     }
 
-    /// The caller at this moment.
+    /// The caller together with the current time, for permission checks.
     pub fn principal(&self) -> Principal<'_> {
         Principal { user: self.caller(), now: self.world().clock().expiry_clock() }
     }
 
-    /// The caller, for the question of which jobs are the caller's to see.
+    /// The caller as a viewer, which determines the jobs that they may see.
     pub fn viewer(&self) -> JobViewer {
         JobViewer::new(
             &self.state(),
@@ -83,7 +83,7 @@ impl Run {
         self.world().own_job().is_some_and(|job| job.record.is_preview())
     }
 
-    /// The job's id; empty if the job is done in one entry.
+    /// The job's id. It is empty for a job that completes in a single log entry.
     pub fn job_id(&self) -> String {
         self.world().own_job().map(|job| job.record.job.to_string()).unwrap_or_default()
     }
@@ -127,7 +127,7 @@ impl Run {
         self.shared.params.get(name)
     }
 
-    /// A text parameter.
+    /// A string parameter.
     pub fn str_param(&self, name: &str) -> Option<&str> {
         self.param(name).and_then(Value::as_str)
     }
@@ -137,12 +137,12 @@ impl Run {
         self.param(name).and_then(Value::as_i64)
     }
 
-    /// A flag, or `default`.
+    /// A boolean parameter, or `default` if it was not given.
     pub fn bool_param(&self, name: &str, default: bool) -> bool {
         self.param(name).and_then(Value::as_bool).unwrap_or(default)
     }
 
-    /// The texts of a list parameter; empty if it was not given.
+    /// The strings of a list parameter. Empty if it was not given.
     pub fn list_param(&self, name: &str) -> Vec<String> {
         let list = self.param(name).and_then(Value::as_array).into_iter().flatten();
         list.filter_map(|value| value.as_str().map(str::to_owned)).collect()
@@ -153,7 +153,7 @@ impl Run {
         self.str_param(name).and_then(|text| Path::parse(text).ok()).unwrap_or_default()
     }
 
-    /// The outside.
+    /// The interface to everything outside the job.
     pub fn world(&self) -> &dyn World {
         &*self.shared.world
     }
@@ -189,7 +189,7 @@ impl Run {
         node
     }
 
-    /// The newest raft term. A run whose term is over must not act any more.
+    /// The current raft term. A run must stop acting once its term has ended.
     pub fn term(&self) -> u64 {
         let (_, term) = self.cluster().master();
         term
@@ -209,22 +209,23 @@ impl Run {
         self.draft().state().clone()
     }
 
-    /// The value at a path, secrets as commitments; remembered as read.
+    /// Returns the value at a path, with secrets as commitments. Adds the path to the read set.
     pub fn get(&self, path: &Path) -> Option<Value> {
         self.draft().get(path)
     }
 
-    /// Whether there is something at a path; remembered as read.
+    /// Whether a path exists. Adds the path to the read set.
     pub fn has_path(&self, path: &Path) -> bool {
         self.draft().has(path)
     }
 
-    /// The revision of the last change at or below a path; remembered as read.
+    /// Returns the revision of the last change at or below a path. Adds the path to the read set.
     pub fn revision_at(&self, path: &Path) -> Option<u64> {
         self.draft().revision_at(path)
     }
 
-    /// The configuration with the run's own changes, secrets sealed; not remembered as read.
+    /// The configuration including this run's changes, with secrets sealed. Does not add to the
+    /// read set.
     pub fn config(&self) -> Tree {
         self.draft().config().clone()
     }
@@ -234,8 +235,8 @@ impl Run {
         Ok(self.draft().set(path, value)?)
     }
 
-    /// Puts a secret into the configuration, sealed. A secret that has this value already stays as
-    /// it is: sealing it again would make a revision, because each seal is different.
+    /// Seals a secret and stores it in the configuration. An unchanged secret is not sealed again,
+    /// because every seal differs and would create a revision.
     pub fn set_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
         let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
         let is_same = |stored: &Value| {
@@ -249,23 +250,24 @@ impl Run {
         self.replace_secret(path, value)
     }
 
-    /// As [`Run::set_secret`], but makes a revision even if the value is the same.
+    /// Like [`Run::set_secret`], but creates a revision even if the value is unchanged.
     pub fn replace_secret(&self, path: &Path, value: &Value) -> Result<(), JobError> {
         let sealed = self.world().secrets().seal(path, value)?;
         self.set(path, tree::sealed_value(&sealed.text, &sealed.digest))
     }
 
-    /// Takes a path out of the configuration.
+    /// Removes a path from the configuration.
     pub fn remove(&self, path: &Path) -> Result<(), JobError> {
         Ok(self.draft().remove(path)?)
     }
 
-    /// Adds a change of what is not in the configuration tree.
+    /// Adds a write to State outside the configuration tree.
     pub fn write(&self, write: Write) {
         self.draft().write(write);
     }
 
-    /// Changes a member of the cluster, together with what is written. One change at most.
+    /// Adds a membership change, which is committed together with the writes. A run can have only
+    /// one.
     pub fn change_member(&self, change: MemberChange) {
         self.draft().change_member(change);
     }
@@ -275,18 +277,18 @@ impl Run {
         self.draft().warn(text);
     }
 
-    /// The diff of what was changed so far.
+    /// The diff of this run's changes so far.
     pub fn changes(&self) -> Vec<Change> {
         self.draft().changes()
     }
 
-    /// Makes a derived secret for `subject`: returns its hash to be stored, and puts the marker
-    /// into the output under `field`; the caller alone sees the secret there.
+    /// Derives a secret for `subject` and returns its hash for storage. The output gets a marker
+    /// under `field`, in whose place only the caller sees the secret.
     pub fn derived_secret(&self, field: &str, purpose: &str, subject: &str) -> String {
         self.derive(field, purpose, subject, None)
     }
 
-    /// Derives a secret inside a string. `form` has `{}` in the secret's place.
+    /// Derives a secret that is embedded in a string. `form` contains `{}` in place of the secret.
     pub fn derived_text(&self, field: &str, purpose: &str, subject: &str, form: &str) -> String {
         self.derive(field, purpose, subject, Some(form.to_owned()))
     }
@@ -303,7 +305,7 @@ impl Run {
         derived.hash
     }
 
-    /// Runs a command on a node and waits for its end.
+    /// Runs a command on a node and waits until it finishes.
     pub fn command(
         &self,
         request: CommandRequest,
@@ -341,7 +343,8 @@ impl Run {
         }
     }
 
-    /// The run's plan. `dry_run` keeps the diff and drops the writes.
+    /// Converts the run and its result into a plan. With `dry_run`, the plan has the diff but no
+    /// writes.
     pub fn into_plan(self, result: Result<Value, JobError>, dry_run: bool) -> Plan {
         let ended = result.as_ref().map_or_else(JobError::outcome, |_| Outcome::Ok);
         let result = match ended {

@@ -1,5 +1,6 @@
-//! The tests of the jobs: each against a State of its own, through admission, plan and apply, with
-//! a world that is scripted. This file has the proofs that every job gets; its modules the rest.
+//! Job tests. Each runs admission, planning and apply against its own `State`, with a scripted
+//! world. This file checks the properties that all jobs share, and the submodules test individual
+//! jobs.
 
 mod cluster;
 mod commands;
@@ -129,8 +130,8 @@ fn a_substitute_parameter_is_accepted() {
     assert_eq!(by_id.output["name"], "operators");
 }
 
-/// Every job, run twice on the same inputs, asks for the same commands and comes to the same plan;
-/// a dry run changes nothing; a read job never writes.
+/// Two runs of a job on the same inputs request the same commands and produce the same plan. A dry
+/// run changes nothing, and a read job never writes.
 #[test]
 fn every_job_is_deterministic() {
     for job in all_jobs() {
@@ -157,7 +158,7 @@ fn every_job_is_deterministic() {
     }
 }
 
-/// Every command of every job, failing or of unknown end, is in the outcome and in the text.
+/// A failed or indeterminate command determines the job's outcome and appears in its error message.
 #[test]
 fn no_job_succeeds_if_one_of_its_commands_does_not() {
     let mut cases = 0;

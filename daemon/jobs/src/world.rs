@@ -25,58 +25,59 @@ use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
-/// A command that a job wants run on a node.
+/// A request to run a command on a node.
 #[derive(Clone, Debug, PartialEq, Default, serde::Serialize, serde::Deserialize)]
 pub struct CommandRequest {
-    /// Unique within the job, never a running number: `run-n12`, `restart-n11`.
+    /// The command's key, such as `run-n12` or `restart-n11`. It must be unique within the job, and
+    /// must not be a counter.
     pub key: String,
-    /// The node that is to run it.
+    /// The node that runs the command.
     pub node: u32,
-    /// Program and arguments; never through a shell.
+    /// The program and its arguments. No shell is involved.
     pub argv: Vec<String>,
-    /// The OS user it runs as; `None` for the first of the node's `exec.users`.
+    /// The OS user that runs the command. `None` means the first of the node's `exec.users`.
     #[serde(default)]
     pub user: Option<String>,
-    /// Its working folder.
+    /// The working directory.
     #[serde(default)]
     pub cwd: Option<String>,
-    /// Variables added to its clean environment.
+    /// Variables that are added to the otherwise clean environment.
     #[serde(default)]
     pub env: std::collections::BTreeMap<String, String>,
-    /// Names of variables whose values are no secrets.
+    /// The names of the variables whose values are not secret.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub env_public: Vec<String>,
     #[serde(default)]
     pub stdin: String,
-    /// Seconds it may take.
+    /// The command's timeout in seconds.
     pub timeout_s: u64,
-    /// Bytes of output that are kept; `None` for the node's own limit.
+    /// Maximum number of output bytes to store. `None` means the node's own limit.
     #[serde(default)]
     pub output_bytes_max: Option<u64>,
-    /// Whether it is one of the daemon's own programs (systemctl, journalctl): run as the daemon's
-    /// user and not subject to `exec.allow`, which is for what callers name.
+    /// Whether this is a built-in command (systemctl, journalctl). It runs as the daemon's user,
+    /// and is exempt from `exec.allow`, which restricts only programs that callers name.
     #[serde(default)]
     pub own: bool,
-    /// Whether processes that it leaves behind run on.
+    /// Whether leftover processes keep running after the command exits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leave: bool,
-    /// An act on a device, which takes the place of `argv` and `stdin`.
+    /// An act on a device, which replaces `argv` and `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub act: Option<Box<DeviceAction>>,
-    /// For the intent; no part of the digest.
+    /// The policy that is stored with the command's intent. It is not part of the digest.
     #[serde(skip)]
     pub terms: RequestPolicy,
 }
 
-/// Parts of a variable's name that say that its value is a secret, whatever it is.
+/// A variable whose name contains one of these strings is secret, regardless of its value.
 const SECRET_NAMES: [&str; 5] = ["PASS", "PIN", "SECRET", "TOKEN", "KEY"];
-/// Values that turn up in any output, and tell nothing there.
+/// Values that are too common in output to reveal a secret.
 const COMMON_VALUES: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
-/// Digits of a number that is no secret by itself: a port has five.
+/// A number with up to this many digits, such as a port, is not treated as a secret.
 const NUMBER_DIGITS_MAX: usize = 5;
 
 impl CommandRequest {
-    /// The values of variables that are withheld from its output.
+    /// The values of the variables that are redacted from the command's output.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
         let others = self.env.iter().filter(|(name, _)| !self.env_public.contains(name));
         others.filter(|(name, value)| is_secret(name, value)).map(|(_, value)| value.as_str())
@@ -93,7 +94,7 @@ fn is_secret(name: &str, value: &str) -> bool {
 /// A secret after sealing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealedSecret {
-    /// The sealed text.
+    /// The encrypted value.
     pub text: String,
     /// The commitment that users see, `sha256:…`.
     pub digest: String,
@@ -102,18 +103,18 @@ pub struct SealedSecret {
 /// A secret that is derived, not stored.
 #[derive(Clone, Debug)]
 pub struct DerivedSecret {
-    /// Hex SHA-256 of the secret's bytes: what State keeps and what `user_init` compares.
+    /// Hex SHA-256 of the secret's bytes. State stores it, and `user_init` compares it.
     pub hash: String,
-    /// The nonce to keep.
+    /// The nonce, which must be stored.
     pub nonce: String,
 }
 
-/// A certificate that was checked.
+/// A certificate that has passed validation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CheckedCertificate {
-    /// Its facts: subject, names, validity, fingerprint, issuer.
+    /// The subject, names, validity, fingerprint and issuer.
     pub facts: Value,
-    /// The certificate with its chain to the CA, PEM, as clients get it.
+    /// The certificate with its chain up to the CA, in PEM, as it is presented to clients.
     pub chain: String,
     pub warnings: Vec<String>,
 }
@@ -124,26 +125,26 @@ pub struct CertificateInput {
     pub key: String,
     /// The certificate or chain, PEM.
     pub cert: String,
-    /// The authority, PEM.
+    /// The CA certificate, PEM.
     pub ca: Option<String>,
-    /// Hosts of the members' advertised addresses, all of which it must cover.
+    /// The hosts of the members' advertised addresses. The certificate must cover all of them.
     pub names: Vec<String>,
-    /// Whether the chain is checked against `ca` or the cluster's authority. `None` checks the
-    /// chain, and only warns if the issuer's certificate is missing.
+    /// Whether to verify the chain against `ca` or the cluster's CA. `None` verifies it, but only
+    /// warns if the issuer's certificate is missing.
     pub verify: Option<bool>,
-    /// Whether names may be missing.
+    /// Whether to accept a certificate that does not cover all `names`.
     pub force: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct DebugRequest {
-    /// Of which nodes.
+    /// The nodes to collect from.
     pub nodes: Vec<u32>,
-    /// From then on; a day back, if nobody says.
+    /// The start of the period. The default is one day ago.
     pub from: Option<Time>,
-    /// Up to then; now, if nobody says.
+    /// The end of the period. The default is the current time.
     pub to: Option<Time>,
-    /// Seconds that a node gets to answer.
+    /// Timeout for each node's response, in seconds.
     pub timeout_s: u64,
 }
 
@@ -151,30 +152,29 @@ pub struct DebugRequest {
 /// jobs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChildJob {
-    /// Its name.
+    /// The name of the job to run.
     pub job: &'static str,
-    /// Its parameters.
     pub params: Params,
-    /// Unique within the parent job, and never a running number.
+    /// The child's key. It must be unique within the parent job, and must not be a counter.
     pub key: String,
-    /// Seconds that it may take.
+    /// The child's deadline in seconds.
     pub deadline_s: u64,
     pub child_options: ChildOptions,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChildOptions {
-    /// Whether the child continues when its parent is stopped. The parent then gets the record so
-    /// far.
+    /// Whether the child keeps running when its parent is stopped. The parent then receives the
+    /// child's unfinished record.
     pub outlives_parent: bool,
     /// The permits that the child job inherits.
     pub permits: Vec<u64>,
-    /// The permit of which an earlier part has used this device's use.
+    /// The permit that an earlier child job has already charged for this device.
     pub charged_permit: Option<u64>,
 }
 
 impl ChildJob {
-    /// A part that only writes a revision, and is known by its job's name.
+    /// Creates a child job that only writes a revision. Its key is the job's name.
     pub fn config_write(
         job: &'static str,
         params: Value,
@@ -188,14 +188,14 @@ impl ChildJob {
     }
 }
 
-/// One run of the daemon on a member.
+/// One daemon process on a node, from its start to its exit.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct DaemonInstance {
-    /// Tells this run from every other one.
+    /// An id that distinguishes this process from every other one.
     pub run: String,
     /// The daemon's version.
     pub version: String,
-    /// Whether something starts the daemon again.
+    /// Whether a supervisor restarts the daemon when it exits.
     pub is_supervised: bool,
     /// Whether the member has caught up, and is not about to stop.
     pub is_ready: bool,
@@ -203,15 +203,16 @@ pub struct DaemonInstance {
 
 #[derive(Clone, Debug)]
 pub struct DebugArchive {
-    /// The archive, on the master.
+    /// The path of the archive on the master.
     pub file: String,
-    /// Its size.
+    /// The size of the archive.
     pub bytes: u64,
-    /// Nodes that are not in it, and why.
+    /// The nodes that are missing from the archive, each with the reason.
     pub failed: Vec<(u32, String)>,
 }
 
-/// The running job's own commands, records and child jobs, and access to everything else.
+/// A running job's interface to the outside: its own commands, recorded values and child jobs, and
+/// the other services.
 pub trait World: Send + Sync {
     /// Wall clock and cluster time.
     fn clock(&self) -> &dyn Clock;
@@ -223,36 +224,37 @@ pub trait World: Send + Sync {
     fn cluster(&self) -> &dyn Cluster;
     /// Requests to probes and image stores.
     fn devices(&self) -> &dyn Devices;
-    /// Runs a command, for [`Run::command`](crate::Run::command), which notes what a job asks for:
-    /// intent, start, result, each durable. Returns its recorded result at once if it has one.
+    /// Runs a command. Its intent, start and result are each stored durably. If a result is already
+    /// recorded, returns it immediately. Jobs call [`Run::command`](crate::Run::command) instead,
+    /// which tracks the requested keys.
     fn command(
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
-    /// This job as the newest State has it; `None` if it is done in one entry.
+    /// This job in the latest State. `None` for a job that completes in a single log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
-    /// Tries once to take one more lock. [`World::own_job`] tells whether that worked.
+    /// Tries once to take another lock. Check [`World::own_job`] to see whether it succeeded.
     fn acquire(&self, lock: Lock) -> BoxFuture<'static, Result<(), JobError>>;
-    /// A command that an earlier run of this job recorded and that is not among those that this run
-    /// asked for, if there is one.
+    /// Returns the key of a command that an earlier run recorded but this run has not requested, if
+    /// any.
     fn unreplayed_command(&self, asked: &BTreeSet<String>) -> Option<String>;
     /// The value that an earlier run of this job recorded under this key, on any master.
     fn recorded(&self, key: &str) -> Option<Value>;
-    /// Records what was decided by something else than the job's inputs, for every later run.
-    /// Returns what is recorded: the first value counts.
+    /// Records a value that does not follow from the job's inputs, so that every rerun sees it too.
+    /// Returns the recorded value. The first write wins.
     ///
     /// # Errors
-    /// It cannot be recorded any more: whatever this run comes to is lost.
+    /// The value cannot be recorded any more, and the result of this run will be discarded.
     fn record(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>>;
-    /// Runs a child job for the same caller and waits for its end: its record. It is started once
-    /// by its key, however often this job runs again. If this job is cancelled or its deadline
-    /// passes, the child is cancelled and the next one is not started.
+    /// Runs a child job for the same caller, waits until it finishes, and returns its record. Each
+    /// key starts only one child, however often this job is rerun. If this job is cancelled or
+    /// passes its deadline, the child is cancelled and no further child starts.
     ///
     /// # Errors
-    /// It made no job.
+    /// The child job could not be created.
     fn run_child(&self, part: ChildJob) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
-    /// The newest State, for jobs that wait. A job's decisions must come from the State that it was
-    /// given.
+    /// The latest State, for jobs that wait for something. A job must base its decisions on the
+    /// State that it was started with.
     fn latest_state(&self) -> Arc<State>;
     /// The node that was the master when the job was submitted.
     fn submitted_to(&self) -> u32;
@@ -262,18 +264,18 @@ pub trait World: Send + Sync {
 
 /// Wall clock and cluster time.
 pub trait Clock: Send + Sync {
-    /// The wall clock. A job of the long path gets the time of its start, so that
-    /// a re-run sees the same.
+    /// The wall-clock time. A long-running job always gets its start time, so that a rerun sees the
+    /// same value.
     fn now(&self) -> Time;
-    /// By how many microseconds the wall clock of this node is off, if it is suspect.
+    /// The offset of this node's wall clock in microseconds, if the clock is suspect.
     fn clock_off_us(&self) -> Option<i64>;
     /// The wall clock's offset in microseconds, even if it is too small to be suspect.
     fn clock_error_us(&self) -> i64;
-    /// Cluster time. A decision that rests on it has to be recorded.
+    /// Cluster time. A decision that depends on it must be recorded.
     fn clock_us(&self) -> u64;
-    /// The moment by which permits and tokens expire.
+    /// The current time, for checking whether permits and tokens have expired.
     fn expiry_clock(&self) -> Now;
-    /// Waits, but not once the job is to stop.
+    /// Sleeps, but returns early once the job is cancelled or past its deadline.
     fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
 }
 
@@ -281,19 +283,20 @@ pub trait Clock: Send + Sync {
 pub trait Secrets: Send + Sync {
     /// Hashes a password (argon2id), off the async threads.
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
-    /// Checks a hash that a migration brings; the error says what is accepted.
+    /// Validates a precomputed password hash, such as one from a migration. The error lists the
+    /// accepted formats.
     fn check_ready_hash(&self, hash: &str) -> Result<(), JobError>;
-    /// Seals a secret value that is to stand at `place`.
+    /// Seals a secret value that will be stored at the given path.
     fn seal(&self, place: &Path, value: &Value) -> Result<SealedSecret, JobError>;
-    /// Whether a sealed text holds this value, under the newest key.
+    /// Whether `sealed` contains this value and was sealed with the newest key.
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool;
-    /// Derives a secret for `subject`; the caller of the job gets it, nobody stores it.
+    /// Derives a secret for `subject`. The job's caller receives it, and it is never stored.
     fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
     /// Checks a certificate before it is used.
     fn check_certificate(&self, offer: &CertificateInput) -> Result<CheckedCertificate, JobError>;
-    /// The certificates in use: of clients' port, of this node, of the cluster's authority.
+    /// The certificates in use: those of the client port, of this node and of the cluster's CA.
     fn certificates(&self) -> Value;
-    /// SHA-256 of the certificate of the cluster's authority, hex: what a token to join carries.
+    /// Hex SHA-256 of the cluster's CA certificate, as a join token carries it.
     fn ca_fingerprint(&self) -> Result<String, JobError>;
 }
 
@@ -301,17 +304,17 @@ pub trait Secrets: Send + Sync {
 pub trait History: Send + Sync {
     /// The record of the job that made `revision`; `None` for the first revision of a cluster.
     fn revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
-    /// Runs `reading` on a thread where it may block, once few others read.
+    /// Runs `reading` on a thread where it may block. The number of concurrent readers is limited.
     fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>>;
-    /// The sequence number from which the jobs of this name are those of its present account.
+    /// The first job sequence number that belongs to the current account with this user name.
     fn first_job_of(&self, user: &str) -> u64;
     /// A job, live or archived; `None` if there is none of this id.
     fn job(&self, id: &str) -> Result<Option<Seen>, JobError>;
-    /// The last job before this one that was called alike and went well.
+    /// The last successful job before this one that had the same name and parameters.
     fn last_success(&self, job: &Seen) -> Result<Option<Seen>, JobError>;
-    /// The configuration at a kept revision.
+    /// The configuration at a revision that is still retained.
     fn tree_at(&self, revision: u64) -> Result<Tree, JobError>;
-    /// Verifies the whole kept history against the chain.
+    /// Verifies the entire stored history against the hash chain.
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
     /// The record of a job, live or archived.
     fn record_of(&self, job: &str) -> Option<Arc<JobRecord>>;
@@ -321,13 +324,14 @@ pub trait History: Send + Sync {
 
 /// The members, as the master sees them.
 pub trait Cluster: Send + Sync {
-    /// The node this runs on and its term as master.
+    /// The node that runs this job, and its term as master.
     fn master(&self) -> (u32, u64);
     /// The facts of a live node: version, applied index, uptime, load, disk, …
     fn node_facts(&self, node: u32) -> Value;
     /// Liveness only. The configuration says whether a node is suspended.
     fn node_state(&self, node: u32) -> NodeState;
-    /// Whether a node has spoken after this cluster time. A dead node stays `online` for a moment.
+    /// Whether the master has heard from a node after this cluster time. A dead node still counts
+    /// as `online` for a moment.
     fn seen_since(&self, node: u32, since_us: u64) -> bool;
     /// When a node booted, if known, as RFC 3339.
     fn node_booted(&self, node: u32) -> Option<String>;
@@ -335,7 +339,7 @@ pub trait Cluster: Send + Sync {
     fn health(&self) -> Value;
     /// Waits until `node` has published at least `revision`; false after `timeout_s`.
     fn wait_published(&self, node: u32, revision: u64, timeout_s: u64) -> BoxFuture<'static, bool>;
-    /// The daemon that runs on a member. It restarts if its run id is `ending`.
+    /// Describes the daemon on a node. The daemon restarts if its run id equals `ending`.
     fn daemon_instance(
         &self,
         node: u32,
@@ -352,16 +356,16 @@ pub trait Cluster: Send + Sync {
     /// voter if none is named. After a success the job starts again on the new master, and this
     /// run's result is discarded.
     fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>>;
-    /// Gathers what helps to find a fault into one archive, without secrets.
+    /// Collects diagnostic data into one archive, without secrets.
     fn collect_debug(
         &self,
         request: DebugRequest,
     ) -> BoxFuture<'static, Result<DebugArchive, JobError>>;
 }
 
-/// Requests to probes and image stores. They leave nothing in the log.
+/// Requests to probes and image stores. They write nothing to the raft log.
 pub trait Devices: Send + Sync {
-    /// Has a member probe devices.
+    /// Asks a node to probe devices.
     fn survey(&self, node: u32, survey: DeviceSurvey) -> BoxFuture<'static, SurveyResult>;
     /// Sends a request to a member's image store.
     fn image_request(

@@ -12,7 +12,7 @@ use tiebeam_devices::act::{BMC_RESPONSE_S, DeviceAction, DeviceRequest, INCOMPLE
 use tiebeam_devices::check_result::{self, CheckFailureKind};
 use tiebeam_devices::program::SiteProgram;
 
-/// Does the step of the order once.
+/// Executes the request from standard input once.
 pub async fn main() -> ExitCode {
     match execute_request().await {
         Ok(true) => ExitCode::SUCCESS,
@@ -26,7 +26,7 @@ pub async fn main() -> ExitCode {
 
 async fn execute_request() -> ActCompletion {
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
-    // The error might quote a secret.
+    // Discard the parse error, because it might quote a secret.
     let unreadable = |_| CheckFailureKind::Failed.with_reason("this version cannot read the act");
     let act: DeviceAction = serde_json::from_str(&input).map_err(unreadable)?;
     match &act.to {
@@ -70,7 +70,7 @@ async fn reboot(DeviceAction { target, logins, .. }: &DeviceAction) -> ActComple
         Ok(SubprocessOutput { errors, .. }) => {
             print_line(check_result::sanitize_line(&format!("sent {line} {errors}")))
         }
-        // A machine that goes down quickly takes the proof of the login along.
+        // A machine that shuts down quickly can close the connection before the login is confirmed.
         Err(failure) => print_line(format!("perhaps sent {line}: {failure}")),
     }
     Ok(true)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-/// Answers of one kind that are kept. Beyond that all are forgotten, which only costs looks.
+/// Maximum number of entries in one cache. A full cache is cleared, which only causes extra polls.
 const ENTRIES_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, Debug)]
@@ -24,22 +24,23 @@ struct CacheSlot<T> {
     result: OnceCell<(Instant, T)>,
 }
 
-/// Answers by the hash of their question.
+/// Caches results by the hash of their key.
 pub struct ResultCache<T>(Mutex<BTreeMap<[u8; 32], Arc<CacheSlot<T>>>>);
 
-/// Locks a table that stays usable whatever happened to another task.
+/// Locks a mutex and ignores poisoning, so that a panic in another task does not make the table
+/// unusable.
 pub fn lock<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
     table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<T: Clone> ResultCache<T> {
-    /// No answers yet.
+    /// Creates an empty cache.
     pub const fn new() -> ResultCache<T> {
         ResultCache(Mutex::new(BTreeMap::new()))
     }
 
-    /// A fresh answer to the question, or else that of `look`. If the survey that looks runs out of
-    /// time, the next one that waits takes over.
+    /// Returns a fresh cached result for `key`, or otherwise runs `compute`. If the survey that is
+    /// computing it times out, the next waiting survey takes over.
     pub async fn get(&self, key: &str, fresh: Freshness, compute: impl Future<Output = T>) -> T {
         let slot = self.slot(Sha256::digest(key).into(), fresh);
         let stamped = async || {

@@ -30,18 +30,18 @@ pub fn last_state_time(device: &str) -> Option<Instant> {
     lock(&STATES).get(device).map(|(when, _)| *when)
 }
 
-/// One survey's look at one device.
+/// Runs one survey's checks on one device.
 pub struct DeviceChecker<'a> {
-    /// The survey.
+    /// The survey that the checks belong to.
     pub context: &'a SurveyContext,
-    /// The device.
+    /// The device to check.
     pub target: &'a ProbeTarget,
     /// The checks that were asked for.
     pub checks: &'a [Check],
 }
 
 impl DeviceChecker<'_> {
-    /// Runs all checks side by side.
+    /// Runs all checks concurrently.
     pub async fn run_checks(&self) -> DeviceReport {
         let readings = join_all(self.checks.iter().map(|check| self.run_with_details(check)));
         let state = async {
@@ -77,7 +77,8 @@ impl DeviceChecker<'_> {
         report
     }
 
-    /// A device that is up costs no further look.
+    /// Determines the device's state. The remaining checks are skipped once one proves that it is
+    /// up.
     async fn determine_state(&self) -> Option<DeviceState> {
         let ports: Vec<Check> = self.target.ports.iter().copied().map(Check::Port).collect();
         let (proofs, hints) = match self.target.ssh {
@@ -101,7 +102,7 @@ impl DeviceChecker<'_> {
 
     async fn run_check(&self, check: &Check) -> Cell {
         let ProbeTarget { address, bmc, ssh, .. } = self.target;
-        // Boxes keep the thousands of polls that wait for their turn small.
+        // Box the futures, so that thousands of queued polls use little memory.
         let probe = match (check, bmc) {
             (Check::Echo, _) => {
                 self.cached(&CELLS, json!(check), ping::ping(&address.host)).boxed()
@@ -119,7 +120,8 @@ impl DeviceChecker<'_> {
         self.context.with_deadline(probe).await
     }
 
-    /// An answer is shared only while the device's entry and its credentials are the same.
+    /// Runs `compute` through the cache. A result is reused only while the device's entry and
+    /// credentials are unchanged.
     fn cached<'a, T: Clone + Send + Sync>(
         &'a self,
         cache: &'a ResultCache<T>,

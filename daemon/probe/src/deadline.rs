@@ -1,10 +1,11 @@
-//! The deadline of an action. The master relies on it, because another action may start afterwards.
+//! The deadline of an action. The master relies on it, because it may start another action once the
+//! deadline has passed.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 
-/// The variable that holds the end, in milliseconds of [`uptime`].
+/// The environment variable that holds the deadline, in milliseconds of [`uptime`].
 pub const DEADLINE_VAR: &str = "TIEBEAM_ACT_UNTIL_MS";
 
 /// A clock that all processes of a machine share, and that also runs while the machine sleeps.
@@ -12,7 +13,7 @@ pub fn uptime() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
-/// Refuses to send unless more than so many seconds are left. Asked right before each request.
+/// Fails unless more than `needed_s` seconds remain. Call it immediately before each request.
 pub(crate) fn ensure_time_left(needed_s: u64) -> Result<(), CheckFailure> {
     let Ok(end) = std::env::var(DEADLINE_VAR) else { return Ok(()) };
     match uptime() + Duration::from_secs(needed_s) < Duration::from_millis(end.parse().unwrap_or(0))

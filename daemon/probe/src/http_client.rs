@@ -3,27 +3,28 @@
 use reqwest::{Certificate, ClientBuilder};
 use std::time::Duration;
 
-/// A server that sends nothing for this long has failed.
+/// The connect and read timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client for a URL, which trusts `authority` or else the system's authorities.
+/// A client builder for `url`. It trusts the CA certificate `authority`, or otherwise the system's
+/// CAs.
 ///
 /// # Errors
-/// The authority is no PEM.
+/// `authority` is not valid PEM.
 pub fn client_builder(url: &str, authority: Option<&str>) -> Result<ClientBuilder, String> {
-    // The error says that a provider is installed already.
+    // This only fails if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder =
         reqwest::Client::builder().connect_timeout(IDLE_TIMEOUT).read_timeout(IDLE_TIMEOUT);
     let is_secure = url.starts_with("https:");
     let builder = builder.user_agent("tiebeamd").https_only(is_secure);
-    // Plain HTTP must also work on a machine that has no authorities.
+    // Plain HTTP must also work on a machine that has no CA certificates.
     let Some(pem) = authority.or((!is_secure).then_some("")) else { return Ok(builder) };
     let roots = Certificate::from_pem_bundle(tiebeam_proto::pem::text(pem.as_bytes()).as_bytes());
     Ok(builder.tls_certs_only(roots.map_err(error_message)?))
 }
 
-/// An error without its URL, which may hold a signature or a token.
+/// Formats an error without its URL, which may contain a signature or a token.
 pub fn error_message(error: reqwest::Error) -> String {
     tiebeam_proto::report::chain(&error.without_url())
 }

@@ -1,14 +1,16 @@
 //! The probe: `tiebeamd device`, the process in which a member talks to devices.
 //!
-//! Answers of foreign firmware and hundreds of child processes stay away from raft this way. For
-//! surveys a member keeps one probe (`serve`), so all callers share its `limits` and its `cache`.
-//! For an `act` the exec shim starts a probe of its own. Secrets arrive on standard input only.
+//! A separate process isolates raft from untrusted firmware responses and from hundreds of child
+//! processes. A node runs one long-lived probe for surveys (`serve`), so all callers share its
+//! `limits` and its `cache`. For an `act`, the exec shim starts a separate probe. Secrets are
+//! passed only on standard input.
 //!
-//! `survey` divides a request among the devices, and `checks` gets the cells of one device from
-//! `ping`, `net`, `ssh`, `bmc` and `program`. `slurm` asks the scheduler. A `power_cycle` goes by
-//! `bmc` or `snmp`, and nothing is sent after the [`deadline`].
+//! `survey` splits a request by device, and `checks` collects the cells of one device from `ping`,
+//! `net`, `ssh`, `bmc` and `program`. `slurm` queries the scheduler. A `power_cycle` uses `bmc` or
+//! `snmp`. Nothing is sent after the [`deadline`].
 //!
-//! This crate is on the request path: whatever a device answers costs one cell, never a panic.
+//! This crate is on the request path. A bad response from a device may fail one cell, but must
+//! never cause a panic.
 
 mod act;
 mod bmc;
@@ -42,20 +44,21 @@ use std::process::ExitCode;
 pub const SUBCOMMAND: &str = "device";
 /// The second argument of a probe that answers surveys until its input ends.
 pub const SURVEY: &str = "survey";
-/// The second argument of a probe that does one act.
+/// The second argument of a probe that performs one act.
 pub const ACT: &str = "act";
-/// The second argument of a probe that brings images in.
+/// The second argument of a probe that imports images.
 pub const LOAD: &str = "load";
-/// The variables that a probe and the programs that it calls get from the daemon.
+/// The environment variables that a probe and its child programs inherit from the daemon.
 pub const INHERITED_ENV: [&str; 5] =
     ["HOME", "PATH", "SLURM_CONF", "SSH_AUTH_SOCK", "SSL_CERT_FILE"];
 
-/// Threads that poll names up: a resolver that hangs must not use up the machine.
+/// Maximum number of threads for name lookups, so that a hanging resolver cannot exhaust the
+/// machine.
 const DNS_THREADS_MAX: usize = 128;
 
-/// The whole program. The working directory is the probe's own, for the files that ssh needs.
+/// The probe's entry point. The probe has its own working directory, for the files that ssh needs.
 pub fn main() -> ExitCode {
-    // Passwords are in memory.
+    // Disable core dumps, because the process holds passwords in memory.
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = match builder.max_blocking_threads(DNS_THREADS_MAX).enable_all().build() {

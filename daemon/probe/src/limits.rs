@@ -3,22 +3,25 @@
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Sockets: a thousand BMCs that take a second each are asked within three.
+/// Limits open sockets. It allows polling a thousand BMCs that take a second each within three
+/// seconds.
 static SOCKETS: Semaphore = Semaphore::const_new(512);
-/// Child processes: an idle ssh needs about 1 MB of its own.
+/// Limits child processes. An idle ssh needs about 1 MB of private memory.
 static CHILDREN: Semaphore = Semaphore::const_new(256);
-/// Children that have just begun and need the processor. More would make each other late.
+/// Limits children that have just started and are CPU-bound. With more, they would make each other
+/// time out.
 static STARTING: Semaphore = Semaphore::const_new(32);
-/// After this time a child waits for a device, which must not delay the other devices.
+/// After this time a child is assumed to be waiting for its device, and releases its `STARTING`
+/// permit.
 const STARTUP_TIME: Duration = Duration::from_secs(1);
 
-/// Does work that needs a socket.
+/// Runs `work` while holding a socket permit.
 pub async fn with_socket<T>(work: impl Future<Output = T>) -> T {
     let _socket = SOCKETS.acquire().await;
     work.await
 }
 
-/// Does work that needs a child process.
+/// Runs `work` while holding a permit for a child process.
 pub async fn with_child<T>(work: impl Future<Output = T>) -> T {
     let _child = CHILDREN.acquire().await;
     let starting = STARTING.acquire().await;

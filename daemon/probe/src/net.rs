@@ -1,4 +1,4 @@
-//! Names, TCP connections and datagrams, with errors told apart as the table needs them.
+//! Name resolution, TCP connections and datagrams, with errors classified for the device table.
 
 use crate::limits::with_socket;
 use std::io::{self, ErrorKind};
@@ -8,14 +8,15 @@ use tiebeam_devices::check_result::{self, Cell, CheckFailure, CheckFailureKind};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
-/// Time to accept a connection: enough for one lost SYN.
+/// The connect timeout. It is long enough for one lost SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for a name: a resolver asks its second server after 5 s.
+/// The timeout of a name lookup. A resolver tries its second server after 5 s.
 const DNS_TIMEOUT: Duration = Duration::from_secs(7);
-/// Time for the answer to each of two datagrams.
+/// The timeout for the response to each of the two datagrams.
 const DATAGRAM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// All IP addresses of a host, IPv4 first: BMCs often have an IPv6 name and no such route.
+/// All IP addresses of a host. IPv4 comes first, because BMCs often have an IPv6 address without a
+/// route to it.
 pub async fn addresses(host: &str) -> Vec<IpAddr> {
     let found = timeout(DNS_TIMEOUT, lookup_host((host, 0))).await.into_iter().flatten().flatten();
     let mut all: Vec<IpAddr> = found.map(|address| address.ip()).collect();
@@ -23,7 +24,8 @@ pub async fn addresses(host: &str) -> Vec<IpAddr> {
     all
 }
 
-/// The address to talk to. A name that nobody knows says nothing of the device, so it is `failed`.
+/// Resolves a host to its first address. An unknown name gives `failed`, because it reveals nothing
+/// about the device.
 pub async fn resolve(host: &str, port: u16) -> Result<SocketAddr, CheckFailure> {
     let first = addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
     first.ok_or_else(|| {
@@ -50,19 +52,19 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
     Ok(stream)
 }
 
-/// The cell of a poll that did not leave this member.
+/// The failure for a request that this node could not send.
 pub fn send_failure(error: &io::Error) -> CheckFailure {
     CheckFailureKind::Failed
         .with_reason(format!("this member cannot send there (see `via`): {error}"))
 }
 
-/// Whether a TCP port accepts.
+/// Checks that a TCP port accepts connections.
 pub async fn check_port(host: &str, port: u16) -> Cell {
     let address = resolve(host, port).await?;
     with_socket(connect(address)).await.and(check_result::ok())
 }
 
-/// Sends a datagram twice at most, until an answer fits.
+/// Sends a datagram up to twice, and returns whether a matching reply arrived.
 pub async fn probe_datagram(
     socket: &UdpSocket,
     (address, request): (SocketAddr, &[u8]),
@@ -74,7 +76,8 @@ pub async fn probe_datagram(
         let exchange = async {
             socket.send(request).await?;
             loop {
-                // Before it was connected, a raw socket got the replies of every host.
+                // Check the sender, because a raw socket receives replies from every host until it
+                // is connected.
                 let (length, sender) = socket.recv_from(&mut buffer).await?;
                 if sender.ip() == address.ip() && is_reply(&buffer[..length]) {
                     return io::Result::Ok(());
@@ -83,7 +86,8 @@ pub async fn probe_datagram(
         };
         match timeout(DATAGRAM_TIMEOUT, exchange).await {
             Ok(Ok(())) => return Ok(true),
-            // The neighbour table is full: the member's own trouble is no silence of the device.
+            // The neighbour table is full. That is this node's problem, so do not report the device
+            // as unresponsive.
             Ok(Err(error))
                 if error.raw_os_error() == Some(rustix::io::Errno::NOBUFS.raw_os_error()) =>
             {

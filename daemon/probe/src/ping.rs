@@ -7,7 +7,7 @@ use tiebeam_devices::check_result::{self, Cell, CheckFailureKind};
 use tokio::net::UdpSocket;
 
 /// An echo request without payload: type, code, checksum, identifier, sequence number. The sequence
-/// number tells our replies from those to other programs.
+/// number distinguishes our replies from those to other programs.
 const REQUEST_V4: [u8; 8] = [8, 0, 0x83, 0x9d, 0, 0, 0x74, 0x62];
 /// The echo request for IPv6, whose checksum the kernel computes.
 const REQUEST_V6: [u8; 8] = [128, 0, 0, 0, 0, 0, 0x74, 0x62];
@@ -16,7 +16,8 @@ const REQUEST_V6: [u8; 8] = [128, 0, 0, 0, 0, 0, 0x74, 0x62];
 pub async fn ping(host: &str) -> Cell {
     let address = net::resolve(host, 0).await?;
     let (request, reply) = if address.is_ipv4() { (REQUEST_V4, 0) } else { (REQUEST_V6, 129) };
-    // A raw IPv4 socket gets the IP header, too, so the reply is read from its end.
+    // Read the reply from the end of the packet, because a raw IPv4 socket also receives the IP
+    // header.
     let is_reply = |packet: &[u8]| {
         packet.last_chunk::<8>().is_some_and(|icmp| icmp[0] == reply && icmp[6..] == request[6..])
     };
@@ -33,7 +34,7 @@ pub async fn ping(host: &str) -> Cell {
     .await
 }
 
-/// A ping socket needs no privilege where the system allows it; a raw one is the second choice.
+/// Opens an unprivileged ping socket if the system allows it, and otherwise a raw socket.
 fn open_icmp_socket(is_ipv4: bool) -> std::io::Result<UdpSocket> {
     let (family, protocol) = match is_ipv4 {
         true => (AddressFamily::INET, ipproto::ICMP),

@@ -1,5 +1,6 @@
-//! Powers a device off and on in one process, so that no cancel or failover comes between the two.
-//! The BMC's own cycle is never used, because reading "on" after it would prove nothing.
+//! Powers a device off and on within one process, so that no cancellation or failover can come
+//! between the two. The BMC's own power cycle is never used, because reading "on" afterwards would
+//! not prove that the power was off.
 
 use crate::bmc::{self, BmcOperation};
 use crate::report::{ActCompletion, print_line};
@@ -11,29 +12,31 @@ use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::pdu::PowerFeed;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Seconds without power after a BMC's off, and after outlets: a BMC must lose its power, too.
+/// Seconds to stay off after a BMC's power-off, and after switching outlets. The second is longer,
+/// because the BMC must lose power too.
 const PAUSE_S: (u64, u64) = (5, 10);
-/// Seconds in which an "on" has to show before it is sent again.
+/// Seconds to wait for the power to read "on" before the request is sent again.
 const ON_WITHIN_S: u64 = 20;
-/// Times that this process sends "on". The job goes on from there.
+/// Number of times that this process sends "on". After that, the job takes over.
 const ON_TRIES: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Time for getting one "on" through, and the pause between two tries.
+/// The time limit for delivering one "on" request, and the pause between attempts.
 const SEND_ON_WITHIN: Duration = Duration::from_secs(12);
 const SEND_ON_EVERY: Duration = Duration::from_secs(1);
 
-/// The switch of a machine's power: its PDU outlets, or else its BMC.
+/// Controls a machine's power through its PDU outlets or, if there are none, through its BMC.
 pub struct PowerSwitch<'a> {
-    /// The order.
+    /// The request, with the target and its credentials.
     pub act: &'a DeviceAction,
-    /// The outlets.
+    /// The PDU outlets. If empty, the BMC is used.
     pub feeds: &'a [PowerFeed],
 }
 
 impl PowerSwitch<'_> {
-    /// True if the power was read off, and then on.
+    /// Power-cycles the machine. Returns true if the power was confirmed off and then on.
     pub async fn cycle(&self, down_s: u64) -> ActCompletion {
-        // An outlet that cannot be read now could never confirm that it is on again.
+        // Read first and fail early, because an unreadable outlet could never confirm that it is on
+        // again.
         let mut is_off = self.has_power_state(PowerRequest::Off).await?;
         if !is_off {
             self.switch(PowerRequest::Off, down_s + POWER_ON_RESERVE_S).await?;
@@ -44,7 +47,7 @@ impl PowerSwitch<'_> {
         Ok(self.power_on().await && is_off)
     }
 
-    /// Switches on; true if that was read.
+    /// Switches the power on. Returns true if a read confirmed it.
     pub async fn power_on(&self) -> bool {
         for _ in 0..ON_TRIES {
             self.send_on().await;
@@ -55,7 +58,8 @@ impl PowerSwitch<'_> {
         false
     }
 
-    /// A BMC that is busy or denies the login has got no request, so sending again is safe.
+    /// Sends "on" and retries on failure. That is safe, because a BMC that is busy or denies the
+    /// login has received no request.
     async fn send_on(&self) {
         let began = Instant::now();
         while let Err(failure) = self.switch(PowerRequest::On, 0).await {
@@ -88,7 +92,7 @@ impl PowerSwitch<'_> {
         Ok(())
     }
 
-    /// Whether the power is so, at all feeds in one poll.
+    /// Whether one poll reads this power state, on all outlets if there are any.
     async fn has_power_state(&self, power: PowerRequest) -> Result<bool, CheckFailure> {
         let DeviceAction { target, logins, .. } = self.act;
         if self.feeds.is_empty() {

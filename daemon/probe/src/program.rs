@@ -1,4 +1,4 @@
-//! Running a site's own program, on the member or on the device.
+//! Runs a site-defined program, on the node or on the device.
 
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use crate::{credential, ssh};
@@ -10,13 +10,13 @@ use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::{DeviceCredentials, ExecGrant};
 use tiebeam_devices::program::{ProgramLocation, SiteProgram};
 
-/// The cell of a program that overran its time.
+/// The failure for a program that timed out.
 pub fn timeout_failure(program: &SiteProgram) -> CheckFailure {
     CheckFailureKind::Silent
         .with_reason(format!("the program did not end within {} s", program.effective_timeout_s()))
 }
 
-/// Runs a program for one device. An error means that the program did not begin.
+/// Runs a program for one device. An error means that the program did not start.
 pub async fn run(
     (program, grant): (&SiteProgram, &ExecGrant),
     target: &ProbeTarget,
@@ -26,7 +26,7 @@ pub async fn run(
     let argv: Result<Vec<_>, _> =
         program.argv.iter().map(|word| target.expand_template(word, placeholders)).collect();
     let argv = argv.map_err(|why| CheckFailureKind::Failed.with_reason(why))?;
-    // Callers write the reason, and must not pass options by it.
+    // Placeholders such as the reason are caller input, so they must not inject options.
     if argv
         .iter()
         .zip(&program.argv)

@@ -3,10 +3,11 @@
 use std::io::Write;
 use tiebeam_devices::check_result::CheckFailure;
 
-/// Whether a step did all that it should. An error means that nothing was sent.
+/// Whether a request completed fully. An error means that nothing was sent.
 pub type ActCompletion = Result<bool, CheckFailure>;
 
-/// Prints a line of evidence. A reader that has gone must not end a cycle half way.
+/// Prints a line of evidence. Write errors are ignored, so that a closed pipe cannot abort a power
+/// cycle halfway.
 pub fn print_line(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -1,4 +1,5 @@
-//! The probe for surveys: one JSON line in for each request, one line out for each answer.
+//! The probe process for surveys. It reads one JSON line for each request, and writes one for each
+//! response.
 
 use crate::survey;
 use serde_json::{Value, json};
@@ -8,15 +9,17 @@ use tiebeam_devices::check_result::CheckFailureKind;
 use tiebeam_devices::probe_protocol::SurveyResult;
 use tokio::sync::mpsc;
 
-/// A thousand handshakes and logins must not slow the daemon's other calls down.
+/// The probe's nice value. A thousand handshakes and logins must not slow down the daemon's other
+/// calls.
 const NICENESS: i32 = 10;
-/// Time for the polls under way when the daemon has gone: they have sessions to delete.
+/// Time for running polls to finish after the daemon has exited. They still have BMC sessions to
+/// delete.
 const SHUTDOWN_GRACE: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Answers requests until the daemon closes the input.
 pub async fn serve() -> ExitCode {
     let _ = rustix::process::nice(NICENESS);
-    // As for commands: setuid programs give nothing to a site's check.
+    // As for commands, a site's check must not gain privileges through setuid programs.
     let _ = rustix::thread::set_no_new_privs(true);
     let (read, mut lines) = mpsc::channel(1);
     std::thread::spawn(move || {
@@ -27,7 +30,7 @@ pub async fn serve() -> ExitCode {
         while surveys.try_join_next().is_some() {}
         surveys.spawn(async move {
             let response = format!("{}\n", json!(handle_request(&line).await));
-            // If the daemon has gone, the input ends next.
+            // Ignore write errors. If the daemon has exited, the input closes next.
             let _ = std::io::stdout().write_all(response.as_bytes());
         });
     }
@@ -43,7 +46,7 @@ async fn handle_request(line: &str) -> (Value, SurveyResult) {
     let number = request["number"].clone();
     match serde_json::from_value(request) {
         Ok(request) => (number, survey::run(request).await),
-        // The error might quote a secret.
+        // Discard the parse error, because it might quote a secret.
         Err(_) => (
             number,
             Err(CheckFailureKind::Failed.with_reason("this version cannot read the survey")),

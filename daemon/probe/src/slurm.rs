@@ -11,13 +11,15 @@ use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind};
 use tiebeam_devices::probe_protocol::{DeviceReport, SurveyResult};
 use tiebeam_devices::{hostlist, slurm};
 
-/// Without a controller Slurm's programs try again for minutes.
+/// The timeout of a Slurm command. Without a controller, Slurm's programs retry for minutes.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// `squeue` also gets all pending jobs from the controller.
+/// The timeout of `squeue`. It is longer because `squeue` also fetches all pending jobs from the
+/// controller.
 const SQUEUE_TIMEOUT: Duration = Duration::from_secs(14);
-/// Ten thousand nodes in ten partitions each.
+/// Maximum output size, enough for ten thousand nodes in ten partitions each.
 const OUTPUT_BYTES_MAX: u64 = 32 << 20;
-/// Begins each record: a reason may hold `|` and line ends, so it comes last.
+/// The separator that starts each record. A reason may contain `|` and newlines, so it is the last
+/// field.
 const RECORD_SEPARATOR: char = '\u{1e}';
 
 /// Runs one of Slurm's programs and returns its output.
@@ -40,7 +42,7 @@ async fn run_slurm_command(program: &str, arguments: &[&str]) -> Result<String, 
     }
 }
 
-/// The cells `slurm`, `reason` and `since` by Slurm's names of its nodes.
+/// Queries the cells `slurm`, `reason` and `since`, keyed by Slurm's node names.
 pub async fn sinfo() -> SurveyResult {
     let format = format!("{RECORD_SEPARATOR}%N|%T|%H|%E");
     Ok(parse_sinfo(
@@ -49,8 +51,8 @@ pub async fn sinfo() -> SurveyResult {
     ))
 }
 
-/// Queries the nodes, and their jobs for the cell `jobs`. A node's state does not show a suspended
-/// job.
+/// Queries the nodes, and counts their jobs for the cell `jobs`. This needs `squeue`, because a
+/// node's state does not show suspended jobs.
 pub async fn sinfo_with_jobs() -> SurveyResult {
     let mut nodes = sinfo().await?;
     let counts = count_jobs().await;
@@ -74,7 +76,7 @@ async fn count_jobs() -> Result<BTreeMap<String, u64>, CheckFailure> {
     Ok(counts)
 }
 
-/// Drains or resumes a node, and never overwrites or lifts a person's drain.
+/// Drains or resumes a node. A drain that a person has set is never overwritten or lifted.
 pub async fn change_drain(change: DrainRequest, node: &str, our_reason: &str) -> ActCompletion {
     let found = sinfo().await?.remove(node);
     let found =
@@ -89,7 +91,8 @@ pub async fn change_drain(change: DrainRequest, node: &str, our_reason: &str) ->
         (DrainRequest::Drain, Some(reason)) if slurm::is_in_service(state) => {
             &["State=DRAIN", &format!("Reason={}", slurm::with_former_reason(our_reason, reason))]
         }
-        // The reason may belong to a person's drain that the state's word hides.
+        // Keep the existing reason. It may belong to a manual drain that the state name does not
+        // show.
         (DrainRequest::Drain, Some(_)) if !slurm::is_out_of_service(state) => {
             &["State=DRAIN", &same_reason]
         }
@@ -105,8 +108,8 @@ pub async fn change_drain(change: DrainRequest, node: &str, our_reason: &str) ->
     };
     deadline::ensure_time_left(2 * TIMEOUT.as_secs())?;
     if change == DrainRequest::Resume && state.starts_with("drained") {
-        // slurmd may start after sshd, and Slurm would then call the restart unexpected. Of a node
-        // that is resumed from down, Slurm expects a new start.
+        // Set the node down first, because Slurm expects a restart of a node that is resumed from
+        // down. Otherwise Slurm would report an unexpected reboot if slurmd starts after sshd.
         update_node(node, &["State=DOWN", &reason_arg]).await;
     }
     Ok(update_node(node, update).await)
@@ -122,7 +125,7 @@ async fn update_node(node: &str, update: &[&str]) -> bool {
     result.is_ok()
 }
 
-/// A node in two partitions is printed twice, and is one entry.
+/// Parses the output of `sinfo`. A node in two partitions is printed twice, but gets one entry.
 fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceReport> {
     let node = |record: &str| {
         let [name, state, since, reason] = record.splitn(4, '|').collect::<Vec<_>>()[..] else {

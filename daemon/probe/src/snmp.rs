@@ -8,16 +8,17 @@ use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::pdu::{PowerFeed, SnmpSwitch};
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
-/// Time for an answer.
+/// The timeout for one response.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Packets get lost, and setting a value twice does no harm.
+/// Number of attempts. Packets can get lost, and setting a value twice is harmless.
 const TRIES: usize = 2;
 
 fn snmp_value(switch: &SnmpSwitch, power: PowerRequest) -> i64 {
     if power == PowerRequest::On { switch.on } else { switch.off }
 }
 
-/// The outlet's power. A value that is neither on nor off is an error: it could confirm nothing.
+/// Reads the outlet's power state. A value that is neither on nor off is an error, because it could
+/// not confirm a switch.
 pub async fn read_outlet(
     feed: &PowerFeed,
     logins: &DeviceCredentials,

@@ -12,18 +12,18 @@ use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
-/// Bytes that are kept of what a program prints about one device.
+/// Maximum bytes of a program's output that are captured per device.
 pub const OUTPUT_BYTES_MAX: u64 = 64 << 10;
-/// Time for the rest of the output after the exit: a grandchild may keep the pipes open.
+/// Time to wait for remaining output after the program exits. A grandchild may keep the pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Default)]
 pub struct SubprocessOutput {
     /// The exit status; `None` after a signal.
     pub status: Option<i32>,
-    /// Whether the program was killed because its time was over.
+    /// Whether the program was killed because it timed out.
     pub timed_out: bool,
-    /// Standard output, also of a program that was late.
+    /// Standard output, which is also captured if the program timed out.
     pub output: String,
     /// Standard error.
     pub errors: String,
@@ -36,7 +36,7 @@ impl SubprocessOutput {
     }
 }
 
-/// Kills a program with its children when the program is late or nobody waits any more.
+/// Kills the program's process group on drop, which happens on a timeout or a cancellation.
 struct ProcessGroupGuard(Option<Pid>);
 
 impl Drop for ProcessGroupGuard {
@@ -45,14 +45,14 @@ impl Drop for ProcessGroupGuard {
     }
 }
 
-/// A command without input, whose messages are English.
+/// Creates a command with no stdin and the `C.UTF-8` locale, so that its messages are in English.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.env("LC_ALL", "C.UTF-8").stdin(Stdio::null());
     command
 }
 
-/// A file that only exists in memory, as a program's input: secrets reach no disk.
+/// Creates an in-memory file as input for a program, so that secrets never reach a disk.
 pub fn memory_file(content: &str) -> Result<File, CheckFailure> {
     let make = || -> std::io::Result<File> {
         let file = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
@@ -95,7 +95,7 @@ pub async fn run(
             child.wait().await
         });
         let exit = exit.await;
-        // The id of a process that was waited for may be another one's soon.
+        // Do not kill the group once the child is reaped, because its pid may be reused.
         group.0.take_if(|_| child.id().is_none());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Ok(SubprocessOutput {
@@ -108,7 +108,7 @@ pub async fn run(
     .await
 }
 
-/// Reads a pipe to its end and keeps the beginning.
+/// Reads a pipe to EOF and stores the first `bytes_max` bytes in `captured`.
 async fn capture_pipe(
     pipe: Option<impl AsyncRead + Unpin>,
     captured: &mut Vec<u8>,

@@ -1,4 +1,4 @@
-//! One survey: a task for each device, all within the survey's time.
+//! Runs one survey, with one task per device and a shared deadline.
 
 use crate::bmc::{self, BmcOperation};
 use crate::cache::{Freshness, ResultCache};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 static SLURM: ResultCache<SurveyResult> = ResultCache::new();
 
-/// Answers a request.
+/// Runs the requested survey and returns a report for each device.
 pub async fn run(ProbeRequest { mut survey, grants, .. }: ProbeRequest) -> SurveyResult {
     let mut targets = std::mem::take(&mut survey.targets);
     let fresh = Freshness { began: Instant::now(), max_age: Duration::from_secs(survey.max_age_s) };
@@ -27,7 +27,8 @@ pub async fn run(ProbeRequest { mut survey, grants, .. }: ProbeRequest) -> Surve
         }
         return scope.with_deadline(SLURM.get("", fresh, slurm::sinfo())).await;
     }
-    // If the time does not reach for all, the next survey begins with the others.
+    // Start with the least recently checked devices, so that those that a timed-out survey missed
+    // come first in the next one.
     targets.sort_by_cached_key(|(target, _)| checks::last_state_time(&target.name));
     let start = |(target, checks): (ProbeTarget, Vec<Check>)| {
         let scope = scope.clone();
@@ -74,7 +75,7 @@ impl SurveyContext {
         }
     }
 
-    /// Queries the BMC. The cell `bmc` has the result of the session itself.
+    /// Queries the BMC. The `bmc` cell reports whether the session itself succeeded.
     async fn query_bmc(&self, target: &ProbeTarget, operation: BmcOperation<'_>) -> DeviceReport {
         if target.bmc.is_none() {
             return DeviceReport::default();

@@ -15,13 +15,13 @@ pub struct SurveyContext {
     pub fresh: Freshness,
 }
 
-/// The cell of a check that the survey did not reach.
+/// The failure reported for a check that did not finish before the survey's deadline.
 pub fn deadline_failure() -> CheckFailure {
     CheckFailureKind::Late.with_reason("no time; ask for fewer devices, or raise timeout_s")
 }
 
 impl SurveyContext {
-    /// Does work unless the survey's time ends first.
+    /// Runs `work`, and fails if the survey's deadline passes first.
     pub async fn with_deadline<T>(
         &self,
         work: impl Future<Output = Result<T, CheckFailure>>,
@@ -30,7 +30,7 @@ impl SurveyContext {
         timeout_at(deadline, work).await.unwrap_or_else(|_| Err(deadline_failure()))
     }
 
-    /// The revision that set a credential.
+    /// The configuration revision in which the credential was set.
     pub fn credential_revision(&self, credential: &str) -> Option<u64> {
         self.survey.logins.get(credential).map(|login| login.revision)
     }

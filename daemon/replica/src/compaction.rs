@@ -1,46 +1,48 @@
 //! Log compaction. A prefix may be dropped once an older snapshot covers it and a majority of
 //! voters has its records on disk.
 //!
-//! This is pure bookkeeping: the daemon reports its snapshots and the members' durable ranges.
-//! Nothing here touches a log. A member that is away does not hold the others up as long as a
-//! majority is there; without one nothing is committed, so nothing grows either.
+//! This module only does the bookkeeping and never touches the log. The daemon reports its
+//! snapshots and the members' durable ranges. An offline member does not block compaction while a
+//! majority is online. Without a majority nothing is committed, so the log does not grow.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Snapshots that wait at once, at most: of more, some in the middle are not dropped up to.
+/// Maximum number of snapshot positions that wait for compaction. Beyond it, the middle one is
+/// discarded.
 const POSITIONS_MAX: usize = 64;
 
 /// A snapshot's position in the log and in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotPosition {
-    /// Its last entry.
+    /// Index of the last entry that the snapshot covers.
     pub index: u64,
-    /// The newest record that entries up to there archived.
+    /// The newest history record that was archived by the entries up to `index`.
     pub record: u64,
 }
 
-/// The newest piece of the history without a gap that is durable on a member.
+/// The newest contiguous range of history records that is durable on a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DurableRange {
-    /// Its first record.
+    /// The first record of the range.
     pub from: u64,
-    /// Its last record; below `from` if there is none.
+    /// The last record of the range. Less than `from` if the range is empty.
     pub to: u64,
 }
 
 #[derive(Clone, Debug)]
 pub struct Compaction {
     own_id: u64,
-    /// Snapshots that the log was not dropped up to, oldest first. The log reaches back to the
-    /// older of the last two.
+    /// Snapshots that the log has not been compacted to yet, oldest first. The log always reaches
+    /// back to the second newest.
     positions: VecDeque<SnapshotPosition>,
     compacted_to: u64,
     durable_ranges: BTreeMap<u64, DurableRange>,
 }
 
 impl Compaction {
-    /// The compaction state of a node whose log begins after `floor`. The snapshot from before the
-    /// start counts, or a node that restarts often would keep its whole log.
+    /// Creates the compaction state for a log that begins after `floor`. The `snapshot` from before
+    /// the start is counted, because otherwise a node that restarts often would never compact its
+    /// log.
     pub fn new(own_id: u64, floor: u64, snapshot: SnapshotPosition) -> Compaction {
         Compaction {
             own_id,
@@ -50,7 +52,8 @@ impl Compaction {
         }
     }
 
-    /// A snapshot was taken: all that it covers is durable in this node's history.
+    /// Records a new local snapshot. All records that it covers must be durable in this node's
+    /// history.
     pub fn on_snapshot_taken(&mut self, position: SnapshotPosition) {
         if self.positions.back().is_some_and(|newest| newest.index >= position.index) {
             return;
@@ -61,18 +64,19 @@ impl Compaction {
         }
     }
 
-    /// A leader's snapshot took the place of the log.
+    /// Records that a snapshot from the leader has replaced the log.
     pub fn on_snapshot_installed(&mut self, position: SnapshotPosition) {
         self.positions = VecDeque::from([position]);
         self.compacted_to = position.index;
     }
 
-    /// Takes the members' durable ranges of the history, by raft id.
+    /// Updates the range of history records that is durable on each member, by raft id.
     pub fn on_durable_ranges(&mut self, ranges: BTreeMap<u64, DurableRange>) {
         self.durable_ranges = ranges;
     }
 
-    /// The place up to which the log is to be dropped now, if there is something new to drop.
+    /// Returns the position up to which the log should be compacted, or `None` if nothing new can
+    /// be dropped.
     pub fn next_target(&mut self, voters: &BTreeSet<u64>) -> Option<SnapshotPosition> {
         let older = self.positions.len().saturating_sub(1);
         let nth = (0..older).rev().find(|nth| {
@@ -83,15 +87,17 @@ impl Compaction {
         Some(position)
     }
 
-    /// Entries that only a majority without their records holds back.
+    /// Number of entries that are retained only because no majority has their records yet.
     pub fn blocked_entries(&self) -> u64 {
         let older = self.positions.len().checked_sub(2).and_then(|nth| self.positions.get(nth));
         older.map_or(0, |place| place.index.saturating_sub(self.compacted_to))
     }
 
-    /// Whether a majority of voters has the records up to this place. All of this node's own gaps
-    /// lie below its log's first entry (only an install leaves one), so what another member lacks
-    /// below this node's newest whole piece is nothing that the prefix could give it.
+    /// Whether a majority of voters has the history records up to `position`.
+    ///
+    /// Only a snapshot install leaves a gap, so all gaps of this node lie before its first log
+    /// entry. A member therefore need not have records that are older than this node's newest
+    /// contiguous range, since the log prefix could not supply them.
     fn is_on_majority(&self, position: &SnapshotPosition, voters: &BTreeSet<u64>) -> bool {
         let own_from = self.durable_ranges.get(&self.own_id).map(|held| held.from);
         let has = |voter: &&u64| {
@@ -164,14 +170,15 @@ mod tests {
         );
         report_ranges(&mut prefix, [(1, 1, 8), (2, 1, 8), (3, 5, 8)]);
         assert_eq!(compact(&mut prefix, &voters), Some(10));
-        // This node jumped to record 50 itself: its log has nothing from below.
+        // This node installs a snapshot at record 50, so its log holds no earlier records.
         prefix.on_snapshot_installed(position_at(90, 50));
         prefix.on_snapshot_taken(position_at(99, 52));
         report_ranges(&mut prefix, [(1, 51, 52), (2, 40, 52), (3, 1, 7)]);
         assert_eq!(compact(&mut prefix, &voters), Some(90));
     }
 
-    /// It has one name and one file: the log is to reach back to the one before.
+    /// A repeated snapshot has the same name and file, so the log must still reach back to the
+    /// previous snapshot.
     #[test]
     fn a_repeated_snapshot_counts_once() {
         let mut prefix = Compaction::new(1, 0, position_at(10, 4));

@@ -1,8 +1,8 @@
 //! The contents of the log: positions, entries, the hard state, and batches that are persisted
 //! together.
 //!
-//! Plain values without behaviour, shared by the node, the log and their drivers. Payloads are
-//! opaque bytes here; what they mean is known above this crate.
+//! These plain values are shared by the node, the log and their drivers. Payloads are opaque bytes
+//! in this crate.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ pub struct LogPosition {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A proposal of this cluster's users; the payload is never empty.
+    /// An application proposal. The payload is never empty.
     Normal,
     /// A change of membership; the payload is read by [`crate::membership::decode_change`].
     Conf,
@@ -39,7 +39,6 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Its position.
     pub fn position(&self) -> LogPosition {
         LogPosition { index: self.index, term: self.term }
     }
@@ -52,23 +51,25 @@ pub struct HardState {
     pub term: u64,
     /// Raft id that this node voted for in that term; 0 for none.
     pub vote: u64,
-    /// An index known to be committed. It may lag: raft finds the true one again.
+    /// An index that is known to be committed. It may lag, because raft recovers the real commit
+    /// index.
     pub commit: u64,
 }
 
 /// A batch that is persisted with one write, and one sync if [`WriteBatch::must_sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    /// Number of the group, counted up by the node; named again in [`crate::Input::Persisted`].
+    /// Sequence number that the node assigns to the batch. [`crate::Input::Persisted`] refers to
+    /// it.
     pub number: u64,
-    /// A snapshot took the place of the whole log: entries begin behind this position.
+    /// Set if a snapshot replaced the entire log. The entries then start after this position.
     pub reset: Option<LogPosition>,
     /// The hard state, if it changed.
     pub hard_state: Option<HardState>,
-    /// Entries in order of index. The first one may lie inside the log: it and all that followed
-    /// there are replaced.
+    /// Entries in index order. If the log already has the first one's index, the log is overwritten
+    /// from that index on.
     pub entries: Vec<Entry>,
-    /// Whether anything depends on the group's being durable. A group without is written, and
-    /// becomes durable with the next one.
+    /// Whether the batch must be synced. If not, it is only written, and becomes durable with the
+    /// next sync.
     pub must_sync: bool,
 }

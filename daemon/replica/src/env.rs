@@ -1,16 +1,15 @@
 //! The traits through which the replica reaches disk, clock and randomness, so that tests can
 //! replace them.
 //!
-//! The replica touches nothing itself. The daemon implements these traits over the real machine, a
-//! simulation implements them over memory ([`mem`]), and neither side knows which one it has. This
-//! module holds the traits only; it must never grow an implementation that does I/O. The network
-//! has no trait here: messages leave as [`crate::Output::Send`] and arrive as
-//! [`crate::Input::Message`].
+//! The replica does no I/O itself. The daemon implements these traits for the real machine, and
+//! simulations implement them in memory ([`mem`]). This module must never contain an implementation
+//! that does I/O. The network needs no trait, because messages leave as [`crate::Output::Send`] and
+//! arrive as [`crate::Input::Message`].
 
 pub mod mem;
 
-/// All crash points, in the order in which a group passes them. The drivers call those from
-/// `persist.before` on, the log and the snapshots their own; a test stops a node at every one.
+/// All crash points, in the order in which a batch passes them. The log and the snapshot code call
+/// their own, and the drivers call the others. A test crashes a node at each of them.
 pub const CRASH_POINTS: [&str; 16] = [
     "persist.before",
     "log.write.before",
@@ -40,49 +39,48 @@ pub enum OpenMode {
     Read,
     /// The file must exist; it is read and written.
     Write,
-    /// The file is made, or emptied if it exists; it is read and written.
+    /// The file is created, or truncated if it exists, and opened for reading and writing.
     Create,
 }
 
-/// A folder of files, as the replica needs it. Paths are relative to the data folder, `/` between
-/// parts. Nothing is durable before [`Disk::sync`] returned for its bytes and
-/// [`Disk::sync_folder`] for its name.
+/// The file system operations that the replica needs. Paths are relative to the data directory and
+/// use `/` as the separator. A file's content is durable only after [`Disk::sync`], and its name
+/// only after [`Disk::sync_folder`].
 pub trait Disk: Send {
     /// Names (without folder) of the files in `folder`, sorted; none if there is no such folder.
     fn list(&mut self, folder: &str) -> Result<Vec<String>, DiskError>;
-    /// Makes `folder` if it does not exist, durably.
+    /// Creates `folder` durably, unless it exists.
     fn create_folder(&mut self, folder: &str) -> Result<(), DiskError>;
-    /// Opens a file.
     fn open(&mut self, path: &str, mode: OpenMode) -> Result<FileId, DiskError>;
-    /// Gives a handle back. Closing makes nothing durable.
+    /// Closes a file without syncing it.
     fn close(&mut self, file: FileId);
     /// Length of a file in bytes.
     fn file_len(&mut self, file: FileId) -> Result<u64, DiskError>;
-    /// Reads at `offset` and returns the bytes read: fewer than asked for only at the file's end.
+    /// Reads at `offset` and returns the number of bytes read. A read is short only at the end of
+    /// the file.
     fn read_at(&mut self, file: FileId, offset: u64, buffer: &mut [u8])
     -> Result<usize, DiskError>;
     /// Writes all of `bytes` at `offset`, growing the file where needed (one `pwrite`).
     fn write_at(&mut self, file: FileId, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
     /// Cuts or grows (with zeros) a file to `len` bytes.
     fn set_len(&mut self, file: FileId, len: u64) -> Result<(), DiskError>;
-    /// Makes the file's bytes durable (`fdatasync`). After an error nothing is known about any
-    /// byte written since the last success, and asking again proves nothing.
+    /// Makes the file's content durable (`fdatasync`). After an error, the state of all writes
+    /// since the last successful sync is unknown, even if a retry succeeds.
     fn sync(&mut self, file: FileId) -> Result<(), DiskError>;
     /// Makes the names in `folder` durable (creations, renames, removals).
     fn sync_folder(&mut self, folder: &str) -> Result<(), DiskError>;
-    /// Renames a file, replacing what has the new name.
+    /// Renames a file, replacing any file at `to`.
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError>;
-    /// Removes a file.
     fn remove(&mut self, path: &str) -> Result<(), DiskError>;
-    /// A place with a name where a simulation, or a test of real processes, may stop the node.
-    /// An error means "the node died here": the caller returns it and does nothing more.
+    /// Marks a named point at which a simulation or a process test may crash the node. An error
+    /// means that the node crashed here, and the caller must return it immediately.
     fn crash_point(&mut self, point: &'static str) -> Result<(), DiskError> {
         let _ = point;
         Ok(())
     }
 }
 
-/// A clock that never goes back. Wall time is none of the replica's business.
+/// A monotonic clock. The replica never uses wall-clock time.
 pub trait Clock: Send {
     /// Microseconds since some fixed moment of this process.
     fn now_us(&self) -> u64;
@@ -119,7 +117,7 @@ pub enum DiskError {
         #[source]
         source: std::io::Error,
     },
-    /// The node was stopped at a crash point, or had been before this call.
+    /// The node crashed at a crash point, during or before this call.
     #[error("stopped at crash point {point}")]
     Crashed {
         /// Name of the crash point.

@@ -1,7 +1,7 @@
-//! Tiebeam's replicated log: tikv's `raft` under `step(input) -> outputs`, the log on disk, the
-//! snapshots, and the traits for the outside. **Pure**: no thread, no runtime, no file, no clock,
-//! no random source of its own; `clippy.toml` forbids them. The state is opaque: payloads and
-//! snapshot bodies are bytes.
+//! Tiebeam's replicated log: tikv's `raft` behind `step(input) -> outputs`, the on-disk log, the
+//! snapshots, and the traits for I/O. The crate is **pure**. It has no threads, runtime, files,
+//! clock or random source of its own, and `clippy.toml` enforces that. Payloads and snapshot bodies
+//! are opaque bytes.
 //!
 //! # The parts
 //!
@@ -10,8 +10,8 @@
 //! * [`snapshot`] and [`recovery`] turn files into what a node starts with.
 //! * `test_driver` runs all of it on one thread, for this crate's tests.
 //!
-//! The daemon has a thread for each: the raft thread owns the node, the log-writer thread owns the
-//! log, the apply thread owns the state. All three are this loop, cut at its queues:
+//! The daemon uses three threads: the raft thread owns the node, the log-writer thread owns the
+//! log, and the apply thread owns the state. Connected by queues, they form this loop:
 //!
 //! ```
 //! use tiebeam_replica::log::LogSettings;
@@ -63,17 +63,24 @@
 //!
 //! # Rules for a shell
 //!
-//! 1. Carry outputs out in the order in which they come; groups are persisted in order.
-//! 2. `Persisted` only after [`log::Log::append`] returned; one for the newest group is enough.
-//! 3. A failed append: `PersistFailed`, then stop. Never try again.
-//! 4. Apply in order; assert `entry.index == applied + 1`. For an entry of kind `Conf`, send
-//!    `ConfApplied` before the `Applied` that covers it.
-//! 5. A snapshot is durable before `SnapshotTaken`, and the log's prefix is dropped after that, up
-//!    to what [`compaction::Compaction`] says and [`snapshot::oldest_kept`] at most.
-//! 6. Hand proposals in while [`Node::accepts_proposals`]; what comes meanwhile is the next round.
-//! 7. Members that [`Node::untold`] names are sent [`Input::SendCommit`] soon: else they learn of a
-//!    commit with the next entries or heartbeat.
-//! 8. A panic out of a node or a log ends the process: its memory may contradict its log.
+//! Carry out the outputs in order, and persist batches in order.
+//!
+//! Send `Persisted` only after [`log::Log::append`] has returned. One for the newest batch is
+//! enough. After a failed append, send `PersistFailed` and stop. Never retry.
+//!
+//! Apply entries in order, and assert `entry.index == applied + 1`. For an entry of kind `Conf`,
+//! send `ConfApplied` before the `Applied` that covers it.
+//!
+//! Make a snapshot durable before sending `SnapshotTaken`. Compact the log only after that, and no
+//! further than [`compaction::Compaction`] and [`snapshot::oldest_kept`] allow.
+//!
+//! Submit proposals only while [`Node::accepts_proposals`] is true. Proposals that arrive in
+//! between form the next round.
+//!
+//! Send [`Input::SendCommit`] promptly for each member in [`Node::peers_lacking_commit`]. Otherwise
+//! they learn of a commit only with the next entries or heartbeat.
+//!
+//! Exit the process if a node or a log panics, because its memory may contradict its log.
 
 pub mod compaction;
 pub mod entry;

@@ -1,17 +1,18 @@
-//! The raft log on disk: segments of checksummed records, one write and one sync per group.
+//! The on-disk raft log: segments of checksummed records, with one write and one sync per batch.
 //!
-//! Owns the format and its recovery; asserts hard, because a log that guesses is worse than none.
-//! It does no I/O of its own (everything goes through [`Disk`]) and knows nothing of raft's rules
-//! beyond "an entry inside the log replaces what followed". The daemon's log-writer thread owns a
-//! [`Log`]; `tiebeamd check` calls [`verify`].
+//! This module owns the format and its recovery, and panics rather than guess when an invariant
+//! breaks. All I/O goes through [`Disk`]. The only raft rule that it knows is that an entry at an
+//! existing index replaces the log from that index on. The daemon's log-writer thread owns a
+//! [`Log`], and `tiebeamd check` calls [`verify`].
 //!
-//! **Rules.** What [`Log::append`] returned `Ok` for with `must_sync` is never lost and never
-//! changed. After the first failed write or sync the log is poisoned until the process ends: what
-//! the kernel did with the dirty pages is unknown, and a second sync that succeeds proves nothing.
-//! Damage below the promised mark is reported and the log is not opened for writing.
+//! **Guarantees.** A `must_sync` batch for which [`Log::append`] returned `Ok` is never lost or
+//! changed. The first failed write or sync poisons the log until the process exits, because the
+//! state of the dirty pages is unknown even if a second sync succeeds. Corruption below the durable
+//! watermark is reported, and the log is then not opened for writing.
 //!
-//! **What stays open.** Rot inside the very last group together with a power cut before the next
-//! sync looks like a torn tail, since the mark for a group becomes durable with the next sync.
+//! **Known limit.** Bit rot in the last batch, combined with a power cut before the next sync,
+//! looks like a torn tail. The reason is that a batch's watermark only becomes durable with the
+//! next sync.
 
 mod error;
 mod format;
@@ -35,12 +36,14 @@ use std::collections::VecDeque;
 /// Sizes of the log.
 #[derive(Debug, Clone)]
 pub struct LogSettings {
-    /// Bytes of a segment. 64 MiB: long enough that a new one is rare, short enough that dropping
-    /// a prefix frees space soon.
+    /// Size of a segment. The default of 64 MiB is large enough that rolls are rare, and small
+    /// enough that compaction frees space soon.
     pub segment_bytes: u64,
-    /// Bytes of the very first segment. 4 MiB: filled in milliseconds, so a new node starts fast.
+    /// Size of the first segment. The default of 4 MiB is zero-filled in milliseconds, so a new
+    /// node starts quickly.
     pub first_segment_bytes: u64,
-    /// Syncs between two durable marks in the head. 1: every sync.
+    /// Number of syncs between updates of the durable watermark in the segment head. With 1, every
+    /// sync updates it.
     pub syncs_per_watermark: u32,
 }
 
@@ -54,17 +57,17 @@ impl Default for LogSettings {
     }
 }
 
-/// What a start found in the log.
+/// The contents of the log as recovered at startup.
 #[derive(Debug, Clone, Default)]
 pub struct Recovered {
-    /// The last hard state; its commit never points behind the last entry.
+    /// The last hard state. Its commit index never exceeds the index of the last entry.
     pub hard_state: HardState,
     /// Position before the first entry.
     pub floor: LogPosition,
     /// All entries in order.
     pub entries: Vec<Entry>,
-    /// Bytes behind the last valid record that were cut off, as far as they can be told from the
-    /// leftovers of a recycled segment.
+    /// Number of bytes discarded after the last valid record. Recycled segments are not counted,
+    /// because their old content cannot be distinguished from a torn write.
     pub torn_bytes: u64,
 }
 
@@ -75,28 +78,28 @@ impl Recovered {
     }
 }
 
-/// What [`Log::open`] found: a log to write to, or damage.
+/// The result of [`Log::open`]: a writable log, or a report of corruption.
 #[derive(Debug)]
-// Made once per start and taken apart at once: a box would save nothing.
+// The value is created once at startup and destructured immediately, so boxing would gain nothing.
 #[allow(clippy::large_enum_variant)]
 pub enum LogOpenResult<D> {
-    /// All that was ever acknowledged is there.
+    /// All acknowledged data is present.
     Intact(Log<D>, Recovered),
-    /// Something acknowledged is lost: what is intact may be read, nothing may be written, and the
-    /// node does not vote.
+    /// Acknowledged data is lost. The intact prefix may be read, but nothing may be written and the
+    /// node must not vote.
     Damaged(Damage, Recovered),
 }
 
 /// Counters for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogCounters {
-    /// Groups appended.
+    /// Number of batches appended.
     pub groups: u64,
-    /// Syncs on the way of a group.
+    /// Number of syncs on the append path.
     pub syncs: u64,
     /// Bytes of records written.
     pub bytes: u64,
-    /// Times the log went on in a new segment.
+    /// Number of switches to a new segment.
     pub rolls: u64,
 }
 
@@ -115,7 +118,8 @@ struct ActiveSegment {
     sequence: u64,
     head: SegmentHead,
     head_slot: usize,
-    /// End of what is meant to be used; a group that is larger than a whole segment passes it.
+    /// The offset at which the log rolls to a new segment. Only a batch that is larger than a
+    /// segment exceeds it.
     capacity: u64,
     file_len: u64,
     offset: u64,
@@ -155,8 +159,8 @@ impl<D> std::fmt::Debug for Log<D> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Opens the log in `folder`, or makes a new one. A torn tail is cut; damage is reported and
-    /// left as it is. All that is returned is durable.
+    /// Opens the log in `folder`, or creates a new one. Discards a torn tail, and reports
+    /// corruption without repairing it. All returned data is durable.
     pub fn open(
         mut disk: D,
         folder: &str,
@@ -182,7 +186,7 @@ impl<D: Disk> Log<D> {
         mut found: LogScan,
         recovered: &Recovered,
     ) -> Result<Self, DiskError> {
-        // A name or record that survived a killed process need not survive a power cut yet.
+        // Names and records that survived a process kill may not be durable yet.
         disk.sync_folder(folder)?;
         let next_sequence = found.segments.last().map_or(1, |last| last.sequence + 1);
         let mut allocator = SegmentAllocator::new(folder, settings.segment_bytes, next_sequence);
@@ -235,9 +239,9 @@ impl<D: Disk> Log<D> {
         Ok(log)
     }
 
-    /// Writes again what no sync vouches for. After a failed sync of a former run the cache may
-    /// show records that are not on the platter, and no further sync would bring them there: what
-    /// failed once counts as written back.
+    /// Rewrites the records after the durable watermark. After a failed sync in an earlier run, the
+    /// page cache may hold records that are not on disk. The kernel treats those pages as clean, so
+    /// another sync alone would not write them.
     fn rewrite_tail(&mut self) -> Result<(), DiskError> {
         let current = &self.current;
         let from = current.head.durable_to.clamp(RECORDS_START, current.offset);
@@ -246,19 +250,19 @@ impl<D: Disk> Log<D> {
         self.disk.write_at(current.file, from, &bytes)
     }
 
-    /// Appends a group with one write and, if it must be durable, one sync. After an error the
-    /// log is poisoned and the node must stop acknowledging.
+    /// Appends a batch with one write and, if it must be durable, one sync. After an error the log
+    /// is poisoned and the node must stop acknowledging.
     ///
     /// # Panics
     ///
-    /// If the entries do not follow what is in the log: the node has a bug, and going on would
-    /// write it down.
+    /// Panics if the entries do not continue the log. That is a bug in the node, and must not be
+    /// persisted.
     pub fn append(&mut self, batch: &WriteBatch) -> Result<(), LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
         }
         self.assert_follows(batch);
-        // Poisoned until proven otherwise: whatever ends this call early leaves it so.
+        // Set the flag first, so that any early return or panic leaves the log poisoned.
         self.poisoned = true;
         self.write(batch).map_err(|source| {
             let path = self.current.path.clone();
@@ -283,8 +287,8 @@ impl<D: Disk> Log<D> {
         }
         let droppable = self.sealed.front().is_some_and(|oldest| oldest.max_index <= index);
         if droppable && self.current.unsynced {
-            // The link in the current segment says where the log begins and holds the hard state:
-            // it must be durable before anything older goes.
+            // The link record of the current segment holds the log's start position and the hard
+            // state. It must be durable before older segments are dropped.
             self.poisoned = true;
             self.persist().map_err(|source| {
                 let path = self.current.path.clone();
@@ -308,8 +312,8 @@ impl<D: Disk> Log<D> {
         Ok(dropped)
     }
 
-    /// One bounded step of work ahead (at most 1 MiB of zeros, or one sync): call it while no
-    /// group waits, until it returns false. An error loses nothing.
+    /// Does one bounded step of preallocating the next segment (at most 1 MiB of zeros, or one
+    /// sync). Call it while no batch is waiting, until it returns false. An error loses no data.
     pub fn preallocate_step(&mut self) -> Result<bool, LogError> {
         if self.poisoned {
             return Err(LogError::Poisoned);
@@ -383,9 +387,9 @@ impl<D: Disk> Log<D> {
             current.max_index = current.max_index.max(mark.index);
             self.last = mark;
         }
-        // The hard state goes first: of a torn group, a new term without its entries is harmless.
-        // A commit index is not: it would commit the tail that the entries take the place of. So
-        // what it says of them follows them.
+        // Write the hard state first, because a torn batch with a new term but no entries is
+        // harmless. A new commit index without its entries would commit the old tail that they
+        // replace. So cap the commit index here, and write the full one after the entries.
         let before = batch.entries.first().map_or(u64::MAX, |entry| entry.index - 1);
         let final_hard_state = batch.hard_state.filter(|hard_state| hard_state.commit > before);
         if let Some(hard_state) = &batch.hard_state {
@@ -420,7 +424,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Writes into the older head sector how far the segment is durable. The next sync makes it so.
+    /// Writes the durable watermark to the older head sector. The next sync persists that sector.
     fn mark_durable(&mut self) -> Result<(), DiskError> {
         let current = &mut self.current;
         current.head.stamp += 1;
@@ -496,7 +500,7 @@ fn take_recovered(found: &mut LogScan) -> Recovered {
     let replay = std::mem::take(&mut found.replay);
     let last = replay.last().index;
     let mut hard_state = replay.hard_state;
-    // Of a torn group the hard state may be there and the entries not.
+    // A torn batch may have persisted its hard state but not its entries.
     hard_state.commit = hard_state.commit.min(last);
     Recovered {
         hard_state,
@@ -506,9 +510,9 @@ fn take_recovered(found: &mut LogScan) -> Recovered {
     }
 }
 
-/// Reads the log in `folder` without changing anything: what is intact, and where damage begins, if
-/// there is any. A running node may write to it meanwhile; what it takes away then may show as
-/// damage, so a caller who knows that there is one looks again.
+/// Reads the log in `folder` without modifying it. Returns the intact prefix and the start of the
+/// corruption, if any. If a node is running, segments that it removes concurrently may appear as
+/// corruption, so the caller should then retry.
 pub fn read<D: Disk>(disk: &mut D, folder: &str) -> Result<(Recovered, Option<Damage>), LogError> {
     let mut found = scan::scan(disk, folder)
         .map_err(|source| LogError::Open { folder: folder.to_owned(), source })?;

@@ -1,6 +1,6 @@
-//! Carries raft's `slog` records into `tracing`, under the target `raft`.
+//! Forwards raft's `slog` records to `tracing`, with the target `raft`.
 //!
-//! Levels are asked of `tracing` before a record is formatted, so a filtered one costs a look-up.
+//! The level is checked before a record is formatted, so a filtered record costs only that check.
 
 use slog::{Drain, Level, Never, OwnedKVList, Record, Serializer};
 use std::fmt::Write as _;
@@ -17,12 +17,12 @@ impl Drain for TracingDrain {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // A logger does not ask `is_enabled` by itself.
+        // `slog` does not call `is_enabled` itself.
         if !self.is_enabled(record.level()) {
             return Ok(());
         }
         let mut line = LogLine(record.msg().to_string());
-        // Formatting into a String does not fail, and a record is not worth an error.
+        // Ignore errors. Formatting into a `String` cannot fail, and a log record is not critical.
         let _ = slog::KV::serialize(&record.kv(), record, &mut line);
         let _ = slog::KV::serialize(values, record, &mut line);
         match record.level() {
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn a_filtered_record_is_not_formatted() {
         let formatted = Cell::new(0);
-        // Nobody subscribes here.
+        // This test has no `tracing` subscriber.
         slog::debug!(logger(), "a message"; "message" => %FormatCounter(&formatted));
         assert_eq!(formatted.get(), 0);
     }

@@ -1,17 +1,17 @@
 //! The voters and learners of the raft group, and changes to them.
 //!
-//! Pure values. The node uses them to refuse a change before it is proposed; the apply thread uses
-//! the same function to know the members at every applied index (a snapshot names them). Members
-//! change one at a time, never jointly.
+//! The node uses these types to reject an invalid change before it is proposed. The apply thread
+//! uses the same function to track the membership at each applied index, which snapshots store.
+//! Members change one at a time, without joint consensus.
 
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState};
 use std::collections::BTreeSet;
 
-/// Voters that a cluster may have: above 7, each more costs a write's latency and buys nothing.
+/// Maximum number of voters. More than 7 would add write latency for no benefit.
 pub const VOTERS_MAX: usize = 7;
-/// Learners that a cluster may have: each costs the leader one stream.
+/// Maximum number of learners. Each learner costs the leader one replication stream.
 pub const LEARNERS_MAX: usize = 64;
 
 /// The members of the group, by raft id.
@@ -36,7 +36,7 @@ pub enum Change {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// It would leave no voter.
+    /// The change would leave no voter.
     #[error("the change would leave no voter")]
     NoVoters,
     /// More than [`VOTERS_MAX`].
@@ -139,8 +139,8 @@ impl Change {
     }
 }
 
-/// Reads the payload of an entry of kind [`crate::EntryKind::Conf`]: the change, and what the
-/// proposer gave along with it.
+/// Decodes the payload of an entry of kind [`crate::EntryKind::Conf`] into the change and the
+/// proposer's context bytes.
 pub fn decode_change(payload: &Bytes) -> Result<(Change, Bytes), ChangeError> {
     let raw = decode_raw_change(payload)?;
     let [single] = raw.get_changes() else { return Err(ChangeError::Unreadable) };

@@ -1,18 +1,18 @@
 //! The raft node: one owner of tikv's `RawNode`, driven by [`Node::step`], with no I/O at all.
 //!
-//! The daemon's raft thread owns a [`Node`]: it drains its queue into [`Node::receive`], then calls
-//! [`Node::ready`] once, so that everything that waited shares one group (group commit). The
-//! simulation does the same from its event queue. Nothing here may block, read a clock or touch a
-//! file; nothing else may touch the `RawNode`.
+//! The daemon's raft thread owns a [`Node`]. It drains its queue into [`Node::receive`] and then
+//! calls [`Node::ready`] once, so that all queued inputs share one batch (group commit). The
+//! simulation does the same with its event queue. Code in this module must not block, read a clock
+//! or touch a file, and no other code may access the `RawNode`.
 //!
-//! **Order of work** in [`Node::ready`] is the library's manual, in its asynchronous form: entries
-//! go to the in-memory tail and to the log writer, the leader's messages leave at once, all
-//! other messages wait for the log, and committed entries come out only when this node's log has
-//! them too.
+//! **Order of work.** [`Node::ready`] follows the asynchronous flow in the `raft` crate's
+//! documentation. Entries go to the in-memory tail and to the log writer. The leader's messages are
+//! sent immediately, and all other messages wait for the log write. Committed entries are released
+//! only once they are in this node's log.
 //!
-//! **Panics.** `raft` panics in about 25 places where its invariants break, and this module asserts
-//! its own. Both are fatal for the node: the shell lets the process end, and recovery decides.
-//! Nothing a peer or a client can send reaches one of them ([`Node::receive`] filters messages).
+//! **Panics.** `raft` panics in about 25 places when its invariants break, and this module asserts
+//! its own. Either is fatal: the process exits, and recovery runs at the next start. No input from
+//! a peer or a client can trigger these panics, because [`Node::receive`] filters messages.
 
 mod apply_gate;
 mod batching;
@@ -46,13 +46,13 @@ pub use settings::{NodeError, NodeSettings};
 use std::collections::{BTreeMap, VecDeque};
 use storage::MemStorage;
 
-/// A group that the log writer has, and what waits for it.
+/// A batch that the log writer has not confirmed yet, and the messages that wait for it.
 #[derive(Debug)]
 struct PendingBatch {
     group: u64,
-    /// The tick at which it was handed out.
+    /// The tick at which the batch was passed to the log writer.
     since: u64,
-    /// The newest of raft's readies that this group completes.
+    /// Number of the newest raft `Ready` that this batch completes.
     ready: u64,
     messages: Vec<Envelope>,
 }
@@ -63,36 +63,36 @@ pub struct Node {
     raw: RawNode<MemStorage>,
     membership: Membership,
     unpersisted: VecDeque<PendingBatch>,
-    /// The group that makes this node's newest term durable, until it has.
+    /// The batch that persists this node's newest term. `None` once that term is durable.
     new_term_batch: Option<u64>,
-    /// What the shell applied last. A snapshot may be applied before the log has begun anew behind
-    /// it; raft is told when it has.
+    /// The last index that the shell applied. A snapshot may be applied before the log reset for it
+    /// is persisted. Raft learns the index only after that.
     applied: u64,
-    /// Index of the last snapshot of a leader.
+    /// Index of the last snapshot received from a leader.
     installed_index: u64,
     batch_count: u64,
     ready_number: u64,
-    /// A commit index that no group has carried yet. Only a change of the members waits until it is
-    /// durable; else it travels with the next group, or alone with the next tick.
+    /// A hard state whose commit index is not in any batch yet. Only a conf change waits until it
+    /// is durable. Otherwise it is written with the next batch, or on its own at the next tick.
     commit_unwritten: Option<HardState>,
-    /// Committed entries from a change of the members on, and the group that makes it durable that
-    /// they are committed.
+    /// Committed entries that are held back, starting at a conf change, with the number of the
+    /// batch that persists their commit index.
     held_entries: VecDeque<(u64, Vec<Entry>)>,
     conf_waiting: BTreeMap<u64, ConfChangeV2>,
     reads: PendingReads,
     ticks: u64,
-    /// Elections that this node began.
+    /// Number of elections that this node has started.
     elections: u64,
     role: RoleReport,
     electable: bool,
     priority: u32,
     /// Index of the newest entry that was proposed here.
     last_proposed: u64,
-    /// What each member was told to be committed.
+    /// The last commit index sent to each member.
     sent_commits: BTreeMap<u64, u64>,
-    /// Whether the disk under the log does not answer.
+    /// Whether the log's disk is stalled.
     is_stalled: bool,
-    /// How often leadership was to be handed over for that.
+    /// Number of leadership transfers attempted because of a disk stall.
     stall_transfers: usize,
     halted: Option<Halt>,
     outputs: Vec<Output>,
@@ -105,8 +105,8 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Makes a node from what recovery found. A node that is the only voter leads as soon as its
-    /// first group is persisted, without waiting for an election timeout.
+    /// Creates a node from the recovered state. A sole voter becomes leader as soon as its first
+    /// batch is persisted, without waiting for an election timeout.
     pub fn new(settings: NodeSettings, start: NodeStartState) -> Result<Node, NodeError> {
         let NodeStartState { snapshot, floor, entries, mut hard_state } = start;
         let last = entries.last().map_or(floor, |entry| entry.position());
@@ -115,7 +115,8 @@ impl Node {
             let (floor, last) = (floor.index, last.index);
             return Err(NodeError::LogDoesNotFit { floor, last, snapshot: snapshot_index });
         }
-        // The commit index is not synced, so it may be older than the snapshot; raft panics then.
+        // The commit index is not synced, so it may be older than the snapshot. Raft would panic on
+        // that.
         let proven = apply_gate::proven_commit(&entries);
         hard_state.commit = hard_state.commit.max(proven).clamp(snapshot_index, last.index);
         let membership = snapshot.membership;
@@ -158,13 +159,13 @@ impl Node {
         Ok(node)
     }
 
-    /// Takes one input and returns what follows from it.
+    /// Processes one input and returns the resulting outputs.
     pub fn step(&mut self, input: Input) -> Vec<Output> {
         self.receive(input);
         self.ready()
     }
 
-    /// Takes one input. What follows from it comes with the next [`Node::ready`].
+    /// Processes one input. The next [`Node::ready`] returns the resulting outputs.
     pub fn receive(&mut self, input: Input) {
         if self.halted.is_some() {
             return self.refuse_halted(&input);
@@ -207,7 +208,7 @@ impl Node {
         }
     }
 
-    /// Everything that is to be done now.
+    /// Returns all pending outputs, which the caller must carry out in order.
     pub fn ready(&mut self) -> Vec<Output> {
         if self.halted.is_none() {
             self.request_read_index();
@@ -302,8 +303,8 @@ impl Node {
         self.propose_entry(ticket, entry);
     }
 
-    /// Proposes on the leader only: raft would forward a follower's proposal, and no answer to it
-    /// would ever come back.
+    /// Proposes an entry if this node is the leader. On a follower, raft would forward the proposal
+    /// and never report a result.
     fn propose_entry(&mut self, ticket: u64, entry: eraftpb::Entry) {
         if !self.is_leader() {
             let leader = self.leader();
@@ -327,7 +328,7 @@ impl Node {
         }
     }
 
-    /// Asks for a read index, unless raft would drop the question silently.
+    /// Requests a read index, unless raft would silently drop the request.
     fn request_read_index(&mut self) {
         let raft = &self.raw.raft;
         let can_request = match raft.state {
@@ -368,7 +369,8 @@ impl Node {
         self.campaign_if_only_voter();
     }
 
-    /// Tells raft what is applied, as far as it is persisted: more would be a panic there.
+    /// Reports the applied index to raft, capped at the persisted index. Raft panics on a higher
+    /// one.
     fn report_applied(&mut self) {
         let log = &self.raw.raft.raft_log;
         let index = self.applied.min(log.persisted);
@@ -395,12 +397,14 @@ impl Node {
         }
     }
 
-    /// Stops for good: hands leadership over by messages that need no disk, then falls silent.
+    /// Stops the node permanently. It first tries to transfer leadership with messages that need no
+    /// disk write, and sends nothing afterwards.
     fn halt(&mut self, halt: Halt) {
         self.transfer_leadership(None);
         let messages = std::mem::take(&mut self.raw.raft.msgs);
         if self.is_leader() && self.new_term_batch.is_none() {
-            // What the leader may say without its own disk is what it says in normal work.
+            // As in normal operation, a leader may send these messages without waiting for its own
+            // disk.
             self.send(messages.into_iter().map(|message| Envelope { message }).collect());
         }
         let term = self.raw.raft.term;
@@ -415,23 +419,24 @@ impl Node {
         self.outputs.push(Output::Halted(halt));
     }
 
-    /// One ready of raft, in the order of its manual. No call into raft may come between `ready`
-    /// and `advance_append_async`.
+    /// Processes one `Ready` in the order that raft's documentation prescribes. No call into raft
+    /// is allowed between `ready` and `advance_append_async`.
     fn process_ready(&mut self) {
         let mut ready = self.raw.ready();
         self.ready_number = ready.number();
         if self.raw.raft.term != self.role.term {
             self.new_term_batch = Some(self.batch_count + 1);
         }
-        // 1. A leader's messages go out in parallel with its own write. Who is alone leads before
-        // its term is durable: if it forgot that, it would lead in it again with other entries.
+        // 1. A leader sends its messages in parallel with its own write, unless its term is not
+        // durable yet. A sole voter leads before that, and after a crash could lead the same term
+        // again with different entries.
         let at_once = ready.take_messages().into_iter();
         let mut deferred: Vec<_> = at_once.map(|message| Envelope { message }).collect();
         if self.new_term_batch.is_none() {
             self.send(std::mem::take(&mut deferred));
         }
         let mut batch = WriteBatch { must_sync: ready.must_sync(), ..WriteBatch::default() };
-        // 2. A snapshot takes the place of the log.
+        // 2. A snapshot replaces the log.
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot().clone();
             self.install_snapshot(snapshot, &mut batch);
@@ -440,18 +445,19 @@ impl Node {
         let entries = ready.take_entries();
         batch.entries = entries.iter().map(storage::from_raft).collect();
         self.raw.mut_store().append(entries);
-        // 4. The hard state; alone and without a new term or vote it can wait.
+        // 4. The hard state. If only its commit index changed, the write can wait.
         if let Some(state) = ready.hs() {
             let state = HardState { term: state.term, vote: state.vote, commit: state.commit };
             self.commit_unwritten = Some(state);
         }
         let committed = ready.take_committed_entries();
         if committed.iter().any(storage::is_conf) {
-            // Who of two voters removes the other has nobody left to learn it from.
+            // Sync the commit index of a conf change. A voter that removes its only peer cannot
+            // learn that index again.
             batch.must_sync = true;
         }
         let read_states = ready.take_read_states();
-        // 5. Everybody else's messages promise what this group makes durable.
+        // 5. The remaining messages may be sent only after this batch is durable.
         let later = ready.take_persisted_messages().into_iter();
         deferred.extend(later.map(|message| Envelope { message }));
         self.raw.advance_append_async(ready);
@@ -459,14 +465,14 @@ impl Node {
             batch.hard_state = self.commit_unwritten.take();
             self.persist(batch, deferred);
         } else if let Some(newest) = self.unpersisted.back_mut() {
-            // Nothing to write, but what was promised before comes first.
+            // There is nothing to write, but the messages must still wait for the pending batches.
             newest.ready = self.ready_number;
             newest.messages.extend(deferred);
         } else {
             self.raw.on_persist_ready(self.ready_number);
             self.send(deferred);
         }
-        // 6. Who leads, before anything that depends on it.
+        // 6. Report a role change before any output that depends on it.
         self.report_role();
         self.emit_committed(&committed);
         for state in read_states {
@@ -571,7 +577,8 @@ impl Node {
             return self.halt(Halt::LogsDiffer { index });
         }
         if let Err(error) = self.step_raft(message) {
-            // An answer of a member that was removed meanwhile, or a dropped read.
+            // This happens for a response from a member that has been removed, or for a dropped
+            // read.
             tracing::debug!(from, ?kind, %error, "raft did not take a message");
         }
     }

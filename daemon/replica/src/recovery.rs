@@ -1,8 +1,8 @@
 //! Recovers a node's snapshot and log from its data directory, and creates them for a new node.
 //!
-//! Owns the rules for combining the newest whole snapshot with the log. Called once at start, by
-//! the daemon, by a simulation, and by `tiebeamd check` ([`verify`]). It never guesses: what does
-//! not fit together is an error that names the files, and the node does not vote.
+//! This module defines how the newest intact snapshot is combined with the log. It is called once
+//! at startup by the daemon or a simulation, and by `tiebeamd check` ([`verify`]). It never
+//! guesses. An inconsistency is an error that names the files, and the node then does not vote.
 
 use crate::entry::{Entry, HardState, LogPosition, WriteBatch};
 use crate::env::{Disk, Rng};
@@ -14,11 +14,11 @@ use crate::snapshot::{self, SnapshotError, SnapshotMeta};
 pub const LOG_FOLDER: &str = "log";
 /// Folder of the snapshots, inside the data folder.
 pub const SNAPSHOT_FOLDER: &str = "snapshots";
-/// Position of the snapshot that a new cluster begins with. Not zero: a member that joins an
-/// empty log would replay changes of membership without knowing any member, and raft panics.
+/// Position of a new cluster's first snapshot. It is not zero, because a joining member would then
+/// replay conf changes on an empty membership, which makes raft panic.
 pub const FIRST_POSITION: LogPosition = LogPosition { index: 1, term: 1 };
 
-/// Entries of a group when a log is written again.
+/// Number of entries per batch when a log is rewritten.
 const REWRITE_BATCH_LEN: usize = 256;
 
 /// The recovered input of [`crate::Node::new`].
@@ -28,9 +28,8 @@ pub struct NodeStartState {
     pub snapshot: SnapshotMeta,
     /// Position before the log's first entry.
     pub floor: LogPosition,
-    /// The log.
+    /// The entries of the log, in order.
     pub entries: Vec<Entry>,
-    /// The hard state.
     pub hard_state: HardState,
 }
 
@@ -39,11 +38,11 @@ pub struct NodeStartState {
 pub struct Recovery<D> {
     /// The log, open for writing.
     pub log: Log<D>,
-    /// For the node.
+    /// The state from which to create the node.
     pub start: NodeStartState,
-    /// The snapshot's body: for the state, which is at index `start.snapshot.mark.index`.
+    /// The snapshot's body, which is the application state at `start.snapshot.position.index`.
     pub body: Vec<u8>,
-    /// Bytes of a torn tail that were cut.
+    /// Number of bytes discarded as a torn tail.
     pub torn_bytes: u64,
     /// Faults to report, although the node can start.
     pub findings: Vec<Finding>,
@@ -54,16 +53,16 @@ pub enum RecoveryError {
     /// The folder was never bootstrapped: run `init` or `join`.
     #[error("the data folder has neither snapshot nor log: a member without them joins anew")]
     Empty,
-    /// Something acknowledged is lost. The node must not vote.
+    /// Acknowledged data is lost. The node must not vote.
     #[error("the log is damaged: {damage}")]
     Damaged { damage: Damage, intact: Box<Recovered> },
-    /// There is a snapshot and no log: what this node acknowledged and voted is lost.
+    /// There is a snapshot but no log, so this node's acknowledged entries and its vote are lost.
     #[error("the log is gone, the newest snapshot is at index {snapshot}")]
     LogLost {
-        /// Index of the newest whole snapshot.
+        /// Index of the newest intact snapshot.
         snapshot: u64,
     },
-    /// No snapshot reaches the log.
+    /// No intact snapshot covers the entries before the start of the log.
     #[error("the log begins behind index {floor}, and no whole snapshot reaches it")]
     SnapshotLost {
         /// Index before the log's first entry.
@@ -79,10 +78,11 @@ pub enum RecoveryError {
     Snapshot(#[source] SnapshotError),
 }
 
-/// Makes the first files of a node, in an empty folder: a snapshot at `meta`, and a log that begins
-/// behind it. `init` uses [`FIRST_POSITION`], `join` the snapshot that the cluster gave it.
+/// Creates a node's first files in an empty directory: a snapshot described by `meta`, and a log
+/// that begins after it. `init` uses [`FIRST_POSITION`], and `join` uses the snapshot from the
+/// cluster.
 ///
-/// The log comes first: so a snapshot without a log always means that the log was lost.
+/// The log is written first, so that a snapshot without a log always means that the log was lost.
 pub fn bootstrap<D: Disk + Clone>(
     disk: D,
     settings: LogSettings,
@@ -109,7 +109,7 @@ pub fn bootstrap<D: Disk + Clone>(
     Ok(())
 }
 
-/// The snapshot of a cluster of one, as `init` makes it.
+/// The snapshot metadata of a new single-node cluster, as `init` creates it.
 pub fn first_snapshot(raft_id: u64) -> SnapshotMeta {
     SnapshotMeta { position: FIRST_POSITION, membership: Membership::from_voters([raft_id]) }
 }
@@ -148,9 +148,9 @@ pub fn recover<D: Disk + Clone>(
     Ok(Recovery { log, start, body: snapshot.body, torn_bytes, findings })
 }
 
-/// Lets the log follow the snapshot. A snapshot from a leader is made durable before the log is
-/// begun anew behind it; if the node stopped in between, that is done now. It may have stopped
-/// before the snapshot's name was durable: then that comes first.
+/// Resets the log if it does not contain the snapshot's position. A leader's snapshot is made
+/// durable before the log is reset, so a crash in between leaves the reset to be done here. The
+/// snapshot's name may not be durable either, so its directory is synced first.
 fn align_log<D: Disk>(
     disk: &mut D,
     log: &mut Log<D>,
@@ -184,8 +184,8 @@ fn align_log<D: Disk>(
     Ok(NodeStartState { snapshot, floor: position, entries: Vec::new(), hard_state })
 }
 
-/// Writes a log with this content into a folder that has none, and makes it durable: for the
-/// offline repair of a single entry. The caller puts it in the place of the old one.
+/// Durably writes a log with `content` into a directory that has none, for the offline repair of a
+/// single entry. The caller then replaces the old log with it.
 pub fn write_log<D: Disk>(
     disk: D,
     folder: &str,
@@ -216,8 +216,8 @@ pub fn write_log<D: Disk>(
     Ok(())
 }
 
-/// Checks the log and all snapshots of a data folder without changing anything. Nothing found, or
-/// only notes and a torn tail, means that the node can start.
+/// Checks the log and all snapshots of a data directory without modifying them. The node can start
+/// if there are no findings other than notes and a torn tail.
 pub fn verify<D: Disk>(disk: &mut D) -> Result<Vec<Finding>, RecoveryError> {
     let mut findings = log::verify(disk, LOG_FOLDER).map_err(RecoveryError::Log)?;
     let names = disk.list(SNAPSHOT_FOLDER).map_err(|source| {
@@ -261,7 +261,7 @@ mod tests {
         SnapshotMeta { position: LogPosition { index, term }, ..first_snapshot(65_537) }
     }
 
-    /// A folder with entries 2 to 10 of term 1.
+    /// A bootstrapped disk whose log has the entries 2 to 10 of term 1.
     fn disk_with_entries() -> MemDisk {
         let disk = MemDisk::new();
         bootstrap(disk.clone(), settings(), rng(), first_snapshot(65_537), b"first").unwrap();

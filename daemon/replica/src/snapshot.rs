@@ -1,9 +1,10 @@
-//! Snapshot files: the applied state at an index, whole and checksummed, the last two kept.
+//! Checksummed snapshot files, each with the complete applied state at an index. The newest two are
+//! retained.
 //!
-//! Owns the format and the rule that a file with its final name is complete: it is written under a
-//! temporary name, synced, renamed, and the folder is synced. The body is opaque. The shell that
-//! takes snapshots calls [`SnapshotWriter`]; recovery calls [`load`]. It must not decide when a
-//! snapshot is due, nor drop the log: that is the caller's, after [`SnapshotWriter::finish`].
+//! A file with its final name is always complete. It is written under a temporary name, synced and
+//! renamed, and then the directory is synced. The body is opaque. The shell writes snapshots with
+//! [`SnapshotWriter`], and recovery calls [`load`]. The caller decides when a snapshot is due, and
+//! compacts the log after [`SnapshotWriter::finish`].
 //!
 //! ```text
 //! 0     head    magic 8 | format 4 | head bytes 4 | index 8 | term 8 | body bytes 8 |
@@ -11,7 +12,7 @@
 //! 4096  chunks  of 1 MiB (the last one shorter): crc32c 4 | bytes
 //! ```
 //!
-//! A chunk's checksum starts from its number, so swapped chunks do not pass.
+//! A chunk's checksum is seeded with its number, so that swapped chunks are detected.
 
 use crate::entry::LogPosition;
 use crate::env::{Disk, DiskError, FileId, OpenMode};
@@ -19,9 +20,9 @@ use crate::log::{Finding, FindingKind};
 use crate::membership::Membership;
 use std::collections::BTreeSet;
 
-/// Bytes of a chunk; also the unit in which a snapshot travels.
+/// Size of a chunk, which is also the unit of a snapshot transfer.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Snapshots kept: a damaged newest one must not be the only one.
+/// Number of snapshots retained, so that there is a fallback if the newest one is corrupt.
 pub const SNAPSHOTS_KEPT: usize = 2;
 
 const MAGIC: &[u8; 8] = b"TBSNAPSH";
@@ -68,7 +69,7 @@ pub enum SnapshotError {
     Damaged {
         /// Path of the file.
         path: String,
-        /// The part that does not pass.
+        /// Describes the check that failed.
         reason: &'static str,
     },
     /// A later version wrote the snapshot. No older one is used instead, because the log may no
@@ -124,7 +125,7 @@ impl<D: Disk> Drop for SnapshotWriter<D> {
     fn drop(&mut self) {
         if !self.is_renamed {
             self.disk.close(self.file);
-            // If that fails the next one removes it.
+            // If the removal fails, the next snapshot removes the file.
             let _ = self.disk.remove(&self.temporary);
         }
     }
@@ -173,9 +174,9 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(())
     }
 
-    /// Makes the snapshot durable under its name and removes all but the newest
-    /// [`SNAPSHOTS_KEPT`]. Only now may a log prefix be dropped, and only up to the older one's
-    /// index ([`oldest_kept`]).
+    /// Makes the snapshot durable under its final name and removes all but the newest
+    /// [`SNAPSHOTS_KEPT`]. The log may be compacted only after this call, and only up to the older
+    /// snapshot's index ([`oldest_kept`]).
     pub fn finish(mut self) -> Result<SnapshotMeta, SnapshotError> {
         if !self.chunk.is_empty() {
             self.write_chunk()?;
@@ -226,14 +227,15 @@ pub fn save<D: Disk>(
 
 #[derive(Debug, Default)]
 pub struct SnapshotLoadResult {
-    /// The newest snapshot that is whole.
+    /// The newest intact snapshot.
     pub snapshot: Option<Snapshot>,
-    /// Newer ones that are not, to be reported.
+    /// A finding for each newer snapshot that is corrupt or unreadable.
     pub findings: Vec<Finding>,
 }
 
-/// Loads the newest intact snapshot in `folder`. An unreadable one is skipped like a corrupt one.
-/// Without an older one that is an error, because the read may succeed at the next start.
+/// Loads the newest intact snapshot in `folder`, skipping corrupt and unreadable ones. If none is
+/// intact and one had a read error, returns that error, because the read may succeed at the next
+/// start.
 pub fn load<D: Disk>(disk: &mut D, folder: &str) -> Result<SnapshotLoadResult, SnapshotError> {
     let mut loaded = SnapshotLoadResult::default();
     let mut read_error = None;
@@ -255,7 +257,7 @@ pub fn load<D: Disk>(disk: &mut D, folder: &str) -> Result<SnapshotLoadResult, S
     read_error.map_or(Ok(loaded), Err)
 }
 
-/// Index up to which the log is not needed to start from any snapshot that is kept.
+/// The index of the oldest retained snapshot. No snapshot needs the log up to this index.
 pub fn oldest_kept<D: Disk>(disk: &mut D, folder: &str) -> Result<Option<u64>, SnapshotError> {
     Ok(list_indices(disk, folder)?.first().copied())
 }
@@ -318,7 +320,7 @@ fn chunk_crc(number: u32, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&number.to_le_bytes()), bytes)
 }
 
-/// The indices of the snapshots in `folder`, oldest first; whether they are whole is not looked at.
+/// The indices of the snapshots in `folder`, oldest first. The files are not verified.
 pub fn list_indices<D: Disk>(disk: &mut D, folder: &str) -> Result<Vec<u64>, SnapshotError> {
     let names = disk
         .list(folder)
@@ -374,8 +376,8 @@ fn encode_head(meta: &SnapshotMeta, body_bytes: u64) -> Vec<u8> {
     head
 }
 
-/// The format of a whole head. Every format begins like this one: magic, format, bytes of the head,
-/// and the sum over them at their end.
+/// Returns the format version of an intact head. In every format, the head starts with the magic,
+/// the version and its own length, and ends with its checksum.
 fn format_version(head: &[u8]) -> Option<u32> {
     let word = |at: usize| Some(u32::from_le_bytes(head.get(at..at + 4)?.try_into().ok()?));
     let crc_at = (word(12)? as usize).checked_sub(4)?;

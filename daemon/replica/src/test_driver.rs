@@ -1,10 +1,9 @@
 //! Drives one node on one thread, without a network or a real disk, for tests.
 //!
-//! Shows how the parts belong together and lets the simulation of one node, and tests, run them:
-//! [`TestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state behind [`Apply`]. What
-//! the daemon spreads over three threads happens here one after the other, in the same order and
-//! with the same crash points. It drives a cluster of one voter; a cluster's simulation has a
-//! network and drives nodes itself.
+//! [`TestDriver`] owns a [`Node`], a [`Log`] on a [`MemDisk`], and a state machine that implements
+//! [`Apply`]. It does the work of the daemon's three threads sequentially, in the same order and
+//! with the same crash points. It supports only a single voter. The cluster simulation has a
+//! network and drives its nodes itself.
 
 use crate::entry::{Entry, EntryKind, LogPosition, WriteBatch};
 use crate::env::mem::{MemDisk, SeededRng};
@@ -21,14 +20,14 @@ use std::collections::{BTreeMap, VecDeque};
 pub trait Apply {
     /// Applies an entry of kind `Normal` and returns the answer for its proposer.
     fn apply(&mut self, entry: &Entry) -> Bytes;
-    /// Whether a change of membership is taken. All nodes must decide the same.
+    /// Whether the state accepts a membership change. The result must be the same on all nodes.
     fn accepts(&mut self, entry: &Entry) -> bool {
         let _ = entry;
         true
     }
-    /// The whole state.
+    /// Serializes the complete state.
     fn snapshot(&self) -> Vec<u8>;
-    /// Replaces the state by one that [`Apply::snapshot`] gave.
+    /// Replaces the state with the result of an earlier [`Apply::snapshot`].
     fn restore(&mut self, body: &[u8]);
 }
 
@@ -41,7 +40,7 @@ pub enum DriverResponse {
         /// The reply of [`Apply::apply`].
         reply: Bytes,
     },
-    /// Another leader's entry took its place: it never takes effect.
+    /// Another leader's entry replaced the proposal, so it never takes effect.
     Superseded,
     /// Nothing was proposed.
     Refused(Refusal),
@@ -65,7 +64,8 @@ pub enum TestDriverError {
     /// The node could not be made.
     #[error("the node could not be made")]
     Node(#[source] NodeError),
-    /// The log failed. The node knows, and acknowledges nothing any more.
+    /// A log operation failed. After a failed append, the node halts and acknowledges nothing
+    /// further.
     #[error("the log failed")]
     Log(#[source] LogError),
     /// A snapshot failed.
@@ -73,16 +73,14 @@ pub enum TestDriverError {
     Snapshot(#[source] SnapshotError),
 }
 
-/// Sizes of a drive.
+/// The settings of a test driver.
 #[derive(Debug, Clone)]
 pub struct TestDriverSettings {
-    /// The node's.
     pub node: NodeSettings,
-    /// The log's.
     pub log: LogSettings,
     /// Entries between snapshots (100,000 in production).
     pub snapshot_every: u64,
-    /// For generations and nonces.
+    /// The random seed for segment generations and nonces.
     pub seed: u64,
 }
 
@@ -97,14 +95,14 @@ pub struct TestDriver<A> {
     applied: LogPosition,
     membership: Membership,
     snapshot_index: u64,
-    /// Proposals by index: the term they must have, and whose they are.
+    /// The term and the ticket of each pending proposal, by log index.
     waiting: BTreeMap<u64, (u64, u64)>,
     reads: Vec<(u64, u64)>,
     responses: Vec<(u64, DriverResponse)>,
 }
 
 impl<A: Apply> TestDriver<A> {
-    /// Makes the first files of a cluster of one, with `state` as its state.
+    /// Creates the files of a new single-node cluster with the initial state `state`.
     pub fn init(
         disk: &MemDisk,
         settings: &TestDriverSettings,
@@ -116,7 +114,7 @@ impl<A: Apply> TestDriver<A> {
             .map_err(TestDriverError::Recovery)
     }
 
-    /// Starts the node from its files. `state` is any state; it is replaced by the recovered one.
+    /// Starts the node from its files. The content of `state` is replaced by the recovered state.
     pub fn start(
         disk: &MemDisk,
         settings: TestDriverSettings,
@@ -145,8 +143,8 @@ impl<A: Apply> TestDriver<A> {
         Ok(driver)
     }
 
-    /// Hands `inputs` to the node together, as a shell does that drains its queue, and carries out
-    /// all that follows. Returns the answers that became known, by ticket.
+    /// Passes all `inputs` to the node at once, like a shell that drains its queue, and carries out
+    /// the resulting outputs. Returns the responses with their tickets.
     pub fn process_inputs(
         &mut self,
         inputs: impl IntoIterator<Item = Input>,
@@ -175,7 +173,6 @@ impl<A: Apply> TestDriver<A> {
         self.process_inputs([Input::Propose { ticket, payload }])
     }
 
-    /// The state.
     pub fn state(&self) -> &A {
         &self.state
     }
@@ -206,13 +203,14 @@ impl<A: Apply> TestDriver<A> {
             | Output::LogStalled(_)
             | Output::Halted(_) => Ok(Vec::new()),
             Output::Send(_) | Output::InstallSnapshot { .. } | Output::SnapshotWanted { .. } => {
-                // Learners that a test adds are never there; the leader need not know.
+                // Learners that a test adds do not exist, so messages and snapshots for them are
+                // dropped.
                 Ok(Vec::new())
             }
         }
     }
 
-    /// The log writer's part.
+    /// Does the work of the log-writer thread.
     fn persist(&mut self, batch: &WriteBatch) -> Result<Vec<Input>, TestDriverError> {
         self.crash_point("persist.before")?;
         if let Err(error) = self.log.append(batch) {
@@ -223,7 +221,7 @@ impl<A: Apply> TestDriver<A> {
         Ok(vec![Input::Persisted { group: batch.number }])
     }
 
-    /// The apply thread's part.
+    /// Does the work of the apply thread.
     fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Input>, TestDriverError> {
         let mut inputs = Vec::new();
         for entry in entries {
@@ -284,7 +282,7 @@ impl<A: Apply> TestDriver<A> {
         Ok(Vec::new())
     }
 
-    /// Snapshot first, then the log's prefix: never the other way round.
+    /// Takes a snapshot if one is due, and only then compacts the log.
     fn snapshot_if_due(&mut self) -> Result<(), TestDriverError> {
         if self.applied.index < self.snapshot_index + self.settings.snapshot_every {
             return Ok(());
@@ -312,7 +310,8 @@ impl<A: Apply> TestDriver<A> {
         self.disk.crash_point(point).map_err(TestDriverError::Stopped)
     }
 
-    /// Answers that were given before a stop: the outside has them although the node is gone.
+    /// Takes the responses that were sent before a crash. Clients have received them even though
+    /// the node is down.
     pub fn take_responses(&mut self) -> Vec<(u64, DriverResponse)> {
         std::mem::take(&mut self.responses)
     }
@@ -351,7 +350,7 @@ mod tests {
     use crate::env::mem::CrashMode;
     use crate::node::{Halt, Role};
 
-    /// A state that remembers what it was given, in order.
+    /// A state machine that records the applied numbers in order.
     #[derive(Debug, Clone, Default, PartialEq)]
     struct Journal(Vec<u64>);
 
@@ -418,7 +417,8 @@ mod tests {
         let call = |ticket| Input::Propose { ticket, payload: payload(ticket) };
         let answers = drive.process_inputs((0..32).map(call)).unwrap();
         assert_eq!(answers.len(), 32);
-        // Entries 3 to 34 pass the snapshot's mark once: one sync for them, one for the snapshot.
+        // Entries 3 to 34 trigger one snapshot. Expect one sync for the entries and one for the
+        // snapshot.
         assert_eq!(disk.call_counts().syncs - before, 2);
     }
 
@@ -438,9 +438,9 @@ mod tests {
         assert_eq!(drive.state().0, [1]);
     }
 
-    /// Runs a node through stops at `point` (any disk call, if there is none) and checks after
-    /// every start: what was acknowledged is there, once, in order, and nothing else came up that
-    /// was not proposed. Returns how often it was stopped there.
+    /// Repeatedly crashes a node at `point`, or at a random disk call if that is `None`. After each
+    /// restart, checks that every acknowledged entry is present exactly once and in order, and that
+    /// every entry was proposed. Returns the number of crashes.
     fn run_with_crashes(
         seed: u64,
         point: Option<&str>,

@@ -1,16 +1,16 @@
-//! JSON Schema behind three functions, for `daemon/core/src/schema.rs` alone.
+//! Wraps JSON Schema validation in three functions. Only `daemon/core/src/schema.rs` uses them.
 //!
-//! The library is generic over the kind of JSON: each crate that calls it compiles most of it
-//! again. This crate calls it once, with a cheaper optimisation than the core has (`Cargo.toml` of
-//! the workspace); a schema is looked at only when a value below it changes. No error repeats a
-//! value: it may be a secret.
+//! The `jsonschema` library is generic over the JSON type, so each crate that calls it compiles
+//! most of it again. This crate instantiates it once, at a lower optimisation level than the core
+//! (see the workspace's `Cargo.toml`). That is fast enough, because a schema is evaluated only when
+//! a value below it changes. Errors never include a value, because it may be a secret.
 
 use serde_json::{Value, json};
 
-/// Under which name a whole schema is known while a part of it is used.
+/// The URI under which the root schema is registered while a subschema is evaluated.
 const ROOT_SCHEMA_URI: &str = "urn:tiebeam:schema";
 
-/// A text that is no JSON Schema.
+/// The error for a value that is not a valid JSON Schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidJsonSchema;
 
@@ -23,10 +23,10 @@ pub struct JsonSchemaViolation {
     pub rule: String,
 }
 
-/// Checks that this is a JSON Schema.
+/// Checks that `schema` is a valid JSON Schema.
 ///
 /// # Errors
-/// It is none.
+/// The schema is invalid.
 pub fn check_schema(schema: &Value) -> Result<(), InvalidJsonSchema> {
     jsonschema::validator_for(schema).map(drop).map_err(|_| InvalidJsonSchema)
 }
@@ -34,7 +34,7 @@ pub fn check_schema(schema: &Value) -> Result<(), InvalidJsonSchema> {
 /// The first violation of `schema` by `value`.
 ///
 /// # Errors
-/// The schema is none.
+/// The schema is invalid.
 pub fn first_violation(
     schema: &Value,
     value: &Value,
@@ -47,7 +47,7 @@ pub fn first_violation(
 /// schema, and the rule's pointer is relative to the subschema.
 ///
 /// # Errors
-/// The schema is none.
+/// The schema is invalid.
 pub fn first_violation_in(
     schema: &Value,
     pointer: &str,
@@ -71,7 +71,8 @@ fn find_violation(checker: &jsonschema::Validator, value: &Value) -> Option<Json
     Some(JsonSchemaViolation { value_path: place, rule })
 }
 
-/// A JSON pointer as a URI's fragment: what is not a letter, a digit or one of `/-._~` as `%XX`.
+/// Encodes a JSON pointer as a URI fragment. All bytes except letters, digits and `/-._~` are
+/// percent-encoded.
 fn encode_fragment(pointer: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte);
     pointer.bytes().fold(String::new(), |out, byte| match plain(byte) {

@@ -1,9 +1,9 @@
 //! Aggregates logins and denials for the audit trail, so that an attacker cannot flood it.
 //!
-//! This module owns the collection: at most one record per fact, source, user and denied job each
-//! 10 s, with a count; at most 100 sources a minute; the rest as one sum. It is pure: the times are
-//! arguments, and the daemon drains the records and proposes them. A name that cannot be a user's
-//! is not kept: people type passwords where the name belongs.
+//! Every 10 s there is at most one record, with a count, per kind, source, user and denied job. At
+//! most 100 sources per minute get their own records, and the rest are summed into one. The module
+//! is pure: times are arguments, and the daemon drains and proposes the records. An invalid user
+//! name is not stored, because people type passwords into the name field.
 
 use crate::local::certificate::is_user_name;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,37 +12,37 @@ use tiebeam_proto::{
     time::Time,
 };
 
-/// Repeated facts are counted into one record for this long, in milliseconds.
+/// The window in which repeated events are counted into one record, in milliseconds.
 pub const WINDOW_MS: u64 = 10_000;
-/// Sources that get records of their own each minute.
+/// Maximum number of sources per minute that get their own records.
 pub const SOURCES_MAX: usize = 100;
-/// Records that are open at once; a source that tries many names must not fill the memory.
+/// Maximum number of open records, so that a source that tries many names cannot exhaust memory.
 pub const OPEN_MAX: usize = 1000;
-/// Denied jobs and methods that get records of their own, for one user and source at once.
+/// Maximum number of denied jobs and methods that have their own open record, per user and source.
 const OBJECTS_MAX: usize = 32;
-/// Stands for the further ones.
+/// The placeholder object for denials beyond `OBJECTS_MAX`.
 const OTHER_OBJECTS: &str = "other calls";
 /// The time over which sources are counted, in milliseconds.
 const MINUTE_MS: u64 = 60_000;
-/// Stands for the sources that get no records of their own.
+/// The placeholder for sources that do not get their own records.
 const OTHER_SOURCES: &str = "other sources";
-/// Characters that are kept of a source or object.
+/// Maximum number of characters stored for a source or an object.
 const TEXT_CHARS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuditKind {
-    /// Somebody logged in.
+    /// A successful login.
     Login,
-    /// Somebody failed to.
+    /// A failed login.
     LoginFailed,
-    /// Somebody asked for what he may not do.
+    /// A call was denied for lack of rights.
     Denied,
     /// An auditor read the record of another user's job.
     AuditorRead,
 }
 
 impl AuditKind {
-    /// The word in the record.
+    /// The value of the record's `audit` field.
     pub const fn as_str(self) -> &'static str {
         match self {
             AuditKind::Login => "login",
@@ -53,14 +53,16 @@ impl AuditKind {
     }
 }
 
-/// The fact, its source, its user, and what was denied.
+/// The event's kind, source, user and denied object.
 type AuditKey = (AuditKind, String, Option<String>, Option<String>);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AuditContext {
-    /// The last applied entry, if the cluster takes the first fact of a kind at once.
+    /// The last applied index. Set only if the cluster supports recording the first event of a kind
+    /// immediately.
     pub after: Option<u64>,
-    /// Whether the name is a user's. A flood from elsewhere must not hide attempts on a user.
+    /// Whether the name belongs to an existing user. A flood from other sources must not hide
+    /// attempts on a real user.
     pub is_user: bool,
 }
 
@@ -74,25 +76,25 @@ struct OpenRecord {
     is_followed: bool,
 }
 
-/// Facts that wait to become records.
+/// Audit events that are being aggregated into records.
 #[derive(Default)]
 pub struct AuditBuffer {
     open: BTreeMap<AuditKey, OpenRecord>,
-    /// Sources with records of their own in this minute.
+    /// The sources that have their own records in the current minute.
     sources: BTreeSet<String>,
     minute_since_ms: u64,
-    /// The facts that got no record of their own: their count, and the time and applied index of
+    /// The events that got no record of their own: their count, and the time and applied index of
     /// the first.
     suppressed: Option<(u64, Time, Option<u64>)>,
 }
 
 impl AuditBuffer {
-    /// Takes a fact. `object` is what was asked for; each denied one has its own record, and of
-    /// other facts the first one is kept. With `after` the first of its kind comes back as a
-    /// record, and only what follows is counted.
+    /// Adds an event. `object` is the requested job or method. Each denied object gets its own
+    /// record, and for other kinds the first object is stored. If `after` is set, the first event
+    /// of a kind is returned as a record immediately, and only repeats are counted.
     ///
-    /// `now_ms` is monotonic, `time` is what the record shows. The source is an address, with or
-    /// without port (a port would make each connection a source of its own), or `unix:…`.
+    /// `now_ms` is monotonic, and `time` is the record's timestamp. `source` is `unix:…` or an
+    /// address. A port is ignored, because it would make each connection a separate source.
     pub fn add(
         &mut self,
         kind: AuditKind,
@@ -156,14 +158,14 @@ impl AuditBuffer {
         Some(counted.into_iter().collect())
     }
 
-    /// Ends a count before its time, so that the next such fact is a first one.
+    /// Closes a window early and returns its record, so that the next such event starts a new one.
     pub fn close_window(&mut self, kind: AuditKind, user: &str, source: &str) -> Vec<AuditRecord> {
         let key = (kind, without_port(source), Some(user.to_owned()), None);
         let counted = self.open.remove(&key).filter(|open| open.count > 0);
         counted.map(|open| build_record(&key, &open)).into_iter().collect()
     }
 
-    /// Whether a source gets one more record of its own.
+    /// Whether `source` may open another record. If so, it is counted against the limit of sources.
     fn admit_source(&mut self, source: &str, now_ms: u64) -> bool {
         if now_ms.saturating_sub(self.minute_since_ms) >= MINUTE_MS {
             self.minute_since_ms = now_ms;
@@ -175,14 +177,15 @@ impl AuditBuffer {
         is_admitted
     }
 
-    /// The records that are complete: their 10 s are over. The sum comes once a minute.
+    /// Takes the records whose 10 s window has ended. The sum of suppressed events is included once
+    /// a minute.
     pub fn drain(&mut self, now_ms: u64) -> Vec<AuditRecord> {
         let is_over = |since_ms: u64, span_ms: u64| now_ms.saturating_sub(since_ms) >= span_ms;
         let sum_is_due = is_over(self.minute_since_ms, MINUTE_MS);
         self.take_records(|open| is_over(open.since_ms, WINDOW_MS), sum_is_due)
     }
 
-    /// All records, complete or not: the daemon stops.
+    /// Takes all records, including those whose window is still open. Called at shutdown.
     pub fn drain_all(&mut self) -> Vec<AuditRecord> {
         self.take_records(|_| true, true)
     }

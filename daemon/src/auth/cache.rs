@@ -1,9 +1,9 @@
 //! Caches successful logins for some minutes, so that a request needs no password hash.
 //!
-//! This module owns the memory of successes and the flights of verifications under way: calls with
-//! the same credentials at the same time pay one hash. The key is an HMAC, under a random key of
-//! this process, of user, password and the user's credential revision: a change of password or
-//! rights makes every older entry useless, and no password is kept. It reads no clock.
+//! Concurrent calls with the same credentials share one verification (single flight). The cache key
+//! is an HMAC of the user, the password and the user's credential revision, under a random
+//! per-process key. No password is stored, and a change of password or rights invalidates all older
+//! entries. The caller supplies the time.
 
 use crate::local::keys::KeyError;
 use crate::local::keys::cluster_key::random_bytes;
@@ -15,7 +15,7 @@ use std::{
 };
 use tokio::sync::OnceCell;
 
-/// Successes that are remembered: more than the users of any cluster at 100 bytes each.
+/// Maximum number of cached logins, at 100 bytes each. No cluster has that many users.
 pub const ENTRIES_MAX: usize = 4096;
 /// A successful login is cached for 10 minutes, in milliseconds.
 pub const TTL_MS: u64 = 600_000;
@@ -26,7 +26,7 @@ pub type CacheKey = [u8; 32];
 /// The result of a verification that concurrent calls shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SingleFlightResult {
-    /// The credentials were found right some minutes ago.
+    /// The credentials were verified earlier and are still cached.
     Cached,
     /// The credentials were just verified, by this call or by a concurrent one.
     Verified(VerifyResult),
@@ -34,15 +34,15 @@ pub enum SingleFlightResult {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VerifyResult {
-    /// The credentials are right.
+    /// The credentials are correct.
     Right,
-    /// They are not.
+    /// The credentials are wrong.
     Wrong,
     /// The verification was refused for lack of capacity.
     Busy,
 }
 
-/// The memory of successes.
+/// A cache of successfully verified credentials.
 pub struct LoginCache {
     secret: hmac::Key,
     entries_max: usize,
@@ -51,28 +51,28 @@ pub struct LoginCache {
 
 #[derive(Default)]
 struct LoginCacheState {
-    /// When each success is forgotten.
+    /// The expiry time of each entry, in milliseconds.
     expires: HashMap<CacheKey, u64>,
-    /// The keys, oldest first. The second number orders those of one millisecond.
+    /// The keys, oldest first. A sequence number orders those that expire in the same millisecond.
     order: BTreeMap<(u64, u64), CacheKey>,
     sequence: u64,
     in_flight: HashMap<CacheKey, Arc<OnceCell<VerifyResult>>>,
 }
 
 impl LoginCache {
-    /// An empty memory with a new random key.
+    /// Creates an empty cache with a new random HMAC key.
     ///
     /// # Errors
-    /// The system gives no random bytes.
+    /// The system's random source failed.
     pub fn new(entries_max: usize) -> Result<LoginCache, KeyError> {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()?);
         Ok(LoginCache { secret, entries_max, inner: Mutex::default() })
     }
 
-    /// The key of credentials.
+    /// Derives the cache key for a set of credentials.
     pub fn key(&self, user: &str, password: &str, credential_revision: u64) -> CacheKey {
-        // The parts cannot run into each other: a user's name has no zero byte, and the revision
-        // has a fixed length.
+        // The encoding is unambiguous, because a user name has no zero byte and the revision has a
+        // fixed length.
         let mut mac = hmac::Context::with_key(&self.secret);
         mac.update(user.as_bytes());
         mac.update(&[0]);
@@ -84,19 +84,20 @@ impl LoginCache {
         key
     }
 
-    /// Whether these credentials are remembered as right.
+    /// Whether `key` is cached and has not expired.
     pub fn contains(&self, key: &CacheKey, now_ms: u64) -> bool {
         self.lock().expires.get(key).is_some_and(|expires| now_ms < *expires)
     }
 
-    /// Remembers that something was right, for [`TTL_MS`]; the oldest make room.
+    /// Caches `key` for [`TTL_MS`], and evicts the oldest entries if the cache is full.
     pub fn insert(&self, key: CacheKey, now_ms: u64) {
         self.lock().insert(key, now_ms, self.entries_max);
     }
 
-    /// Answers from memory, or verifies; calls with one key at the same time verify once.
+    /// Returns the cached result, or runs `verify`. Concurrent calls with the same key share one
+    /// verification.
     ///
-    /// If the call that verifies is dropped, the next one that waits takes over.
+    /// If the verifying call is dropped, the next waiting call takes over.
     pub async fn get_or_verify<F>(
         &self,
         key: CacheKey,
@@ -119,7 +120,8 @@ impl LoginCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, LoginCacheState> {
-        // Nothing panics under this lock; if something did, the worst is a hash too many.
+        // Nothing panics while holding this lock. If something did, the worst result would be one
+        // extra hash.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -137,7 +139,7 @@ impl LoginCacheState {
             || self.order.first_key_value().is_some_and(|((expires, _), _)| *expires <= now_ms)
         {
             let Some(((expires, _), oldest)) = self.order.pop_first() else { break };
-            // A key may have been remembered again since; then the newer time stays.
+            // The key may have been reinserted with a later expiry. In that case, keep it.
             if self.expires.get(&oldest) == Some(&expires) {
                 self.expires.remove(&oldest);
             }
@@ -145,7 +147,7 @@ impl LoginCacheState {
     }
 }
 
-/// Ends a call's part in a flight, also if the call is dropped.
+/// Cleans up the entry of an in-flight verification when a call finishes or is cancelled.
 struct InFlightGuard<'a> {
     cache: &'a LoginCache,
     key: CacheKey,

@@ -1,10 +1,12 @@
 //! Authentication by password, bearer token, client certificate or unix socket.
 //!
-//! This module owns the answer to that one question, its price and its slow-down; what a caller may
-//! do is decided elsewhere. It sees users through [`Users`] and keeps no copy of them. A user who
-//! does not exist, is disabled or has no password takes the same path, at the same cost, as a wrong
-//! password, and all of them get the same answer. It is on the request path: it reports and never
-//! panics. Where a node is not the master it redirects without asking here.
+//! This module identifies the caller, bounds the cost of doing so, and delays failed attempts.
+//! Authorization happens elsewhere. Users are read through [`Users`] and never copied. An unknown
+//! user, a disabled user and a user without a password all take the same path as a wrong password,
+//! with the same cost and the same response.
+//!
+//! The code is on the request path, so it returns errors and never panics. A node that is not the
+//! master redirects the caller without calling this module.
 
 pub mod audit;
 pub mod cache;
@@ -54,43 +56,44 @@ const BEARER: &str = "bearer";
 /// The name of uid 0.
 pub const ROOT: &str = "root";
 
-/// A user as State knows him.
+/// The fields of a user in State that authentication needs.
 #[derive(Clone)]
 pub struct Account {
-    /// His name.
     pub name: String,
-    /// Whether he may log in (`login_enabled`).
+    /// Whether the user may log in (`login_enabled`).
     pub enabled: bool,
-    /// Grows with each change of his password, rights or login.
+    /// Increases with each change of the user's password, rights or login status.
     pub credential_revision: u64,
-    /// His password's hash; none until a first password is set.
+    /// The password hash. `None` until a password is set.
     pub hash: Option<String>,
-    /// His user id on the machines, if he has one.
+    /// The user's uid on the nodes, if any.
     pub userid: Option<u32>,
 }
 
-/// The users, as the newest applied State has them. Answers come from memory, at once.
+/// Looks up users in the latest applied State. All methods read from memory and never block.
 pub trait Users: Send + Sync {
     /// The user of that name.
     fn account(&self, name: &str) -> Option<Account>;
     /// The user with that user id.
     fn by_userid(&self, userid: u32) -> Option<Account>;
-    /// The user whom a verified client certificate names. A node's certificate names none.
+    /// The name of the user that a verified client certificate identifies. `None` for a node
+    /// certificate.
     fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String>;
-    /// Whether `user_logout` ended the token with that id.
+    /// Whether `user_logout` has revoked the token with this id.
     fn token_revoked(&self, id: &str) -> bool;
-    /// The moment by which tokens expire.
+    /// The current time, against which token expiry is checked.
     fn now(&self) -> Now;
     /// The cluster's feature level.
     fn feature_level(&self) -> u32;
-    /// The last applied entry, if the cluster takes each first fact about access at once.
+    /// The last applied index, if the cluster supports recording the first audit event of a kind
+    /// immediately.
     fn applied(&self) -> Option<u64>;
 }
 
-/// A caller who is known.
+/// The result of a successful authentication.
 pub struct Login {
     pub caller: Caller,
-    /// A hash of ours that is to take the place of his crypt hash.
+    /// A new argon2id hash that should replace the user's imported crypt hash.
     pub rehash: Option<Secret<String>>,
 }
 
@@ -106,7 +109,7 @@ pub enum Denied {
     /// HTTP 401.
     #[error("the credentials are missing, wrong or expired")]
     Credentials,
-    /// HTTP 403: the unix socket's peer is no user of the cluster.
+    /// HTTP 403: the peer of the unix socket is not a user of the cluster.
     #[error("this operating system user is no user of the cluster")]
     NoUser,
     /// HTTP 503 with `Retry-After: 1`: too many passwords wait to be verified.
@@ -114,20 +117,20 @@ pub enum Denied {
     Busy,
 }
 
-/// Answers who is calling.
+/// Authenticates callers and records their logins in the audit trail.
 pub struct Authenticator {
     users: Arc<dyn Users>,
     keys: Arc<ClusterKeys>,
     passwords: PasswordService,
-    /// Passwords that were right.
+    /// Successful password verifications.
     cache: LoginCache,
-    /// Logins by certificate or socket that are in the audit trail already. Not the same memory
-    /// as `cache`: nothing put in here may ever pass for a password.
+    /// Logins by certificate or socket that are already in the audit trail. This is separate from
+    /// `cache`, so that an entry can never count as a verified password.
     audited: LoginCache,
     throttle: Mutex<LoginThrottle>,
     /// Failed logins and denials.
     failures: Mutex<AuditBuffer>,
-    /// Logins: collected apart, so that failures never push them out.
+    /// Successful logins. They have their own buffer, so that failures cannot displace them.
     logins: Mutex<AuditBuffer>,
     /// The destination of complete audit records.
     observations: Arc<ObservationSpool>,
@@ -137,10 +140,10 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// One for this process.
+    /// Creates the process's authenticator.
     ///
     /// # Errors
-    /// The system gives no random bytes.
+    /// The system's random source failed.
     pub fn new(
         users: Arc<dyn Users>,
         keys: Arc<ClusterKeys>,
@@ -167,10 +170,10 @@ impl Authenticator {
         &self.passwords
     }
 
-    /// Says who is calling. `source` is the peer's address with its port, or `unix:…`.
+    /// Authenticates a caller. `source` is the peer's address with its port, or `unix:…`.
     ///
     /// # Errors
-    /// He is not let in; a wrong password is answered late, but within 2 s.
+    /// The caller is rejected. The response to a wrong password is delayed, by less than 2 s.
     pub async fn login(&self, credentials: Credentials, source: &str) -> Result<Login, Denied> {
         let before = self.observations.next_row_number();
         let login = self.authenticate(credentials, source).await;
@@ -235,7 +238,8 @@ impl Authenticator {
             }
         };
         let verification = self.cache.get_or_verify(key, self.now_ms(), verify).await;
-        // Whether he may log in is looked at only now: a disabled user costs what others cost.
+        // Check `enabled` only after the verification, so that a disabled user takes as long as any
+        // other.
         let account = match verification {
             SingleFlightResult::Verified(VerifyResult::Busy) => return Err(Denied::Busy),
             SingleFlightResult::Verified(VerifyResult::Wrong) => None,
@@ -255,8 +259,9 @@ impl Authenticator {
         Ok(Login { rehash: rehash.map(Secret::new), ..new_login(account, AuthMethod::Basic) })
     }
 
-    /// Whether this is the first login after failed ones. Then the failures are recorded at once,
-    /// and the login gets a record of its own: it may be a guess that was right.
+    /// Returns whether this is the first login after failed ones. If so, records the failures
+    /// immediately and ensures that the login gets its own record, because it may be a successful
+    /// guess.
     fn flush_failures(&self, user: &str, source: &str) -> bool {
         let Some(failures) = lock(&self.failures).take_failures(user, source) else { return false };
         self.spool_records(failures);
@@ -265,7 +270,7 @@ impl Authenticator {
         true
     }
 
-    /// Notes a failed login and waits until it is to be answered.
+    /// Audits a failed login and waits for the throttle's delay.
     async fn reject(
         &self,
         user: &str,
@@ -305,7 +310,8 @@ impl Authenticator {
                 login.caller.expires_us = Some(ends_us);
                 Ok(login)
             }
-            // Only what no cluster key has signed is a guess. A token that died is not.
+            // Throttle only tokens without a valid MAC, since they may be guesses. An expired or
+            // revoked token is not a guess.
             (Err(TokenError::Foreign), _) => {
                 Err(self.reject("", &SourceNetwork::from_source(source), source, began).await)
             }
@@ -338,7 +344,7 @@ impl Authenticator {
     async fn login_by_socket(&self, uid: u32, pid: i32, source: &str) -> Result<Login, Denied> {
         let via = AuthMethod::Unix { uid, pid };
         let account = if uid == 0 {
-            // Root of the machine is root of the cluster, whatever `login_enabled` says.
+            // The machine's root is always the cluster's root, regardless of `login_enabled`.
             self.users.account(ROOT)
         } else {
             match self.users.by_userid(uid).filter(|account| account.enabled) {
@@ -357,7 +363,7 @@ impl Authenticator {
         Ok(new_login(account, via))
     }
 
-    /// The machine's name of a user id.
+    /// Looks up the operating system's user name for a uid.
     async fn lookup_os_name(&self, uid: u32) -> Result<Option<String>, Denied> {
         let (os_name, names) = (self.os_name, Arc::clone(&self.name_lookups));
         let lookup = async move {
@@ -373,10 +379,10 @@ impl Authenticator {
         tokio::time::timeout(NAME_LOOKUP_TIMEOUT, lookup).await.map_err(|_late| Denied::Busy)
     }
 
-    /// Issues a token for a caller who has just shown his password.
+    /// Issues a token for a caller who has just logged in with a password.
     ///
     /// # Errors
-    /// The time to live is out of bounds, or the system gives no random bytes.
+    /// The time to live is out of bounds, or the system's random source failed.
     pub fn issue_token(
         &self,
         login: &Login,
@@ -387,32 +393,32 @@ impl Authenticator {
         token::issue(&self.keys, user, *credential_revision, self.users.now(), level, ttl_s)
     }
 
-    /// Reads a token that is to be ended: State keeps its id until its expiry.
+    /// Decodes a token that is about to be revoked. State stores its id until the token expires.
     ///
     /// # Errors
-    /// It is not a token of this cluster.
+    /// The token was not issued by this cluster.
     pub fn read_token(&self, token: &Secret<String>) -> Result<Claims, TokenError> {
         token::decode_token(&self.keys, token.expose())
     }
 
-    /// Notes that a caller was denied something; `object` is the method, job or path.
+    /// Audits a denied call. `object` is the method, job or path.
     pub fn audit_denial(&self, user: &str, source: &str, object: &str) {
         self.audit(AuditKind::Denied, user, source, Some(object));
     }
 
-    /// Notes a login that failed outside [`Authenticator::login`]: a wrong one-time secret.
+    /// Audits a login that failed outside [`Authenticator::login`], with a wrong one-time secret.
     pub fn audit_failed_login(&self, user: &str, source: &str) {
         self.audit(AuditKind::LoginFailed, user, source, None);
     }
 
-    /// Notes the user whom a code of the console has logged in, or that a code was wrong.
+    /// Audits a login with a console code. `user` is `None` if the code was wrong.
     pub async fn audit_code_login(&self, user: Option<&str>, source: &str) {
         let kind = if user.is_some() { AuditKind::Login } else { AuditKind::LoginFailed };
         self.audit(kind, user.unwrap_or_default(), source, Some("code"));
         self.wait_for_audit_sync().await;
     }
 
-    /// Notes that a node showed a wrong token to join, and waits as after a wrong password.
+    /// Audits a join attempt with a wrong token, and delays it like a wrong password.
     pub async fn reject_join(&self, source: &str) {
         self.audit(AuditKind::LoginFailed, "", source, Some("join"));
         let delay = lock(&self.throttle).record_failure(
@@ -423,12 +429,13 @@ impl Authenticator {
         tokio::time::sleep(delay).await;
     }
 
-    /// Notes that an auditor read the record of a job that is not his.
+    /// Audits an auditor's read of the record of another user's job.
     pub fn audit_record_read(&self, user: &str, source: &str, job: &str) {
         self.audit(AuditKind::AuditorRead, user, source, Some(job));
     }
 
-    /// Hands on the audit records that are complete; `all` of them if the daemon stops.
+    /// Moves the audit records whose window has ended to the observation spool. At shutdown, `all`
+    /// also moves the open ones.
     pub fn flush_audit(&self, all: bool) {
         let now_ms = self.now_ms();
         for collection in [&self.logins, &self.failures] {
@@ -441,7 +448,8 @@ impl Authenticator {
 
     fn spool_records(&self, records: Vec<AuditRecord>) {
         for mut record in records {
-            // The row has the entry; a record for a cluster below feature level 3 must not.
+            // Move `after` to the spool's row, because a record must not have this field below
+            // feature level 3.
             let after = record.after.take().unwrap_or_default();
             drop(self.observations.add(after, vec![observation::Observation::Access(record)]));
         }
@@ -455,9 +463,9 @@ impl Authenticator {
         self.spool_records(first.into_iter().collect());
     }
 
-    /// Notes a login that comes with every request, once in some minutes.
+    /// Audits a login method that accompanies every request, at most once per cache lifetime.
     fn audit_once(&self, account: &Account, via: &AuthMethod, source: &str) {
-        // A local caller's source has his pid: each of his processes would be another one.
+        // A local source includes the pid, so each process would otherwise count as a new source.
         let is_local = matches!(via, AuthMethod::Unix { .. });
         let network = if is_local {
             SourceNetwork::from_source("unix")
@@ -484,7 +492,8 @@ fn new_login(account: Account, via: AuthMethod) -> Login {
     Login { caller, rehash: None }
 }
 
-/// An attempt under way; it ends with the value, also if the caller hangs up.
+/// A login attempt in progress. Dropping it releases its slot in the throttle, even if the caller
+/// disconnects.
 struct LoginAttempt<'a> {
     throttle: &'a Mutex<LoginThrottle>,
     user: &'a str,
@@ -492,7 +501,7 @@ struct LoginAttempt<'a> {
 }
 
 impl<'a> LoginAttempt<'a> {
-    /// Waits for room among the attempts of this user and source; `None` if none comes in time.
+    /// Waits for a free attempt slot for this user and source. Returns `None` on timeout.
     async fn begin(
         throttle: &'a Mutex<LoginThrottle>,
         user: &'a str,
@@ -515,7 +524,8 @@ impl Drop for LoginAttempt<'_> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics under these locks, and what they guard is valid after each statement.
+    // Nothing panics while holding these locks, and the guarded data is valid after every
+    // statement.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

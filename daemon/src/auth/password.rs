@@ -1,9 +1,9 @@
 //! Hashes and verifies passwords, and validates imported hashes.
 //!
-//! This module owns argon2id (19 MiB, t=2, p=1), the crypt hashes of migrated users, and the limit
-//! on both: a hash takes about 10 ms and 19 MiB, so it runs on blocking threads behind a semaphore
-//! of half the cores. It never sees State. A user who does not exist costs the same as one who
-//! does. It is on the request path: it reports and never panics.
+//! New hashes use argon2id (19 MiB, t=2, p=1), and the crypt hashes of migrated users can be
+//! verified too. A hash takes about 10 ms and 19 MiB, so it runs on a blocking thread, with at most
+//! half of the cores hashing at once. An unknown user costs as much as an existing one. The module
+//! never reads State. It is on the request path, so it returns errors and never panics.
 
 use crate::local::secret::Secret;
 use argon2::{
@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use subtle::ConstantTimeEq;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Longest password in bytes; the crypt hashes cost time with its length.
+/// Maximum password length in bytes. The cost of a crypt hash grows with the length.
 pub const PASSWORD_BYTES_MAX: usize = 512;
 struct Argon2Cost {
     memory_kib: u32,
@@ -25,12 +25,12 @@ struct Argon2Cost {
 
 /// The cost of new hashes, and the minimum for imported ones.
 const COST: Argon2Cost = Argon2Cost { memory_kib: 19 * 1024, passes: 2, lanes: 1 };
-/// Most that a ready hash may ask for: about 0.3 s of one core.
+/// The maximum cost of an imported hash, which takes about 0.3 s on one core.
 const COST_MAX: Argon2Cost = Argon2Cost { memory_kib: 128 * 1024, passes: 4, lanes: 4 };
-/// Rounds that a ready crypt hash may have: glibc's minimum, and about 0.8 s of one core. Ansible's
-/// `password_hash` makes 656,000; at the first login a hash of ours takes its place.
+/// The allowed rounds of an imported crypt hash, from glibc's minimum to about 0.8 s on one core.
+/// Ansible's `password_hash` uses 656,000. The first login replaces the hash with argon2id.
 const ROUNDS: std::ops::RangeInclusive<u32> = sha_crypt::Params::ROUNDS_MIN..=800_000;
-/// Time that a verification waits for its turn; a login is answered within 2 s.
+/// Maximum wait for a hashing slot, chosen so that a login is answered within 2 s.
 const QUEUE_TIMEOUT: Duration = Duration::from_millis(1200);
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -38,18 +38,16 @@ pub enum PasswordError {
     /// The password is empty or too long.
     #[error("a password must have 1 to {PASSWORD_BYTES_MAX} bytes")]
     Length,
-    /// The text is no hash of a kind that is taken.
+    /// The string is not a hash in a supported format.
     #[error("the hash must be an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash: {0}")]
     Form(&'static str),
-    /// The hash asks for too little or too much work.
+    /// A cost parameter of the hash is too low or too high.
     #[error("the hash's {name} is {found}; it must be {min} to {max}")]
     Bounds {
-        /// The parameter, as it stands in the hash.
+        /// The name of the parameter in the hash.
         name: &'static str,
         found: u64,
-        /// The least that is taken.
         min: u64,
-        /// The most that is taken.
         max: u64,
     },
     /// Too many passwords wait to be verified.
@@ -64,14 +62,14 @@ pub enum PasswordError {
 pub enum PasswordVerdict {
     /// The password is right.
     Right {
-        /// The hash is of a kind that is to be replaced by one of ours.
+        /// Whether the hash is a legacy one that should be replaced with argon2id.
         rehash_wanted: bool,
     },
-    /// It is wrong, or there is no such user.
+    /// The password is wrong, or the user does not exist.
     Wrong,
 }
 
-/// The hashes that are taken.
+/// A parsed hash in one of the supported formats.
 #[derive(Debug)]
 enum ParsedHash<'a> {
     Argon2(Box<PasswordHash>),
@@ -79,10 +77,11 @@ enum ParsedHash<'a> {
     Yescrypt(&'a str),
 }
 
-/// Checks a hash that a caller gives instead of a password (`encode_passwd: false`).
+/// Validates a hash that a caller supplies instead of a password (`encode_passwd: false`).
 ///
 /// # Errors
-/// It is of another kind, or its cost is out of bounds: named, with the bounds.
+/// The format is unsupported, or a cost parameter is out of bounds. The error names the parameter
+/// and its bounds.
 pub fn check_imported_hash(text: &str) -> Result<(), PasswordError> {
     parse_hash(text).map(|_| ())
 }
@@ -97,10 +96,10 @@ pub struct PasswordService {
 }
 
 impl PasswordService {
-    /// With half of the machine's cores, at least one.
+    /// Creates a hasher that uses half of the machine's cores, and at least one.
     ///
     /// # Errors
-    /// The system gives no random bytes.
+    /// The system's random source failed.
     pub fn new() -> Result<PasswordService, PasswordError> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let dummy = dummy_hash()?;
@@ -108,10 +107,10 @@ impl PasswordService {
         Ok(PasswordService { slots: turns, queue_timeout: QUEUE_TIMEOUT, dummy: dummy.into() })
     }
 
-    /// Hashes a new password: an argon2id PHC string.
+    /// Hashes a new password into an argon2id PHC string.
     ///
     /// # Errors
-    /// The password is empty or too long, or all turns are taken for too long.
+    /// The password is empty or too long, or no hashing slot became free in time.
     pub async fn hash(&self, password: Arc<Secret<String>>) -> Result<String, PasswordError> {
         if !(1..=PASSWORD_BYTES_MAX).contains(&password.expose().len()) {
             return Err(PasswordError::Length);
@@ -120,11 +119,11 @@ impl PasswordService {
         run_blocking(permit, move || hash_blocking(password.expose().as_bytes())).await?
     }
 
-    /// Verifies a password against a user's hash; without one, against a hash that nothing fits,
-    /// at the same cost.
+    /// Verifies a password against a user's hash. If `hash` is `None`, verifies it against a dummy
+    /// hash of the same cost.
     ///
     /// # Errors
-    /// All turns are taken for too long.
+    /// No hashing slot became free in time.
     pub async fn verify(
         &self,
         password: Arc<Secret<String>>,
@@ -172,8 +171,8 @@ fn hash_blocking(password: &[u8]) -> Result<String, PasswordError> {
     Ok(hash.to_string())
 }
 
-/// A hash that nothing fits and that costs what ours cost: its digest is no digest, but random. To
-/// compute one would keep each start for what a login takes.
+/// Creates a hash with the standard cost that matches no password. Its digest is random, because
+/// computing a real one would delay every start by the time of a login.
 fn dummy_hash() -> Result<String, PasswordError> {
     let random: [u8; 48] =
         crate::local::keys::cluster_key::random_bytes().map_err(|_| PasswordError::Compute)?;
@@ -183,9 +182,10 @@ fn dummy_hash() -> Result<String, PasswordError> {
     Ok(format!("$argon2id$v=19$m={memory},t={passes},p={lanes}${salt}${digest}"))
 }
 
-/// One path for everybody: a missing or unreadable hash is replaced by the dummy, never skipped.
+/// Verifies a password on the current thread. A missing or unparsable hash is replaced by the
+/// dummy, so that every login does the same work.
 fn verify_blocking(password: &str, hash: Option<&str>, dummy: &str) -> PasswordVerdict {
-    // A password that is too long is cut for the work and wrong in the end.
+    // An overlong password is truncated and hashed anyway, and rejected afterwards.
     let has_valid_length = (1..=PASSWORD_BYTES_MAX).contains(&password.len());
     let bytes = password.as_bytes().get(..PASSWORD_BYTES_MAX).unwrap_or(password.as_bytes());
     let parsed = hash.and_then(|text| parse_hash(text).ok());
@@ -255,14 +255,14 @@ fn parse_argon2(text: &str) -> Result<ParsedHash<'_>, PasswordError> {
     Ok(ParsedHash::Argon2(Box::new(hash)))
 }
 
-/// Checks a hash of crypt(5)'s yescrypt, which Debian, Ubuntu and Fedora have in /etc/shadow.
+/// Validates a yescrypt hash as in crypt(5), which Debian, Ubuntu and Fedora use in /etc/shadow.
 fn check_yescrypt(rest: &str) -> Result<(), PasswordError> {
     let [params, salt, digest] = *rest.split('$').collect::<Vec<_>>() else {
         return Err(PasswordError::Form("it has not three parts"));
     };
     let params: yescrypt::Params =
         params.parse().map_err(|_| PasswordError::Form("its parameters cannot be read"))?;
-    // Memory as for argon2id, in KiB: 128 bytes for each of N blocks of r.
+    // Convert to KiB, as for argon2id. Yescrypt uses 128 * N * r bytes.
     let memory = params.n().saturating_mul(params.r().into()) / 8;
     check_bounds("memory in KiB", memory, 1024, COST_MAX.memory_kib.into())?;
     check_bounds("p", params.p().into(), 1, COST_MAX.lanes.into())?;
@@ -315,12 +315,14 @@ fn check_bounds(name: &'static str, found: u64, min: u64, max: u64) -> Result<()
 const CRYPT_ALPHABET: &[u8; 64] =
     b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// The last part of a crypt hash, by Drepper's "Unix crypt using SHA-256 and SHA-512".
+/// Computes the encoded digest of a crypt hash, as specified in Drepper's "Unix crypt using SHA-256
+/// and SHA-512".
 fn crypt_digest(sha512: bool, rounds: u32, salt: &str, password: &[u8]) -> Option<String> {
     let params = sha_crypt::Params::new(rounds).ok()?;
     let salt = salt.as_bytes();
     if sha512 {
-        // Triples of digest bytes, each one further and turned: (0,21,42), (22,43,1), (44,2,23) …
+        // The digest is encoded in triples of bytes, whose indexes advance by one and rotate:
+        // (0,21,42), (22,43,1), (44,2,23) …
         let digest = sha_crypt::sha512_crypt(password, salt, params);
         encode_crypt_digest(&digest, (0, 21, 42), |(a, b, c)| (b + 1, c + 1, a + 1), 86)
     } else {
@@ -454,7 +456,8 @@ mod tests {
         for hash in [None, Some(String::new()), Some("$1$x$y".to_owned())] {
             assert_eq!(passwords.verify(secret("x"), hash).await, Ok(PasswordVerdict::Wrong));
         }
-        // The dummy is a hash of the same cost as everybody's, which no path can skip.
+        // The dummy must be a valid hash with the standard cost, so that its verification is never
+        // skipped.
         assert!(passwords.dummy.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"));
         assert!(parse_hash(&passwords.dummy).is_ok());
     }

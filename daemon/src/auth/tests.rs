@@ -1,4 +1,4 @@
-//! Tables of logins: who is let in, who is not, and what is kept of it.
+//! Table tests of authentication: accepted and denied logins, and their audit records.
 
 use super::*;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 const CRYPT: &str = "$5$saltstring$9QqUIsp6bPD8uX5rHa8zB21q7JTr9i41vD3jA8fwv68";
 
-/// A few users, with one dial each for what tests change.
+/// A fixed set of users. Tests can change the credential revision, the time and the revoked tokens.
 #[derive(Default)]
 struct FakeUserStore {
     hash: String,
@@ -80,14 +80,16 @@ fn basic(user: &str, password: &str) -> Credentials {
     Credentials::Basic { user: user.to_owned(), password: Zeroizing::new(password.to_owned()) }
 }
 
-/// Why a login is refused, once it was verified: on a loaded machine it may find no room first.
+/// Attempts a login and returns the reason for its denial, if any. Retries on `Busy`, which can
+/// occur on a loaded machine.
 async fn login_denial(
     auth: &Authenticator,
     user: &str,
     password: &str,
     source: &str,
 ) -> Option<Denied> {
-    // Not `eventually_async`: callers spawn this, and `AsyncFnMut` promises no `Send` future.
+    // `eventually_async` cannot be used here, because callers spawn this future and `AsyncFnMut`
+    // does not guarantee a `Send` future.
     let begun = std::time::Instant::now();
     loop {
         let denied = auth.login(basic(user, password), source).await.err();
@@ -248,7 +250,7 @@ async fn a_socket_login_needs_the_same_name_in_the_os_and_the_cluster() {
     let login = |uid| auth.login(Credentials::Unix { uid, pid: 77 }, "unix:11:0:77");
     assert_eq!(login(0).await.expect("root").caller.user, "root");
     assert_eq!(login(1001).await.expect("alice").caller.user, "alice");
-    // Disabled; the same uid but another name; known to nobody; no name on this machine.
+    // Denied: a disabled user, a uid with no cluster user, and a uid with no name on this machine.
     for uid in [1002, 1003, 2001] {
         assert_eq!(login(uid).await.err(), Some(Denied::NoUser), "{uid}");
     }

@@ -1,10 +1,10 @@
 //! Throttles password guessing. The delay is per user and source, so that nobody can lock a user
 //! out.
 //!
-//! This module owns the count of failures and of attempts under way. A failed login is answered
-//! with 401, later with each failure in a row, never later than 2 s; a right password is never
-//! delayed. Nobody can lock a user out: only failures from the same network (/24, /64) count
-//! together. Memory is bounded. It reads no clock and sleeps nowhere; the time is an argument.
+//! This module counts failures and attempts in progress. The 401 response to a failed login is
+//! delayed more with each consecutive failure, but by less than 2 s. A correct password is never
+//! delayed. Only failures from the same network (/24 or /64) are counted together. Memory use is
+//! bounded. The caller supplies the time and does the sleeping.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -12,29 +12,30 @@ use std::{
     time::Duration,
 };
 
-/// (user, source) pairs with failures that are remembered; the oldest make room.
+/// Maximum number of (user, source) pairs whose failures are tracked. The oldest are evicted.
 pub const PAIRS_MAX: usize = 10_000;
-/// Failures older than this count no more, in milliseconds.
+/// The age in milliseconds after which failures are ignored.
 pub const FAILURE_TTL_MS: u64 = 600_000;
-/// Delays after the first, second, … failure in a row; the last one holds for all that follow.
-/// The first already hides what kind of hash was verified, and whether there was one.
+/// The delay after each consecutive failure. The last one applies to all further failures. Even the
+/// first is long enough to hide whether the user has a hash, and of which kind.
 const DELAYS: [Duration; 4] = [
     Duration::from_millis(250),
     Duration::from_millis(500),
     Duration::from_millis(1000),
     Duration::from_millis(1750),
 ];
-/// Verifications under way at once for one user and source; calls with the same password are one.
+/// Maximum concurrent verifications per user and source. Calls with the same password count as one.
 const ATTEMPTS_PER_PAIR: u32 = 4;
 /// Concurrent verifications for one source, across all users, so that other sources get their turn.
 const ATTEMPTS_PER_SOURCE: u32 = 16;
 
-/// A network: what counts as one source.
+/// The network of a caller, which the throttle treats as one source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SourceNetwork(String);
 
 impl SourceNetwork {
-    /// The network of a source: an address with or without port, or another text as it is.
+    /// The /24 or /64 network of an IP address, with or without a port. Any other string is used as
+    /// is, up to 64 characters.
     pub fn from_source(source: &str) -> SourceNetwork {
         let address = source.parse::<SocketAddr>().map(|address| address.ip());
         let Ok(address) = address.or_else(|_| source.parse::<IpAddr>()) else {
@@ -66,7 +67,7 @@ struct FailureStreak {
 #[derive(Default)]
 pub struct LoginThrottle {
     failures: HashMap<ThrottleKey, FailureStreak>,
-    /// The keys, oldest first. The second number orders those of one millisecond.
+    /// The keys, oldest first. A sequence number orders the failures within one millisecond.
     order: BTreeMap<(u64, u64), ThrottleKey>,
     sequence: u64,
     attempts: HashMap<ThrottleKey, u32>,
@@ -74,9 +75,9 @@ pub struct LoginThrottle {
 }
 
 impl LoginThrottle {
-    /// Begins an attempt; `false` if too many are under way and there is no room now.
+    /// Starts an attempt. Returns `false` if too many are already in progress.
     ///
-    /// Each `true` is ended by [`LoginThrottle::end_attempt`].
+    /// Each successful call must be paired with [`LoginThrottle::end_attempt`].
     #[must_use]
     pub fn begin_attempt(&mut self, user: &str, network: &SourceNetwork) -> bool {
         let pair = (user.to_owned(), network.clone());
@@ -90,13 +91,13 @@ impl LoginThrottle {
         true
     }
 
-    /// Ends an attempt.
     pub fn end_attempt(&mut self, user: &str, network: &SourceNetwork) {
         release(&mut self.attempts, (user.to_owned(), network.clone()));
         release(&mut self.attempts_of_source, network.clone());
     }
 
-    /// Counts a failure; the answer waits until this long after the request came.
+    /// Counts a failure and returns the delay of its response, measured from the arrival of the
+    /// request.
     pub fn record_failure(&mut self, user: &str, network: &SourceNetwork, now_ms: u64) -> Duration {
         let pair = (user.to_owned(), network.clone());
         let before = self.failures.remove(&pair);
@@ -117,7 +118,7 @@ impl LoginThrottle {
         DELAYS.get(step).copied().unwrap_or(DELAYS[DELAYS.len() - 1])
     }
 
-    /// Forgets the failures of a user and source: he knows the password after all.
+    /// Clears the failures of a user and source after a successful login.
     pub fn clear_failures(&mut self, user: &str, network: &SourceNetwork) {
         let pair = (user.to_owned(), network.clone());
         if let Some(before) = self.failures.remove(&pair) {

@@ -1,12 +1,12 @@
 //! Bearer tokens of `user_login`: `tb1.<key number>.<payload>.<mac>`.
 //!
-//! This module owns the form and the checks. A token is verified without a look-up on any master:
-//! its mac is made with the cluster's key `token`, and it dies with its expiry, with any change of
-//! the user's password, rights or login (credential revision), or when it was ended. The caller
-//! gives the clocks. It reports and never panics.
+//! This module defines the format and its validation. Any master can verify a token without storing
+//! it, because the MAC uses the cluster key `token`. A token becomes invalid when it expires, when
+//! it is revoked, or when the user's password, rights or login status change (the credential
+//! revision). The caller supplies the time. The code returns errors and never panics.
 //!
-//! A token of an older cluster key is refused: a removed node has that key and could make tokens
-//! for anybody.
+//! A token signed with an older cluster key is rejected, because a removed node still has that key
+//! and could forge tokens for any user.
 
 use crate::local::keys::cluster_key::{ClusterKeys, parse_number, random_bytes};
 use crate::local::keys::{KeyError, one_time_hash};
@@ -20,29 +20,30 @@ use tiebeam_core::{State, level};
 pub const TTL_DEFAULT_S: u64 = 8 * 3600;
 /// A token's longest lifetime in seconds.
 pub const TTL_MAX_S: u64 = 24 * 3600;
-/// Longest token in bytes; ours have about 250.
+/// Maximum token length in bytes. Real tokens have about 250.
 const TOKEN_BYTES_MAX: usize = 1024;
 /// The prefix of every token.
 const PREFIX: &str = "tb1.";
-/// Stands between the id of a login and that of a session which was made from the login.
+/// Separates the id of a login from the id of a session that was derived from it.
 const ID_SEPARATOR: char = '/';
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Claims {
     pub user: String,
-    /// The user's credential revision when it was issued.
+    /// The user's credential revision at the time the token was issued.
     #[serde(rename = "revision")]
     pub credential_revision: u64,
-    /// When it dies, in microseconds of cluster time.
+    /// The expiry, in microseconds of cluster time.
     #[serde(rename = "expires")]
     pub expires_us: u64,
-    /// Its own id: what State keeps when it is ended early.
+    /// The token's id, which State stores if the token is revoked.
     pub id: String,
-    /// Only in a session of the console. Older versions refuse such a token.
+    /// Set only for a console session. Older versions reject a token with this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<BrowserBinding>,
-    /// The wall clock minus cluster time at the issue. Versions before feature level 9 refuse it.
+    /// Wall-clock time minus cluster time when the token was issued. Versions before feature level
+    /// 9 reject this field.
     #[serde(default, rename = "wall", skip_serializing_if = "Option::is_none")]
     pub wall_offset_us: Option<i64>,
 }
@@ -56,7 +57,7 @@ pub struct BrowserBinding {
 }
 
 impl BrowserBinding {
-    /// For the page that has this key.
+    /// Binds a token to the browser page that holds `key`.
     pub fn new(key: &str, idle_us: u64) -> BrowserBinding {
         BrowserBinding { key_hash: one_time_hash(key), idle_us }
     }
@@ -66,7 +67,7 @@ impl Claims {
     /// The claims of a new token.
     ///
     /// # Errors
-    /// There is no randomness.
+    /// The system's random source failed.
     pub fn new(
         user: &str,
         credential_revision: u64,
@@ -81,35 +82,37 @@ impl Claims {
         Ok(Claims { user, credential_revision, expires_us, id, bound: None, wall_offset_us })
     }
 
-    /// Cluster time as it counts for this token: with the time in which the cluster was off.
+    /// The cluster time for this token's expiry check, including the time during which the cluster
+    /// was off.
     fn effective_clock_us(&self, now: Now) -> u64 {
         let by_wall = self.wall_offset_us.map(|offset| now.wall.0.saturating_sub(offset));
         now.clock_us.max(by_wall.and_then(|us| u64::try_from(us).ok()).unwrap_or(0))
     }
 
-    /// The cluster time at which the token ends, if the cluster stays on.
+    /// The cluster time at which the token expires, assuming that the cluster stays on.
     pub fn expiry_us(&self, now: Now) -> u64 {
         now.clock_us + self.expires_us.saturating_sub(self.effective_clock_us(now))
     }
 
-    /// Makes the token end with the token `parent`, too.
+    /// Links the token to the token `parent`, so that revoking the parent also revokes this one.
     pub fn link_to_parent(&mut self, parent: &str) {
         self.id = format!("{}{ID_SEPARATOR}{}", root_id(parent), self.id);
     }
 
-    /// Whether the token counts with this key: a session only with its own, any other with none.
+    /// Whether the token is valid with `key`. A session needs its own key and must not have idled
+    /// out. Any other token must come without a key.
     pub fn is_valid_with(&self, key: Option<&str>, now: Now) -> bool {
         self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(one_time_hash).as_ref()
             && self.bound.as_ref().is_none_or(|bound| self.effective_clock_us(now) < bound.idle_us)
     }
 }
 
-/// The id of the login that a token was made from, or else its own.
+/// The id of the login from which a token was derived, or the token's own id.
 fn root_id(id: &str) -> &str {
     id.split_once(ID_SEPARATOR).map_or(id, |(root, _)| root)
 }
 
-/// Whether a token was ended, or the login that it was made from.
+/// Whether a token, or the login from which it was derived, has been revoked.
 pub fn is_revoked(state: &State, id: &str) -> bool {
     state.revoked.contains_key(id) || state.revoked.contains_key(root_id(id))
 }
@@ -117,25 +120,26 @@ pub fn is_revoked(state: &State, id: &str) -> bool {
 /// An invalid token. A client sees all of these as 401.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
-    /// The text is not a token, or its MAC is wrong.
+    /// The string is not a token, or its MAC is wrong.
     #[error("it is not a token of this cluster")]
     Foreign,
-    /// Its time is over.
+    /// The token has expired.
     #[error("it has expired")]
     Expired,
-    /// The user was deleted, or his password, rights or login changed.
+    /// The user was deleted, or the user's password, rights or login status changed.
     #[error("the user has changed since it was issued")]
     UserChanged,
-    /// It was ended by `user_logout`.
+    /// The token was revoked by `user_logout`.
     #[error("it was ended")]
     Revoked,
-    /// A node was removed since: it could make tokens of this key.
+    /// The token was signed with an older cluster key, which a removed node could use to forge
+    /// tokens.
     #[error("the cluster's key was changed since it was issued")]
     KeyRotated,
-    /// It cannot be issued.
+    /// The token could not be issued.
     #[error("a token cannot be issued")]
     Issue(#[source] KeyError),
-    /// It cannot live so long.
+    /// The requested lifetime is out of range.
     #[error("a token lives 1 to {TTL_MAX_S} seconds")]
     Ttl,
 }
@@ -143,7 +147,7 @@ pub enum TokenError {
 /// Issues a token for a user who has just logged in with a password or certificate.
 ///
 /// # Errors
-/// The time to live is 0 or over [`TTL_MAX_S`], or the system gives no random bytes.
+/// The time to live is 0 or over [`TTL_MAX_S`], or the system's random source failed.
 pub fn issue(
     keys: &ClusterKeys,
     user: &str,
@@ -162,10 +166,10 @@ pub fn issue(
     Ok((encode_token(keys, &claims).map_err(TokenError::Issue)?, claims))
 }
 
-/// The token with these claims.
+/// Encodes and signs the claims as a token.
 ///
 /// # Errors
-/// The key cannot sign.
+/// The claims cannot be serialized or signed.
 pub fn encode_token(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String>, KeyError> {
     let payload = serde_json::to_vec(claims).map_err(|_| KeyError::Crypto("write a token"))?;
     let signed = format!("{PREFIX}{}.{}", keys.newest_number(), BASE64.encode(payload));
@@ -173,7 +177,7 @@ pub fn encode_token(keys: &ClusterKeys, claims: &Claims) -> Result<Secret<String
     Ok(Secret::new(format!("{signed}.{}", BASE64.encode(mac))))
 }
 
-/// Reads a token whose mac fits; whether it is still good, [`verify`] says.
+/// Decodes a token and checks only its MAC. [`verify`] also checks whether it is still valid.
 ///
 /// # Errors
 /// [`TokenError::Foreign`].
@@ -188,7 +192,7 @@ fn try_decode(keys: &ClusterKeys, token: &str) -> Option<Claims> {
     let (signed, mac) = token.rsplit_once('.')?;
     let (number, payload) = signed.strip_prefix(PREFIX)?.split_once('.')?;
     let mac = BASE64.decode(mac).ok()?;
-    // Nothing of the payload is looked at before the mac has been found right.
+    // Verify the MAC before parsing the payload.
     if !keys.verify_token_mac(parse_number(number)?, signed, &mac) {
         return None;
     }
@@ -197,11 +201,11 @@ fn try_decode(keys: &ClusterKeys, token: &str) -> Option<Claims> {
 
 /// Verifies a token against State as it is now.
 ///
-/// `credential_revision` answers a user's present one, `None` if there is no such user or he may
-/// not log in; `is_ended` whether a token's id was ended.
+/// `credential_revision` returns a user's current revision, or `None` if the user does not exist or
+/// may not log in. `is_revoked` returns whether a token id has been revoked.
 ///
 /// # Errors
-/// Why it is not good; the client is told 401 in any case.
+/// The reason why the token is invalid. The client gets 401 in every case.
 pub fn verify(
     keys: &ClusterKeys,
     token: &str,
@@ -302,7 +306,7 @@ mod tests {
         }
         let (_, claims) = issue(&keys, "alice", 3, NOW, None).expect("issued");
         assert_eq!(claims.expires_us, NOW + 8 * 3600 * 1_000_000);
-        // State forgets ended tokens from the first one on.
+        // Ids must sort by expiry, because State prunes revoked tokens in id order.
         let (_, sooner) = issue(&keys, "alice", 3, NOW + 1, Some(10)).expect("issued");
         assert!(sooner.id < claims.id);
     }

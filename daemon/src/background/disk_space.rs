@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
-/// Pause before a snapshot that could not be written is tried again.
+/// Delay before a failed snapshot is retried.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Runs until the node stops.
+/// Monitors the free disk space until the node stops.
 pub async fn watch(engine: Arc<Engine>) {
     loop {
         let disk = engine.settings.load().disk.clone();
@@ -17,7 +17,7 @@ pub async fn watch(engine: Arc<Engine>) {
         engine.metrics.low_disk_space.store(!engine.space.has_enough_space(), Ordering::Relaxed);
         let missing = engine.metrics.snapshot_missing.since_failure();
         if reserve_released || missing.is_some_and(|ago| ago >= SNAPSHOT_RETRY_DELAY) {
-            // The log before a snapshot can go.
+            // A snapshot allows the log before it to be compacted.
             engine.proposer.take_snapshot();
         }
         if reserve_released {

@@ -19,10 +19,10 @@ const POLL_SOON: Duration = Duration::from_millis(2);
 const TOUCH_EVERY: Duration = Duration::from_secs(5);
 /// A problem is recorded once it has lasted this long.
 const PROBLEM_AFTER: Duration = Duration::from_secs(10);
-/// Without it for so long it is solved.
+/// A problem counts as solved once it has been absent for this long.
 const SOLVED_AFTER: Duration = Duration::from_secs(60);
 
-/// Looks until the node stops.
+/// Polls for events until the node stops.
 pub async fn watch(engine: Arc<Engine>) {
     let (mut leadership, mut tracker) = (LeadershipTracker::default(), ProblemTracker::default());
     let (mut role, mut clock) = (engine.role.clone(), ClockStepDetector::new());
@@ -34,11 +34,11 @@ pub async fn watch(engine: Arc<Engine>) {
             observations::spool_event(&engine, clock_step_event(&engine, step_us));
         }
         leadership.step(&engine).await;
-        // A disk that hangs must keep neither this task nor more than one thread.
+        // A hung disk must not block this task, or tie up more than one thread.
         if touched.elapsed() >= TOUCH_EVERY && touching.is_finished() {
             (touched, touching) = (Instant::now(), tokio::task::spawn_blocking(last_run::touch));
         }
-        // Silent members have events of their own.
+        // Unresponsive members are reported by separate events.
         let is_own =
             |one: &Problem| one.key != "silent" && (engine.is_master() || !one.is_cluster_wide);
         let current = problems(&engine).into_iter().filter(is_own);
@@ -58,7 +58,7 @@ pub async fn watch(engine: Arc<Engine>) {
     }
 }
 
-/// The wall clock beside the monotonic one.
+/// Detects steps of the wall clock by comparing it with the monotonic clock.
 struct ClockStepDetector {
     wall: Time,
     at: Instant,
@@ -69,7 +69,8 @@ impl ClockStepDetector {
         ClockStepDetector { wall: wall_now(), at: Instant::now() }
     }
 
-    /// By how much the wall clock was set since the last look.
+    /// Returns the step of the wall clock since the last call in microseconds, if it exceeds the
+    /// tolerance.
     fn detect_step(&mut self) -> Option<i64> {
         let before = std::mem::replace(self, ClockStepDetector::new());
         let passed_us = i64::try_from((self.at - before.at).as_micros()).unwrap_or(i64::MAX);
@@ -78,16 +79,16 @@ impl ClockStepDetector {
     }
 }
 
-/// A problem that is or was there.
+/// A current or recent problem.
 struct TrackedProblem {
     since: Instant,
-    /// When it was last there.
+    /// The last time that the problem was present.
     last_present: Instant,
     text: String,
     is_reported: bool,
 }
 
-/// The problems of this node by their keys: their wording may change while they last.
+/// Tracks this node's problems by key, because their text may change while they last.
 #[derive(Default)]
 struct ProblemTracker(BTreeMap<&'static str, TrackedProblem>);
 

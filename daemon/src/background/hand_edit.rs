@@ -1,5 +1,5 @@
-//! Finds the paths that somebody changed in the published configuration. Values are left out,
-//! because a person may have typed a secret there.
+//! Finds the paths that were edited manually in the published configuration. Values are omitted,
+//! because the edit may contain a secret.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -8,11 +8,13 @@ use tiebeam_core::Path;
 use tiebeam_core::node_notice::{NAME_BYTES_MAX, PATHS_MAX};
 use tiebeam_proto::yaml;
 
-/// An edited file is read up to this size. A full configuration has about half of it as YAML.
+/// Maximum size of an edited file that is read. The largest configuration is about half of this as
+/// YAML.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
-/// The first paths at which `edited` differs from the published revision that it names. `None` if
-/// that revision is no longer in `folder`, or the edit is no YAML.
+/// Returns the first paths at which `edited` differs from the published revision named in its
+/// header. Returns `None` if that revision is missing from `folder`, or if the edited file is not
+/// valid YAML.
 pub fn changed_paths(folder: &FilePath, edited: &FilePath) -> Option<Vec<String>> {
     let read = |file: &FilePath| {
         let fits = std::fs::metadata(file).ok()?.len() <= FILE_BYTES_MAX;

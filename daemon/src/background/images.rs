@@ -13,14 +13,14 @@ use tiebeam_proto::canonical::hex;
 use tiebeamd_store::images::{ImageStore, StagingDir};
 use tokio::io::AsyncWriteExt;
 
-/// Bytes in one answer to another member.
+/// Maximum bytes of an image in one response to another member.
 pub const PIECE_BYTES: u64 = 4 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Two hundred child jobs may request the same file at once.
+/// Serializes fetches, because two hundred child jobs may request the same file at once.
 static FETCH_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// Works on the depot, off the async threads.
+/// Runs `work` with the image store on a blocking thread.
 pub async fn with_image_store<T: Send + 'static>(
     engine: &Engine,
     work: impl FnOnce(&ImageStore) -> io::Result<T> + Send + 'static,
@@ -29,13 +29,14 @@ pub async fn with_image_store<T: Send + 'static>(
     tokio::task::spawn_blocking(move || work(&image_store)).await?
 }
 
-/// A new inbox.
+/// Creates a staging directory with a random name for an incoming image.
 pub async fn new_staging_dir(engine: &Engine) -> io::Result<StagingDir> {
     let name = hex(&random_bytes::<8>().map_err(io::Error::other)?);
     with_image_store(engine, move |image_store| image_store.staging_dir(&name)).await
 }
 
-/// Makes sure that this member has a file whole.
+/// Ensures that this node has a complete copy of `file`, and fetches it from another member if
+/// necessary.
 pub async fn ensure_local(engine: &Engine, file: &ImageFile) -> io::Result<()> {
     let (_guard, digest) = (FETCH_LOCK.lock().await, file.sha256.clone());
     if with_image_store(engine, move |image_store| Ok(image_store.has_intact(&digest))).await? {
@@ -79,7 +80,7 @@ async fn fetch_image(engine: &Engine, member: u64, file: &ImageFile) -> io::Resu
     with_image_store(engine, move |image_store| image_store.commit_staged(&staging, &digest)).await
 }
 
-/// Looks after the copies until the node stops.
+/// Fetches missing images and deletes unreferenced ones, until the node stops.
 pub async fn run(engine: Arc<Engine>) {
     while engine.sleep_unless_stopped(POLL_INTERVAL).await {
         if !engine.cluster.is_caught_up() {

@@ -11,33 +11,34 @@ use tiebeam_core::member::RaftId;
 use tiebeam_core::observation::{CLOCK_SLACK_US, ObservedEvent};
 use tiebeam_proto::time::{Time, rounded_s};
 
-/// A member that was not heard for so long is silent.
+/// Time without contact after which a member is reported as `silent`.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
-/// Longest wait for the clock of the master before.
+/// Timeout for fetching the previous master's wall clock.
 const CLOCK_WAIT: Duration = Duration::from_millis(500);
 
-/// A member that is not there.
+/// The ongoing outage of a member.
 struct MemberOutage {
-    /// When this node began to miss the member.
+    /// When this node noticed the outage.
     noticed_at: Instant,
-    /// When the member was last heard.
+    /// The time of the last contact with the member.
     since: Time,
-    /// Whether the event `silent` is behind us.
+    /// Whether the `silent` event has already been emitted.
     is_reported: bool,
 }
 
-/// This node's books.
+/// This node's view of leaders and member outages, from which it derives events.
 #[derive(Default)]
 pub struct LeadershipTracker {
     /// The term whose election this node has recorded.
     term: u64,
     /// The time at which this node won an election that it has not recorded yet.
     elected: Option<Time>,
-    /// The last entry that was applied at the look before: news since then came after that entry.
+    /// The applied index at the previous poll. Anything observed since then happened after that
+    /// entry.
     last_applied: u64,
     /// The raft id of the last leader.
     last_leader: Option<u64>,
-    /// By raft id.
+    /// The current outages, by raft id.
     outages: BTreeMap<u64, MemberOutage>,
 }
 
@@ -53,7 +54,7 @@ fn member_event(kind: &str, member: u64, reason: impl ToString, text: String) ->
     }
 }
 
-/// The event that the master's clock shows another time from now on.
+/// Builds the event for a step of the master's wall clock.
 pub fn clock_step_event(engine: &Engine, step_us: i64) -> ObservedEvent {
     let (direction, seconds) =
         (if step_us > 0 { "ahead" } else { "back" }, rounded_s(step_us).abs());
@@ -72,7 +73,7 @@ impl LeadershipTracker {
         self.elected.is_some()
     }
 
-    /// Looks once.
+    /// Polls the role and the members once. On the master, it records the resulting events.
     pub async fn step(&mut self, engine: &Engine) {
         let (role, applied) = (*engine.role.borrow(), engine.applied.state().applied);
         let is_master = role.leads && engine.is_master();
@@ -115,7 +116,8 @@ impl LeadershipTracker {
         if reason == "silent" {
             self.track_outage(engine, before);
         }
-        // The last note of that clock may be seconds old, and the clock set since.
+        // Sample the previous master's clock again. The last sample may be seconds old, and the
+        // clock may have been set since.
         if let Ok(Ok(facts)) =
             tokio::time::timeout(CLOCK_WAIT, request_facts(cluster, before)).await
         {
@@ -161,7 +163,7 @@ impl LeadershipTracker {
         })
     }
 
-    /// The events `silent` and `back` since the last look.
+    /// Returns the `silent` and `back` events that have occurred since the last poll.
     fn outage_events(&mut self, engine: &Engine) -> Vec<ObservedEvent> {
         let (state, cluster, mut events) = (engine.applied.state(), &engine.cluster, Vec::new());
         self.outages.retain(|member, _| state.member_by_raft_id(*member).is_some());

@@ -1,8 +1,8 @@
 //! Reports this node's status to the cluster: a suspect wall clock, and hand edits of the published
 //! file.
 //!
-//! The node's own log, `/health` and metrics show the same without a master. This module only sends
-//! the notices, and its callers detect them.
+//! The node's own log, `/health` and metrics show the same conditions even without a master. The
+//! callers detect the conditions, and this module only sends the notices.
 
 use crate::engine::Engine;
 use crate::engine::propose::propose_via_master;
@@ -36,7 +36,8 @@ pub async fn report_clock_status(engine: &Engine) {
     }
 }
 
-/// Reports a hand edit, and retries until a master takes it.
+/// Reports a hand edit in the background, and retries up to `TRIES` times until a master accepts
+/// it.
 pub fn report_hand_edit(
     engine: &Arc<Engine>,
     revision: u64,

@@ -13,11 +13,11 @@ use tiebeam_core::proposal::Body;
 
 /// Interval for collecting the counts of repeated logins and denials.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
-/// A fact about access waits this long for others, so that a flood makes few entries.
+/// Delay for batching audit records, so that a flood of them creates few log entries.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// The retry interval while there is no master.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Longest wait for an entry that is in the log to be applied here.
+/// Timeout for a proposed entry to be applied on this node.
 const APPLY_WAIT: Duration = Duration::from_secs(5);
 
 /// Spools an event that this node observes now, and wakes the sender.
@@ -31,7 +31,7 @@ pub fn spool_event_after(engine: &Engine, after: u64, event: ObservedEvent) {
     drop(engine.observations.add(after, vec![Observation::Event(event)]));
 }
 
-/// Proposes what waits, until the node stops.
+/// Proposes pending observations until the node stops.
 pub async fn run(engine: Arc<Engine>) {
     let mut pause = FLUSH_INTERVAL;
     loop {
@@ -53,7 +53,8 @@ pub async fn run(engine: Arc<Engine>) {
     }
 }
 
-/// Proposes all that is left: the node stops. What no master takes stays in the file.
+/// Proposes all pending observations at shutdown. Those that no master accepts stay in the spool
+/// file.
 pub async fn flush(engine: &Engine) {
     engine.auth.flush_audit(true);
     if !propose_pending(engine).await {
@@ -62,7 +63,8 @@ pub async fn flush(engine: &Engine) {
     }
 }
 
-/// Proposes what waits; false if no master takes it.
+/// Proposes the pending observations. Returns false if no master accepts them, or if they are not
+/// applied in time.
 async fn propose_pending(engine: &Engine) -> bool {
     let own = engine.identity.node_id;
     loop {
@@ -89,7 +91,8 @@ async fn propose_pending(engine: &Engine) -> bool {
     }
 }
 
-/// Proposes facts about access to a cluster that takes nothing else yet.
+/// Proposes only the audit records. Below feature level `RECORDED`, the cluster accepts no other
+/// observations.
 async fn propose_audit_records(engine: &Engine) -> bool {
     loop {
         let facts_to_send = engine.observations.next_access_batch();

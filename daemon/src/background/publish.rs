@@ -1,8 +1,9 @@
-//! Publishing the configuration as `<data>/config/cluster.yaml`, and hand edits of it.
+//! Publishes the configuration as `<data>/config/cluster.yaml`, and detects manual edits of that
+//! file.
 //!
-//! Always the newest revision, at most one file per 100 ms; the last 10 are kept beside it. A
-//! projection: State is the truth, and a file that does not say what it should is kept aside as
-//! `edited-<time>.yaml` and written again.
+//! The newest revision is written at most once per 100 ms, and the last 10 published revisions are
+//! kept next to it. The file is a projection of State. If its content differs, it is saved as
+//! `edited-<time>.yaml` and rewritten.
 
 use crate::engine::Engine;
 use serde_json::Value;
@@ -18,14 +19,14 @@ use tiebeam_proto::jobfile;
 use tiebeam_proto::report;
 use tiebeamd_store::durable;
 
-/// Least time between two files.
+/// Minimum interval between two publications.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// After writing a file the publisher pauses this many times as long, so it uses a twentieth of a
 /// core.
 const PAUSE_FACTOR: u32 = 19;
 /// The interval for comparing the file with the published content.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
-/// Published and edited files that are kept, each.
+/// Number of published revisions, and of edited files, that are retained.
 const FILES_MAX: usize = 10;
 /// The folder below the data folder.
 pub const FOLDER: &str = "config";
@@ -48,7 +49,7 @@ pub enum PublishError {
 struct YamlRenderCache(BTreeMap<(Name, Name), (Hash, String)>);
 
 impl YamlRenderCache {
-    /// The lines of one child of a section, indented by two.
+    /// Returns the YAML of one child of a section, indented by two spaces.
     fn get_or_render(&mut self, section: &Name, name: &Name, node: &Node) -> &str {
         let key = (section.clone(), name.clone());
         if self.0.get(&key).is_none_or(|(hash, _)| *hash != node.hash()) {
@@ -62,7 +63,7 @@ impl YamlRenderCache {
         self.0.get(&key).map_or("", |(_, lines)| lines)
     }
 
-    /// Forgets what is not in the configuration any more.
+    /// Evicts the entries that are not in the configuration.
     fn evict_removed(&mut self, root: &MapNode) {
         self.0.retain(|(section, name), _| {
             let section = root.get(section).and_then(|section| section.as_map());
@@ -71,12 +72,13 @@ impl YamlRenderCache {
     }
 }
 
-/// A map of one member as YAML.
+/// Renders a map with the single key `name` as YAML.
 fn render_entry(name: &str, value: Value) -> String {
     jobfile::yaml(&Value::Object([(name.to_owned(), value)].into_iter().collect()))
 }
 
-/// The configuration as YAML, as if it were written in one piece.
+/// Renders the configuration as YAML from cached fragments. The result is the same as rendering it
+/// in one pass.
 fn render_body(root: &MapNode, cache: &mut YamlRenderCache) -> String {
     if root.is_empty() {
         return "{}\n".to_owned();
@@ -98,7 +100,7 @@ fn render_body(root: &MapNode, cache: &mut YamlRenderCache) -> String {
     body
 }
 
-/// The file's text for a State.
+/// Renders the content of the published file for `state`.
 pub fn render(state: &State) -> String {
     render_cached(state, &mut YamlRenderCache::default())
 }
@@ -130,7 +132,7 @@ fn write_files(
     Ok(text)
 }
 
-/// The files whose names begin with `prefix`, by the number that follows.
+/// Lists the files named `<prefix><number>.yaml`, sorted by number.
 fn list_numbered(folder: &Path, prefix: &str) -> Result<Vec<(u64, String)>, PublishError> {
     let failed = |error| PublishError::Folder(folder.to_owned(), error);
     let mut found = Vec::new();
@@ -145,7 +147,7 @@ fn list_numbered(folder: &Path, prefix: &str) -> Result<Vec<(u64, String)>, Publ
     Ok(found)
 }
 
-/// Keeps the newest [`FILES_MAX`] of these files.
+/// Deletes all but the newest [`FILES_MAX`] files with this prefix.
 fn prune_files(folder: &Path, prefix: &str) -> Result<(), PublishError> {
     let found = list_numbered(folder, prefix)?;
     for (_, name) in found.iter().rev().skip(FILES_MAX) {
@@ -155,15 +157,16 @@ fn prune_files(folder: &Path, prefix: &str) -> Result<(), PublishError> {
     Ok(())
 }
 
-/// The name for an edit of this time, behind all that are there: after the clock was put back the
-/// newest edit would else be the first to go, and of two in one second one would be lost.
+/// The path for saving an edit made at `seconds`. Its number is higher than all existing ones.
+/// Otherwise the newest edit would be pruned first after the clock is set back, and two edits in
+/// one second would collide.
 fn edit_backup_path(folder: &Path, seconds: u64) -> PathBuf {
     let last = list_numbered(folder, "edited-").unwrap_or_default().pop();
     let number = last.map_or(seconds, |(last, _)| seconds.max(last.saturating_add(1)));
     folder.join(format!("edited-{number}.yaml"))
 }
 
-/// Publishes until the node stops.
+/// Publishes each new revision of the configuration, until the node stops.
 pub async fn publish(engine: Arc<Engine>) {
     let folder = engine.data.join(FOLDER);
     // First apply everything that was committed before this process started.
@@ -236,7 +239,8 @@ async fn publish_once(
     }
 }
 
-/// Whether somebody wrote to a published file: its checksum does not fit what stands below it.
+/// Whether a published file was edited, which is the case if the checksum in its header does not
+/// match its body.
 fn is_edited(file: &[u8]) -> bool {
     let text = String::from_utf8_lossy(file);
     let checksum = text.lines().take(6).find_map(|line| line.strip_prefix("# checksum: sha256:"));
@@ -296,7 +300,7 @@ mod tests {
             prune_files(folder.path(), "edited-").unwrap();
             kept
         };
-        // The second one of a second has a name of its own, too.
+        // Edits within the same second get distinct names, too.
         (0..FILES_MAX).for_each(|_| drop(keep(4_000_000_000)));
         assert!(keep(1_800_000_000).exists());
         assert_eq!(list_numbered(folder.path(), "edited-").unwrap().len(), FILES_MAX);

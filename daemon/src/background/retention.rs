@@ -1,9 +1,9 @@
-//! Retention. It measures the history, truncates it to its limit, and prunes records of reads.
+//! Measures the history, truncates it to its size limit, and prunes the records of read jobs.
 //!
-//! Which records are given up is decided once, by the master, from its own disk, and travels as an
-//! entry: so all nodes have the same floor, and the job ids below it are unknown everywhere. Which
-//! reads go is decided from State and cluster time. Every node only measures and warns. It removes
-//! nothing itself: the history thread does, after a snapshot that says so is durable.
+//! The master decides on a truncation from its own disk usage and proposes it as an entry. All
+//! nodes therefore have the same floor, and job ids below it are unknown everywhere. Pruning of
+//! reads is decided from State and cluster time. Other nodes only measure and warn. This module
+//! deletes nothing. The history thread does, once a snapshot with the new floor is durable.
 
 use crate::engine::Engine;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use tiebeam_proto::report;
 /// The interval for measuring the history. A segment of 64 MiB takes longer to fill.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Per cent of `history.bytes_max` from which on there is a warning.
+/// The percentage of `history.bytes_max` at which the warning starts.
 const WARN_PERCENT: u64 = 80;
 
-/// Measures, warns, and proposes cuts while this node is the master, until the node stops.
+/// Monitors the history's size until the node stops. On the master, also proposes truncations.
 pub async fn enforce_retention(engine: Arc<Engine>) {
     let mut warned = false;
     loop {
@@ -40,10 +40,10 @@ pub async fn enforce_retention(engine: Arc<Engine>) {
     }
 }
 
-/// The least that a bound of the whole cluster leaves of the history: a segment of it.
+/// Lower bound for the cluster-wide size limit of the history: one segment.
 const CLUSTER_LIMIT_MIN: u64 = 64 << 20;
 
-/// This node's own bound, or the cluster's (`job_retention`), whichever is less.
+/// The history's size limit: the smaller of this node's and the cluster's (`job_retention`).
 pub fn history_limit(engine: &Engine) -> u64 {
     let own = engine.settings.load().history.bytes_max.0;
     match tiebeam_core::settings::integer_setting(
@@ -83,8 +83,8 @@ async fn truncate_history(engine: &Arc<Engine>, bytes_max: u64) {
     }
 }
 
-/// The link of the second chain that the record at a new floor follows. It is computed from all
-/// records that go, a segment's each time.
+/// The hash of the second chain that precedes the record at a new floor. It is computed from all
+/// records that are dropped, which is one segment per truncation.
 async fn link_before(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
     let history = engine.history.clone();
     let link = tokio::task::spawn_blocking(move || history.link_before(floor)).await;
@@ -94,7 +94,7 @@ async fn link_before(engine: &Arc<Engine>, floor: u64) -> Option<Hash> {
     })
 }
 
-/// Proposes to let go of records of reads that are too old or too many.
+/// Proposes to prune the records of read jobs that exceed the age or count limit.
 async fn prune_reads(engine: &Engine) {
     let Some(cut) = engine.applied.state().due_read_pruning(engine.applied.clock_us()) else {
         return;

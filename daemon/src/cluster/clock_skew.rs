@@ -1,13 +1,14 @@
 //! Detects wrong wall clocks by comparing each node with the median of the voters.
 //!
-//! Members tell their clocks with their facts; they are kept by this node's monotonic clock, so
-//! that a step of its wall clock is not taken for one of a member that is away. Where fewer than
-//! three voters are known there is no majority of clocks: then this node's own clock is suspect if
-//! it has stepped since the daemon started. Nothing here sets a clock:
-//! a suspect clock is told in `/health`, in `cluster_info`, by a metric and, through `notices`, by
-//! an event; the certificates that a node with such a clock would renew or sign wait.
-//! `clock_accept` ends it: State keeps by how much it was off then, until that clock is right by
-//! itself.
+//! Members send their wall clock in their reports. The readings are stored relative to this node's
+//! monotonic clock, so that a step of the local wall clock is not blamed on an offline member. With
+//! fewer than three known voters there is no majority. This node's clock is then suspect if it has
+//! stepped since the daemon started.
+//!
+//! This module never sets a clock. A suspect clock is reported in `/health`, in `cluster_info`, by
+//! a metric and, through `notices`, by an event. A node with a suspect clock postpones renewing and
+//! signing certificates. `clock_accept` clears the suspicion. State then stores the accepted offset
+//! until the clock is correct again.
 
 use crate::local::clock::wall_now;
 use std::collections::BTreeMap;
@@ -17,22 +18,22 @@ use tiebeam_core::State;
 use tiebeam_core::observation::CLOCK_SLACK_US;
 use tiebeam_proto::time::Time;
 
-/// A clock that differs by more is suspect.
+/// A clock with a larger offset than this is suspect.
 const SUSPECT_US: i64 = 60_000_000;
-/// Clocks of which the median says something.
+/// The minimum number of clocks for a meaningful median.
 const QUORUM: usize = 3;
 
 pub struct ClockSkewMonitor {
     own: u32,
     started: Instant,
     started_us: i64,
-    /// By node id: its wall clock at the moment `started`, in microseconds.
+    /// Each node's wall clock at the instant `started`, in microseconds, by node id.
     baselines_us: Mutex<BTreeMap<u32, i64>>,
     reported: Mutex<Vec<String>>,
 }
 
 impl ClockSkewMonitor {
-    /// Before anything was heard.
+    /// Creates a monitor that has no readings from peers yet.
     pub fn new(own: u32) -> ClockSkewMonitor {
         ClockSkewMonitor {
             own,
@@ -57,15 +58,15 @@ impl ClockSkewMonitor {
         self.suspects(state, wall_now().0).into_iter().map(|one| one.text).collect()
     }
 
-    /// With this node's wall clock at `wall_us`.
+    /// The suspect clocks, given that this node's wall clock reads `wall_us`.
     fn suspects(&self, state: &State, wall_us: i64) -> Vec<SuspectClock> {
         let own_us = wall_us.saturating_sub(self.monotonic_us());
         let stepped_us = own_us.saturating_sub(self.started_us);
         suspects(state, self.own, &self.ahead_us(state, own_us), stepped_us)
     }
 
-    /// By how many microseconds this node's clock is ahead of the true time, as far as anybody can
-    /// tell, also where that is too little to be suspect. A clock that was accepted is right.
+    /// Estimates how far this node's clock is ahead of the true time, in microseconds, even if the
+    /// offset is too small to be suspect. An accepted clock counts as correct.
     pub fn error_us(&self, state: &State) -> i64 {
         let is_accepted =
             state.clocks.get(&self.own).is_some_and(|note| note.accepted_us.is_some());
@@ -75,9 +76,9 @@ impl ClockSkewMonitor {
         self.suspect_offset_us(state).or(error).unwrap_or(0)
     }
 
-    /// This node's wall clock, but no later than that of most voters: one clock that is ahead must
-    /// not end everybody's tokens. Without such a majority, a step ahead may be a machine that was
-    /// suspended, so it counts.
+    /// This node's wall clock, capped at the voters' median, so that one fast clock cannot expire
+    /// all tokens. Without a median, a forward step is trusted, because the machine may have been
+    /// suspended.
     pub fn wall_for_expiry(&self, state: &State) -> Time {
         let wall_us = wall_now().0;
         let others = self.ahead_us(state, wall_us.saturating_sub(self.monotonic_us()));
@@ -87,7 +88,7 @@ impl ClockSkewMonitor {
         Time(wall_us.saturating_add(behind_us.unwrap_or(0)))
     }
 
-    /// By how much each member's clock is ahead of this node's, which showed `own_us` at the start.
+    /// Each member's clock offset from this node's, whose wall clock at `started` is `own_us`.
     fn ahead_us(&self, state: &State, own_us: i64) -> BTreeMap<u32, i64> {
         let mut ahead_us = lock(&self.baselines_us).clone();
         ahead_us.retain(|node, _| *node != self.own && state.members.contains_key(node));
@@ -96,10 +97,10 @@ impl ClockSkewMonitor {
         ahead_us
     }
 
-    /// Writes to the log what has changed of the warnings.
+    /// Logs the warnings if their number has changed.
     pub fn log_changes(&self, state: &State) {
         let (now, mut reported) = (self.warnings(state), lock(&self.reported));
-        // The seconds move on; whose clock it is does not.
+        // Compare only the counts, because the offsets in the messages keep changing.
         if now.len() != reported.len() {
             now.iter().for_each(|warning| tracing::warn!(warning, "clock"));
             if now.is_empty() {
@@ -114,7 +115,7 @@ impl ClockSkewMonitor {
         self.suspect_offset_us(state).is_some()
     }
 
-    /// Whether this node's own clock is right by itself, whatever was accepted of it.
+    /// Whether this node's clock is correct, ignoring any accepted offset.
     pub fn is_accurate(&self, state: &State) -> bool {
         !self.is_suspect(&State { clocks: Default::default(), ..state.clone() })
     }
@@ -125,8 +126,8 @@ impl ClockSkewMonitor {
         suspects.into_iter().find(|one| one.node == self.own).map(|one| one.off_us)
     }
 
-    /// By how many microseconds this node's wall clock is ahead of another node's; `None` if that
-    /// one was not heard yet. It is off by the time that a message takes.
+    /// How far this node's wall clock is ahead of another node's, in microseconds, or `None` if
+    /// that node has not reported yet. The result includes the message latency.
     pub fn ahead_of(&self, node: u32) -> Option<i64> {
         if node == self.own {
             return Some(0);
@@ -135,7 +136,7 @@ impl ClockSkewMonitor {
         Some(wall_now().0.saturating_sub(self.monotonic_us()).saturating_sub(begun_us))
     }
 
-    /// Whether enough clocks were heard to say anything of one's own.
+    /// Whether enough voters have reported their clocks to judge this node's clock.
     pub fn has_enough_readings(&self, state: &State) -> bool {
         let heard = lock(&self.baselines_us);
         let known = |(node, _): &(u32, _)| *node == self.own || heard.contains_key(node);
@@ -143,7 +144,6 @@ impl ClockSkewMonitor {
     }
 }
 
-/// A clock that is suspect.
 struct SuspectClock {
     node: u32,
     off_us: i64,
@@ -157,7 +157,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether a clock is off by more than is believed, and it is not what was accepted of it.
+/// Whether a clock's offset exceeds the tolerance, both from zero and from any accepted offset.
 fn exceeds_tolerance(state: &State, node: u32, off_us: i64) -> bool {
     let accepted = state.clocks.get(&node).and_then(|note| note.accepted_us);
     let far = |from: i64| off_us.saturating_sub(from).saturating_abs() > SUSPECT_US;
@@ -173,7 +173,7 @@ fn median(state: &State, ahead_us: &BTreeMap<u32, i64>) -> Option<i64> {
     (voters.len() >= QUORUM).then(|| voters[(voters.len() - 1) / 2])
 }
 
-/// `ahead_us` has this node with 0.
+/// Finds the suspect clocks. `ahead_us` must include this node, with offset 0.
 fn suspects(
     state: &State,
     own: u32,

@@ -1,5 +1,5 @@
-//! Calls that wait until a change is applied by the awaited members: woken by index, so that a
-//! thousand waiters cost nothing while others are served.
+//! Calls that wait until the awaited members have applied a change. Waiters are ordered by index,
+//! so waking some of them costs nothing for the rest.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -15,7 +15,7 @@ struct WaiterQueue {
 }
 
 impl CommitWaiters {
-    /// Resolves when [`CommitWaiters::wake_up_to`] reaches `index`.
+    /// Resolves when `wake_up_to` reaches `index`.
     pub fn wait(&self, index: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -30,8 +30,8 @@ impl CommitWaiters {
         receiver
     }
 
-    /// Wakes who waits for an index up to the one that `reached` finds; it is asked only if
-    /// somebody waits.
+    /// Wakes the waiters up to the index that `reached` returns. `reached` is called only if there
+    /// are waiters.
     pub fn wake_up_to(&self, reached: impl FnOnce() -> u64) {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.by_index.is_empty() {

@@ -7,13 +7,13 @@ use std::sync::Mutex;
 use tiebeam_proto::limits::WAITING_PER_NODE_MAX;
 use tokio_util::sync::CancellationToken;
 
-/// The calls by the member's raft id and its number for the call.
+/// Running forwarded calls, keyed by the sender's raft id and call number.
 #[derive(Default)]
 pub struct ForwardedCalls {
     running: Mutex<BTreeMap<(u64, u64), CancellationToken>>,
 }
 
-/// A call that runs; it can be stopped until this is dropped.
+/// Keeps a running call registered, and thus cancellable, until dropped.
 pub struct ForwardedCallGuard<'a> {
     calls: &'a ForwardedCalls,
     key: (u64, u64),
@@ -37,10 +37,10 @@ impl ForwardedCalls {
         Some(ForwardedCallGuard { calls: self, key })
     }
 
-    /// Stops the waiting of a member's call; false if no such call runs, or not yet.
+    /// Cancels the wait of a member's call. Returns false if the call is not running, or not yet.
     pub fn stop(&self, member: u64, number: u64) -> bool {
         let found = lock(&self.running).get(&(member, number)).cloned();
-        // Outside the lock: this wakes who waits.
+        // Cancel outside the lock, because it wakes the waiting task.
         found.inspect(CancellationToken::cancel).is_some()
     }
 }

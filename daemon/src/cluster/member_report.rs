@@ -1,8 +1,8 @@
 //! Progress reports: a member's to the master after each applied batch, and the master's to the
 //! members about each other's histories.
 //!
-//! Fixed numbers, little-endian, behind a format byte; a later version appends fields, and an
-//! earlier one ignores what it does not know.
+//! A report is a format byte followed by little-endian integers. Later versions append fields, and
+//! earlier versions ignore the fields that they do not know.
 
 use std::collections::BTreeMap;
 use tiebeam_replica::compaction::DurableRange;
@@ -10,13 +10,13 @@ use tiebeam_replica::compaction::DurableRange;
 /// The format that this version writes.
 const FORMAT: u8 = 1;
 
-/// A member's report.
+/// The progress and health that a member reports to the master.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
     /// The term of the report.
     pub term: u64,
-    /// Applied index. What raft knows as applied is in the log there, and State may not show it
-    /// yet.
+    /// The member's applied index. Raft's own applied index is not enough, because it covers
+    /// entries that are in the member's log but may not be in its State yet.
     pub applied: u64,
     /// The newest published revision.
     pub published: u64,
@@ -24,24 +24,26 @@ pub struct MemberReport {
     pub history_to: u64,
     /// The lowest chain index from which its history has no gap.
     pub history_from: u64,
-    /// Its wall clock, microseconds.
+    /// The member's wall clock, in microseconds.
     pub wall_us: u64,
-    /// The feature level that it supports.
+    /// The feature level that the member supports.
     pub feature_level: u64,
-    /// The number of the cluster key that State names, if it is here; else 0.
+    /// The number of the current cluster key if the member has that key, otherwise 0.
     pub key: u64,
     /// Whether this is the node's last report before it stops. The master no longer waits for it
     /// then.
     pub leaving: bool,
-    /// Whether it cannot lead now: it has a gap in its history, no hot index, or a full disk.
+    /// Whether the member is unable to lead, because of a history gap, a missing hot index or a
+    /// full disk.
     pub cannot_lead: bool,
-    /// Whether the disk under its log does not answer: it applies nothing, and is not waited for.
+    /// Whether the member's log disk is stalled. The member then applies nothing, and is not waited
+    /// for.
     pub log_stalls: bool,
 }
 
 impl MemberReport {
-    /// This report behind an earlier one. Two threads of a member report, so what one saw first may
-    /// come last: it has applied no less than it said.
+    /// Merges this report with the previous one, so that `applied` never decreases within a term.
+    /// Two threads of a member send reports, so they can arrive out of order.
     pub fn merged_with(self, before: Option<&MemberReport>) -> MemberReport {
         let same_term = before.filter(|before| before.term == self.term);
         let applied = same_term.map_or(0, |before| before.applied).max(self.applied);
@@ -73,7 +75,7 @@ impl MemberReport {
         ]
     }
 
-    /// Reads a frame; `None` if it is none of a report.
+    /// Decodes a frame. Returns `None` if it is not a valid report.
     pub fn decode(bytes: &[u8]) -> Option<MemberReport> {
         let (format, rest) = bytes.split_first()?;
         let field = |nth: usize| {
@@ -89,7 +91,7 @@ impl MemberReport {
             history_from: field(4)?,
             wall_us: field(5)?,
             feature_level: field(6)?,
-            // Reports of earlier versions end before this one or one of the next.
+            // Reports of earlier versions may lack this field and the following ones.
             key: field(7).unwrap_or_default(),
             leaving: field(8) == Some(1),
             cannot_lead: field(9) == Some(1),
@@ -113,7 +115,7 @@ impl HistoryRangesReport {
         out
     }
 
-    /// Reads a frame; `None` if it is none of histories.
+    /// Decodes a frame. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<HistoryRangesReport> {
         let (format, rest) = bytes.split_first()?;
         let rows = rest.chunks_exact(24);

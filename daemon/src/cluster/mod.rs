@@ -1,10 +1,11 @@
 //! This node's view of the cluster: the members, their reports, and the nodes that a commit waits
 //! for.
 //!
-//! `peer` is the channel between members, and `rpc` sends requests over it. `member_report` is a member's
-//! progress, for which `commit_waiters` wait. `succession` decides who may lead. `forwarded_calls`
-//! holds the calls from followers. `snapshot_source` serves snapshots, and `snapshot_offer` is the
-//! one to fetch. `clock_skew` compares wall clocks.
+//! `peer` is the channel between members, and `rpc` sends requests over it. `member_report` encodes
+//! a member's progress, which `commit_waiters` wait for. `succession` decides which members may lead.
+//! `forwarded_calls` tracks the calls from followers. `snapshot_source` serves snapshots, and
+//! `snapshot_offer` holds the snapshot that this node must fetch. `clock_skew` compares wall
+//! clocks.
 
 pub mod clock_skew;
 mod commit_waiters;
@@ -60,29 +61,29 @@ pub struct Cluster {
     applied: Arc<AppliedState>,
     cluster_id: String,
     election_timeout: Duration,
-    /// Addresses of members from this node's settings. They win over the configuration.
+    /// Member addresses from this node's settings. They override those in the configuration.
     addresses: BTreeMap<u32, String>,
     role: watch::Receiver<RaftRole>,
     peers: OnceLock<Arc<Peers>>,
     reports: Mutex<BTreeMap<u64, MemberReport>>,
     commits: CommitWaiters,
-    /// Calls that are answered once the members have applied what they propose.
+    /// The number of calls that wait for the members to apply their proposals.
     waiting_calls: AtomicU64,
     /// The newest index that was reported to a caller as committed.
     reported_committed: AtomicU64,
-    /// The snapshot that this node is to fetch.
+    /// The snapshot that this node must fetch.
     pub snapshot_offers: SnapshotOffers,
     /// Whether everything that was committed when this process started is applied.
     caught_up: AtomicBool,
     /// Fires when a member's report may need the master's action.
     reported: Notify,
-    /// The number of the cluster key that State names, if it is here; else 0.
+    /// The number of the current cluster key if this node has that key, otherwise 0.
     key_number: AtomicU64,
     /// The number of the cluster key that this master lacks, and since when.
     missing_key: Mutex<Option<(u32, Instant)>>,
     /// The members' wall clocks.
     pub clocks: ClockSkewMonitor,
-    /// Calls that members passed on to this node.
+    /// Calls that other members forwarded to this node.
     pub forwarded: ForwardedCalls,
     /// Snapshots that members fetch from this node.
     pub open_snapshots: OpenSnapshots,
@@ -142,11 +143,11 @@ pub fn address_of(state: &State, raft_id: u64) -> Option<String> {
     entry["address"].as_str().map(str::to_owned)
 }
 
-/// A call that waits for the members, counted until this is dropped.
+/// Counts a call as waiting for the members until it is dropped.
 pub struct CommitWaitGuard(Arc<Cluster>);
 
 impl CommitWaitGuard {
-    /// Counts one.
+    /// Increments the number of waiting calls.
     pub fn begin(cluster: &Arc<Cluster>) -> CommitWaitGuard {
         cluster.waiting_calls.fetch_add(1, Ordering::Relaxed);
         CommitWaitGuard(cluster.clone())
@@ -164,7 +165,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Cluster {
-    /// The moment by which permits and tokens expire.
+    /// The current time for checking the expiry of permits and tokens.
     pub fn expiry_clock(&self) -> Now {
         let wall = self.clocks.wall_for_expiry(&self.applied.state());
         Now { clock_us: self.applied.clock_us(), wall }
@@ -203,13 +204,13 @@ impl Cluster {
         }
     }
 
-    /// The connections to the others, once they are there.
+    /// Installs the peer connections once they have been started.
     pub fn set_peers(&self, peers: Arc<Peers>) {
         // This function is called only once, at the start.
         let _ = self.peers.set(peers);
     }
 
-    /// The connections to the others.
+    /// The peer connections, or `None` before they are installed.
     pub fn peers(&self) -> Option<&Arc<Peers>> {
         self.peers.get()
     }
@@ -219,7 +220,6 @@ impl Cluster {
         RaftId(self.raft_id).node()
     }
 
-    /// One election timeout.
     pub fn election_timeout(&self) -> Duration {
         self.election_timeout
     }
@@ -237,8 +237,8 @@ impl Cluster {
         (is_member && self.is_online(leader)).then_some(leader)
     }
 
-    /// Everything that was committed when this process started is applied: it may publish, report
-    /// and be read from.
+    /// Records that everything committed before this process started is applied. The node may then
+    /// publish, send reports and serve reads.
     pub fn note_caught_up(&self) {
         self.caught_up.store(true, Ordering::Release);
     }
@@ -248,15 +248,15 @@ impl Cluster {
         self.caught_up.load(Ordering::Acquire)
     }
 
-    /// Whether anything came from a member within one election timeout, and it did not say that it
-    /// stops; this node always answers.
+    /// Whether a member made contact within one election timeout and has not announced its
+    /// shutdown. This node always counts as online.
     pub fn is_online(&self, raft_id: u64) -> bool {
         let heard =
             || self.since_last_contact(raft_id).is_some_and(|ago| ago <= self.election_timeout);
         raft_id == self.raft_id || (!self.has_left(raft_id) && heard())
     }
 
-    /// Whether a member said that it stops, and has not come back.
+    /// Whether a member announced its shutdown and has not reconnected.
     pub fn has_left(&self, raft_id: u64) -> bool {
         self.peers.get().is_some_and(|peers| peers.has_left(raft_id))
     }
@@ -272,7 +272,7 @@ impl Cluster {
             && self.node_state(node) == NodeState::Offline
     }
 
-    /// A node that is no member counts as offline.
+    /// The node's liveness. A node that is not a member counts as offline.
     pub fn node_state(&self, node: u32) -> NodeState {
         let state = self.applied.state();
         match state.members.get(&node) {
@@ -303,7 +303,7 @@ impl Cluster {
         }
     }
 
-    /// Keeps a member's report and wakes who waited for it.
+    /// Stores a member's report and wakes the tasks that wait for it.
     pub fn note_report(&self, from: u64, report: MemberReport) {
         let before = {
             let mut reports = lock(&self.reports);
@@ -330,7 +330,7 @@ impl Cluster {
         self.reported.notified().await;
     }
 
-    /// Notes which cluster key of State's is here; 0 for none.
+    /// Records the number of the current cluster key if this node has that key, or 0 if not.
     pub fn note_key(&self, number: u64) {
         self.key_number.store(number, Ordering::Relaxed);
     }
@@ -340,7 +340,8 @@ impl Cluster {
         self.key_number.load(Ordering::Relaxed)
     }
 
-    /// Notes which cluster key this master misses, if any; for how long by now.
+    /// Records which cluster key this master lacks, if any, and returns how long it has been
+    /// missing.
     pub fn track_missing_key(&self, missing: Option<u32>) -> Option<Duration> {
         let mut noted = lock(&self.missing_key);
         let before = noted.filter(|(number, _)| Some(*number) == missing);
@@ -353,8 +354,8 @@ impl Cluster {
         move |raft_id| self.member_progress(raft_id, term)
     }
 
-    /// The index up to which nobody is awaited any more: every member that is online has applied
-    /// it, or it was reported as committed because `commit_wait_ms` had passed.
+    /// The highest index that needs no more waiting. Either every online member has applied it, or
+    /// it was reported as committed after `commit_wait_ms`.
     fn committed_index(&self) -> u64 {
         match self.applied_by_all() {
             0 => 0,
@@ -374,8 +375,8 @@ impl Cluster {
         self.committed_index() >= index
     }
 
-    /// Waits until the change at `index`, applied here, is committed, at most `commit_wait_ms`.
-    /// `None` if this node is not the master any more: it may not say so.
+    /// Waits at most `commit_wait_ms` for the locally applied change at `index` to be committed.
+    /// Returns `None` if this node lost leadership, because only the master may confirm a commit.
     pub async fn wait_committed(&self, index: u64) -> Option<CommitStatus> {
         let begin = tokio::time::Instant::now();
         let elapsed_us = || u64::try_from(begin.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -408,7 +409,7 @@ impl Cluster {
         }
         if let Some(peers) = self.peers.get() {
             let report = MemberReport { term: role.term, ..report() };
-            // If it is lost: the next one says the same and more.
+            // A lost report is harmless, because the next one supersedes it.
             peers.send_batched(leader, FRAME_REPORT, report.encode());
         }
     }
@@ -426,7 +427,7 @@ impl Cluster {
         }
     }
 
-    /// Tells every member why this node stops; `why` is empty if somebody stops it.
+    /// Sends this node's stop reason to every member. `why` is empty for a requested shutdown.
     pub fn broadcast_stop_reason(&self, why: &str) {
         let Some(peers) = self.peers.get() else { return };
         let notice =
@@ -436,8 +437,8 @@ impl Cluster {
         }
     }
 
-    /// Broadcasts a fatal error just before the process exits. Returns the time that the frame
-    /// needs to leave.
+    /// Broadcasts a fatal error just before the process exits. Returns how long the caller should
+    /// wait for the frame to be sent.
     pub fn broadcast_fatal_error(&self, why: &str) -> Duration {
         self.broadcast_stop_reason(why);
         if self.other_members().is_empty() { Duration::ZERO } else { STOP_REASON_WAIT }
@@ -457,7 +458,7 @@ impl Cluster {
         HistoryRangesReport(ranges.chain([(self.raft_id, range_of(&own))]).collect())
     }
 
-    /// Whether this node takes that member for the leader.
+    /// Whether this node considers that member the leader.
     pub fn is_following(&self, raft_id: u64) -> bool {
         self.role.borrow().leader == Some(raft_id)
     }

@@ -7,40 +7,36 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full, Limited};
 use std::time::Duration;
 
-/// Longest wait for an answer that needs no work.
+/// Timeout for a request that the peer can answer immediately.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of an answer: a call's, the text of a file, the digests of a million outputs.
+/// The size limit of a response. It fits a call's result, a file's content, or the digests of a
+/// million outputs.
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
-    /// There is nobody to ask.
+    /// No other member is known.
     #[error("no other member is known")]
     NoPeers,
-    /// It was not reached, or did not answer.
+    /// The member was unreachable or did not respond.
     #[error("the request failed")]
     Request(#[source] PeerError),
-    /// Its answer broke off, or is longer than an answer may be.
+    /// The response body was cut off or exceeds the size limit.
     #[error("the answer did not come whole")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// It took too long.
     #[error("there was no answer in time")]
     Timeout,
-    /// It answered that it cannot.
+    /// The member responded with an error status.
     #[error("a member answered {status}: {text}")]
-    Status {
-        /// The status.
-        status: u16,
-        text: String,
-    },
+    Status { status: u16, text: String },
 }
 
-/// A request for something.
+/// Builds a GET request.
 pub fn get(path: String) -> Request<Full<Bytes>> {
     request(Method::GET, path, Bytes::new())
 }
 
-/// A request that brings something.
+/// Builds a POST request.
 pub fn post(path: String, body: impl Into<Bytes>) -> Request<Full<Bytes>> {
     request(Method::POST, path, body.into())
 }
@@ -48,15 +44,15 @@ pub fn post(path: String, body: impl Into<Bytes>) -> Request<Full<Bytes>> {
 fn request(method: Method, path: String, body: Bytes) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(body));
     *request.method_mut() = method;
-    // The paths are made here, from numbers and words.
+    // The daemon builds these paths from numbers and plain words, so they always parse.
     *request.uri_mut() = path.parse().unwrap_or_default();
     request
 }
 
-/// Reads the body of an answer, up to `bytes_max` bytes of it: a member that fails may send more.
+/// Reads a response body of at most `bytes_max` bytes. The limit guards against a faulty member.
 ///
 /// # Errors
-/// It broke off, or is longer.
+/// The body was cut off or exceeds the limit.
 pub async fn read_body<B>(
     body: B,
     bytes_max: usize,
@@ -69,10 +65,10 @@ where
 }
 
 impl Cluster {
-    /// Asks one member and reads the whole answer, within `limit`.
+    /// Sends a request to a member and reads the complete response within `limit`.
     ///
     /// # Errors
-    /// [`RemoteError`]; a status other than 200 is one.
+    /// [`RemoteError`], also for a non-success status.
     pub async fn request_peer(
         &self,
         member: u64,
@@ -117,10 +113,10 @@ impl Cluster {
         others
     }
 
-    /// Asks members in turn until one gives what is asked for.
+    /// Sends a GET request to each member in turn until one succeeds.
     ///
     /// # Errors
-    /// The last one's; none gives it.
+    /// The last member's error, if all fail.
     pub async fn request_any_peer(
         &self,
         path: String,

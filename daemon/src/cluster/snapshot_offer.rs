@@ -5,27 +5,27 @@ use std::sync::Mutex;
 use tiebeam_replica::LogPosition;
 use tokio::sync::Notify;
 
-/// The order that stands.
+/// Holds the pending snapshot offer.
 #[derive(Default)]
 pub struct SnapshotOffers {
     wanted: Mutex<Option<LogPosition>>,
-    /// Fires with a new order.
+    /// Notified when a new offer arrives.
     pub changed: Notify,
 }
 
 impl SnapshotOffers {
-    /// Replaces the order.
+    /// Replaces the pending offer.
     pub fn put(&self, position: LogPosition) {
         *lock(&self.wanted) = Some(position);
         self.changed.notify_one();
     }
 
-    /// The order that stands.
+    /// The pending offer, if any.
     pub fn current(&self) -> Option<LogPosition> {
         *lock(&self.wanted)
     }
 
-    /// It is carried out, or given up.
+    /// Clears an offer that was fetched or abandoned, unless a newer one has replaced it.
     pub fn clear(&self, position: LogPosition) {
         let mut wanted = lock(&self.wanted);
         if *wanted == Some(position) {

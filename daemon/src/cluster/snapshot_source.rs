@@ -15,15 +15,15 @@ use tiebeam_replica::snapshot::{self, snapshot_path};
 /// A file stays open this long after its last read. A deleted file uses disk space until then.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The files by index, and when each was asked for last.
+/// Open snapshot files by index, each with the time of its last request.
 #[derive(Default)]
 pub struct OpenSnapshots(Mutex<BTreeMap<u64, (Arc<File>, Instant)>>);
 
 impl OpenSnapshots {
-    /// The snapshot at `index`, whose name is or was `path`.
+    /// Returns the open file of the snapshot at `index`, and opens `path` if there is none.
     ///
     /// # Errors
-    /// There is no such file, and none is open.
+    /// The snapshot is not open, and `path` cannot be opened.
     pub fn get_or_open(&self, index: u64, path: &Path) -> io::Result<Arc<File>> {
         let mut files = lock(&self.0);
         let file = match files.get(&index) {
@@ -34,12 +34,12 @@ impl OpenSnapshots {
         Ok(file)
     }
 
-    /// Whether somebody fetches the snapshot at `index` now.
+    /// Whether the snapshot at `index` is open for a peer's download.
     pub fn is_open(&self, index: u64) -> bool {
         lock(&self.0).contains_key(&index)
     }
 
-    /// Closes the files that nobody has asked for since.
+    /// Closes the files that have not been requested within `idle_timeout`.
     pub fn close_unused(&self, idle_timeout: Duration) {
         lock(&self.0).retain(|_, (_, last_used)| last_used.elapsed() < idle_timeout);
     }
@@ -81,7 +81,7 @@ mod tests {
         assert!(is_snapshot_corrupt(data, 7));
         assert!(!is_snapshot_corrupt(data, 8), "it is not there");
         assert!(is_newest_snapshot(data, 7) && !is_newest_snapshot(data, 6));
-        // Of a folder the disk gives no more than of a bad sector.
+        // A directory in place of the file simulates a read error such as a bad sector.
         std::fs::create_dir(data.join(snapshot_path(SNAPSHOT_FOLDER, 9))).expect("made");
         assert!(is_snapshot_corrupt(data, 9));
         snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, b"state").expect("saved");

@@ -5,16 +5,16 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_proto::time::Time;
 
-/// A member's stop reason is valid for this long.
+/// The notice of a fatal error is valid for this long.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
 /// A normal stop notice is valid for this long. By then the member is gone or back.
 const SHUTDOWN_TTL: Duration = Duration::from_millis(1_500);
-/// Bytes of a reason: it becomes a record.
+/// The size limit of a reason, which is stored in a history record.
 const TEXT_BYTES_MAX: usize = 300;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopNotice {
-    /// When, by its own clock.
+    /// The time of the stop, by the sender's wall clock.
     pub time: Time,
     /// The fatal error; empty after a normal stop.
     pub why: String,
@@ -27,7 +27,7 @@ impl StopNotice {
         [&self.time.0.to_le_bytes(), &self.why.as_bytes()[..end]].concat()
     }
 
-    /// Reads a frame; `None` if it is none.
+    /// Decodes a frame. Returns `None` if it is malformed.
     pub fn decode(frame: &[u8]) -> Option<StopNotice> {
         let (time, why) = frame.split_first_chunk::<8>()?;
         let why = std::str::from_utf8(why).ok().filter(|why| why.len() <= TEXT_BYTES_MAX)?;
@@ -41,7 +41,7 @@ impl StopNotice {
 pub struct StopNotices(Mutex<BTreeMap<u64, (Instant, StopNotice)>>);
 
 impl StopNotices {
-    /// Keeps what a member said.
+    /// Stores a member's stop notice, and drops expired ones.
     pub fn insert(&self, from: u64, notice: StopNotice) {
         let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         notices.retain(|_, (at, _)| at.elapsed() < FAILURE_TTL);
@@ -56,7 +56,8 @@ impl StopNotices {
         (at.elapsed() < ttl).then(|| notice.clone())
     }
 
-    /// Forgets the words of members that were heard well after them: those run again.
+    /// Drops the notices of members that made contact well after sending them, and so have
+    /// restarted.
     pub fn remove_stale(&self, silence: impl Fn(u64) -> Duration) {
         let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         notices.retain(|member, (at, _)| {
@@ -64,7 +65,7 @@ impl StopNotices {
         });
     }
 
-    /// The members that could not go on; each is given once.
+    /// Removes and returns the notices of members that stopped with a fatal error.
     pub fn take_failed(&self) -> Vec<(u64, StopNotice)> {
         let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let failed = notices.extract_if(.., |_, (_, notice)| !notice.why.is_empty());

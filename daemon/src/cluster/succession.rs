@@ -5,15 +5,15 @@
 use super::{Cluster, MemberReport};
 use tiebeam_core::State;
 
-/// A learner is promoted when it lacks no more entries than this.
+/// A learner is promoted when it lags by at most this many entries.
 const LAG_MAX: u64 = 1_000;
 
-/// The section that says how nodes are reached and wanted.
+/// The path of the configuration section with the nodes' addresses, roles and affinities.
 pub fn nodes_path() -> tiebeam_core::Path {
     tiebeam_core::path::path(&["nodes"])
 }
 
-/// A node's preference as master; 0 for never.
+/// A node's priority as master. A node with 0 is avoided.
 pub fn affinity(state: &State, node: u32) -> i64 {
     let value = state.config.value(&State::node_path(node).child("affinity"));
     value.and_then(|value| value.as_i64()).unwrap_or(1)
@@ -25,7 +25,7 @@ pub fn may_lead(state: &State, node: u32) -> bool {
     affinity(state, node) > 0 || state.voters().all(|(voter, _)| affinity(state, voter) == 0)
 }
 
-/// Whether nobody else votes.
+/// Whether this node is the only voter.
 pub fn is_only_voter(state: &State, node: u32) -> bool {
     state.voters().all(|(voter, _)| voter == node) && state.voters().next().is_some()
 }
@@ -33,7 +33,7 @@ pub fn is_only_voter(state: &State, node: u32) -> bool {
 /// A voter's rank as the next master. Earlier fields weigh more.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SuccessorRank {
-    /// It may lead, and did not say that it cannot.
+    /// Whether the voter's affinity is above 0 and it has not reported `cannot_lead`.
     can_lead: bool,
     has_caught_up: bool,
     affinity: i64,
@@ -55,21 +55,21 @@ fn successor_rank(
     }
 }
 
-/// Whether a member did not say that it cannot lead: one that hands the place on at once, or does
-/// not take it, is not to be given it.
+/// Whether a member has not reported `cannot_lead`. A member that has would refuse leadership or
+/// transfer it again at once.
 fn is_able_to_lead(report: Option<&MemberReport>) -> bool {
     report.is_none_or(|report| !report.cannot_lead)
 }
 
-/// Whether a voter can be given the place by the rules and by its own word.
+/// Whether both its affinity and its last report allow a voter to become the master.
 pub fn is_eligible_leader(cluster: &Cluster, state: &State, raft_id: u64) -> bool {
     let node = state.member_by_raft_id(raft_id).map(|(node, _)| node);
     node.is_some_and(|node| may_lead(state, node))
         && is_able_to_lead(cluster.report_of(raft_id).as_ref())
 }
 
-/// The other voters that answer, in the order in which they are to be the next master: those that
-/// may and can lead, have caught up, are wanted most and lack the least.
+/// The other online voters, best successor first. They are ranked by ability to lead, then by being
+/// caught up, by affinity and by applied index.
 pub fn ranked_successors(cluster: &Cluster, state: &State) -> Vec<u64> {
     let others = state
         .voters()
@@ -85,14 +85,15 @@ pub fn ranked_successors(cluster: &Cluster, state: &State) -> Vec<u64> {
     ranked.into_iter().map(|(_, raft_id)| raft_id).collect()
 }
 
-/// Whether a member has reported that it lacks next to nothing.
+/// Whether a node is nearly caught up according to its last report. True for this node.
 pub fn is_nearly_caught_up(cluster: &Cluster, state: &State, node: u32) -> bool {
     let member = state.members.get(&node);
     let report = member.and_then(|member| cluster.report_of(member.raft_id));
     node == cluster.node_id() || report.is_some_and(|report| has_small_lag(state, &report))
 }
 
-/// Whether a member that reported this lacks next to nothing.
+/// Whether the report shows a complete history, and a log and history that lag by at most
+/// `LAG_MAX`.
 pub fn has_small_lag(state: &State, report: &MemberReport) -> bool {
     let log_is_current = report.applied + LAG_MAX >= state.applied;
     let history_is_complete = report.history_from <= state.chain.floor_index.max(1)

@@ -1,4 +1,4 @@
-//! Returns a machine to service after the job that holds it has ended, however it ended.
+//! Returns a device to service after the job that holds it has ended, whatever the outcome.
 
 use super::root_job::RootJob;
 use serde_json::json;

@@ -1,6 +1,7 @@
-//! The master's control loop, which starts jobs that no client asked for, one file for each kind.
+//! The master's control loop, which starts jobs without a client request. Each controller has its
+//! own file.
 //!
-//! Everything that is due follows from State, so a new master continues where the old one stopped.
+//! Due work is derived from State alone, so a new master continues where the old one stopped.
 
 mod deferred_jobs;
 mod device_return;
@@ -20,7 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A job that the configuration calls for, now or later.
+/// A job that the configuration requires, either immediately or at a later time.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum DueJob {
     Return(HeldDevice),

@@ -1,4 +1,4 @@
-//! Runs a job as root for a controller, and repeats it until State no longer calls for it.
+//! Runs a job as root for a controller, and retries it for as long as State requires it.
 
 use super::POLL_INTERVAL;
 use crate::engine::Engine;
@@ -35,7 +35,8 @@ pub(super) async fn retry_until_done(engine: Arc<Engine>, job: RootJob) {
     }
 }
 
-/// Runs a job as root, or waits for the one that the last master began.
+/// Runs a job as root, or waits for an identical live job, which the previous master may have
+/// started.
 async fn run_as_root(
     engine: &Arc<Engine>,
     name: &str,

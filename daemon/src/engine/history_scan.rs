@@ -1,8 +1,8 @@
 //! Scans the history of this node for `what_happened` and `config_log`.
 //!
-//! The indexes tell which records belong to a period or made a revision, and only those are read.
-//! If the master's clock was set, the records before that step have other times than they should
-//! have. So a period is looked for between each two steps, shifted by the offset there.
+//! The indexes select the records that belong to a period or created a revision, and only those are
+//! read. If the master's clock was stepped, the records before the step have wrong times. A period
+//! is therefore searched separately between each two steps, shifted by the clock offset there.
 
 use super::Engine;
 use std::cell::OnceCell;
@@ -24,23 +24,25 @@ use tiebeamd_store::history::{
     HistoryError, HistoryFilter, IndexFields, PAGE_RECORDS_MAX, RecordSelection, changes_path,
 };
 
-/// By how much the time in an index may differ from the time in an answer. A change is indexed by
-/// its committed stamp, and what a node saw by itself is placed among its neighbours.
+/// The maximum difference between a record's indexed time and its reported time. A change is
+/// indexed by its commit timestamp, and a node's own observation is indexed among its neighbouring
+/// records.
 const MARGIN_US: i64 = 60_000_000;
-/// Times that are off by less are not corrected.
+/// Clock offsets up to this size are not corrected.
 const TOLERANCE_US: i64 = 1_000_000;
-/// Steps of the clock by which times are corrected.
+/// The maximum number of clock steps that are used to correct times.
 const STEPS_MAX: usize = 1000;
-/// Changes that wait to be sorted. One entry archives many, in the order of their job ids.
+/// The limit of changes buffered for sorting by revision. One entry can archive many changes, in
+/// job id order.
 const UNSORTED_MAX: usize = 20_000;
-/// Pages of jobs of one name that are looked through for one that went well.
+/// The maximum number of pages of same-named jobs that are searched for a successful one.
 const SEARCH_PAGES_MAX: usize = 20;
 
-/// The history up to one State.
+/// Scans the history as of one State.
 pub struct HistoryScanner<'a> {
     engine: &'a Engine,
     state: Arc<State>,
-    /// By how much the master's clock is ahead now.
+    /// The current offset of the master's clock. Positive means ahead.
     off_us: i64,
     steps: OnceCell<Vec<(u64, Seen)>>,
 }
@@ -50,13 +52,13 @@ struct ClockSpan {
     first: u64,
     last: u64,
     off_us: i64,
-    /// The time of the step that ends it, and the offset from then on.
+    /// The time of the clock step that ends this span, and the offset after that step.
     next: Option<(Time, i64)>,
 }
 
 impl ClockSpan {
-    /// The offset by which a record is in the period, if it may be. A step is recorded a moment
-    /// late, so the last records before it may have the new time.
+    /// The clock offset that places a record in the queried period, if any. A step is recorded
+    /// slightly late, so the last records before it may already have the new time.
     fn matching_offset(&self, query: &RecordQuery, facts: &IndexFields) -> Option<i64> {
         let ended = facts.master_end_time();
         let is_after_step = |(step, _): &(Time, i64)| {
@@ -96,12 +98,12 @@ fn to_job_error(error: HistoryError) -> JobError {
 }
 
 impl<'a> HistoryScanner<'a> {
-    /// The history as of now.
+    /// Creates a scanner for the current State. `off_us` is the offset of the master's clock.
     pub fn new(engine: &'a Engine, off_us: i64) -> HistoryScanner<'a> {
         HistoryScanner { engine, state: engine.applied.state(), off_us, steps: OnceCell::new() }
     }
 
-    /// Hands the facts of fitting records to `visit`, from the record `last` down.
+    /// Passes the index fields of matching records to `visit`, from record `last` backwards.
     fn walk<T>(
         &self,
         mut filter: HistoryFilter,
@@ -125,7 +127,7 @@ impl<'a> HistoryScanner<'a> {
         Ok(Continue(()))
     }
 
-    /// As [`HistoryScanner::walk`], with the changes that were stamped after the end of the filter.
+    /// Like `walk`, but also visits changes whose commit timestamp is after the filter's end.
     fn walk_period<T>(
         &self,
         filter: HistoryFilter,
@@ -148,7 +150,8 @@ impl<'a> HistoryScanner<'a> {
         Ok(self.engine.history.record(index).map_err(to_job_error)?.map(|record| record.canonical))
     }
 
-    /// Changes that wait for their committed stamp, newest first, numbered behind the chain's head.
+    /// Changes that have no commit timestamp yet, newest first. They get provisional indices after
+    /// the chain's head.
     fn uncommitted(&self, owner: Option<&JobViewer>) -> Vec<(u64, Arc<JobRecord>)> {
         let records = super::records::uncommitted_records(&self.state);
         let newest = self.state.chain.index + records.len() as u64;
@@ -158,8 +161,8 @@ impl<'a> HistoryScanner<'a> {
         numbered.filter(|(_, record)| is_visible(record)).collect()
     }
 
-    /// The changes that ended by the end of a filter and are indexed later, newest first. The last
-    /// changes before an outage get their committed stamp only when the cluster is back.
+    /// The changes that ended by `until` but are indexed later, newest first. The last changes
+    /// before an outage get their commit timestamp only when the cluster is back.
     fn late_commits(
         &self,
         until: Option<Time>,
@@ -191,7 +194,7 @@ impl<'a> HistoryScanner<'a> {
         Ok(late)
     }
 
-    /// Newest first.
+    /// Splits the history at the clock steps. The newest span comes first.
     fn clock_spans(&self) -> Result<Vec<ClockSpan>, JobError> {
         let mut spans = Vec::new();
         let mut span =
@@ -339,7 +342,7 @@ impl HistoryReader for HistoryScanner<'_> {
             ..HistoryFilter::default()
         };
         let _ = self.walk(filter, None, self.state.chain.index, |index, facts| {
-            // An old index lacks the word, and has the size of the step as the note.
+            // An old index lacks the event's name, and stores the size of the step in `note`.
             if facts.note.parse::<i64>().is_ok() {
                 let seen = self.record_bytes(index)?.map(|canonical| Seen::read(&canonical));
                 steps.extend(seen.filter(|seen| seen.is("clock_step")).map(|seen| (index, seen)));
@@ -350,7 +353,7 @@ impl HistoryReader for HistoryScanner<'_> {
     }
 }
 
-/// The last job that went well before this one, was called alike and did the same.
+/// Finds the latest successful job before this one with the same name and parameters.
 ///
 /// # Errors
 /// The history cannot be read.

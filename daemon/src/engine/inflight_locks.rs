@@ -1,18 +1,18 @@
-//! The table of locks in flight ([`tiebeam_executor::submit::InflightLocks`]), shared by the calls
-//! of this node; a call's locks are given back however it ends.
+//! The table of in-flight locks ([`tiebeam_executor::submit::InflightLocks`]) that this node's
+//! calls share. A guard releases a call's locks however the call ends.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::State;
 use tiebeam_core::lock::Lock;
 use tiebeam_executor::submit::{self, AdmittedCall};
 
-/// The table.
+/// A shared handle to the table of in-flight locks.
 #[derive(Clone, Default)]
 pub struct SharedInflightLocks {
     table: Arc<Mutex<submit::InflightLocks>>,
 }
 
-/// Locks in flight; given back when this is dropped.
+/// Holds in-flight locks, and releases them when dropped.
 pub struct InflightGuard {
     inflight_locks: SharedInflightLocks,
     locks: Arc<[Lock]>,
@@ -23,7 +23,7 @@ impl SharedInflightLocks {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves the locks of a job that may be done in one entry.
+    /// Reserves a job's locks if the job can complete in a single log entry.
     pub fn reserve(&self, state: &State, admitted: &AdmittedCall) -> Option<InflightGuard> {
         let reserved = admitted.try_reserve_once(state, &mut self.table());
         reserved

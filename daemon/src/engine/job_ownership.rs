@@ -1,8 +1,8 @@
-//! Tells the jobs of an account from those of a deleted namesake.
+//! Distinguishes an account's jobs from those of a deleted account with the same name.
 //!
-//! Records have only the user's name, so an account's jobs are those from a sequence number on.
-//! State has that number from feature level 9 on. For an older account it is that of the job which
-//! created the account.
+//! Records contain only the user name, so an account owns the jobs from a certain sequence number
+//! on. State stores that number from feature level 9 on. For an older account, it is the number of
+//! the job that created the account.
 
 use super::{Engine, records};
 use std::collections::HashMap;
@@ -10,20 +10,20 @@ use std::sync::{Mutex, PoisonError};
 use tiebeam_core::account::{JobViewer, creation_revision};
 use tiebeam_core::job::parse_job_id;
 
-/// Accounts that are remembered. A configuration has no room for more.
+/// The cache's capacity. A configuration cannot hold more accounts than this.
 const CACHE_ENTRIES_MAX: usize = 50_000;
 
-/// The first job of accounts, by the revision that created them.
+/// Caches each account's first job number, keyed by the revision that created the account.
 #[derive(Default)]
 pub struct FirstJobCache(Mutex<HashMap<u64, u64>>);
 
 impl Engine {
-    /// A caller, for the question of which jobs are the caller's to see.
+    /// Builds the `Viewer` that decides which jobs this user may see.
     pub fn viewer(&self, user: &str) -> JobViewer {
         JobViewer::new(&self.applied.state(), user, self.first_job_of(user))
     }
 
-    /// The sequence number from which the jobs of this name are those of its present account.
+    /// The first sequence number from which jobs with this user name belong to the current account.
     pub fn first_job_of(&self, user: &str) -> u64 {
         let state = self.applied.state();
         if let Some(first) = state.first_jobs.get(user) {
@@ -37,14 +37,14 @@ impl Engine {
         if let Some(first) = cache().get(&revision) {
             return *first;
         }
-        // Only a node without gaps is the master, or one that has nobody to fill them from.
+        // A master has history gaps only if no member can fill them, so its lookup is final too.
         let has_no_gaps = self.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let is_final = has_no_gaps || self.is_master();
         let first = match records::revision_record(self, revision) {
             Ok(Some(record)) => parse_job_id(&record.job).map_or(u64::MAX, |(_, number)| number),
-            // The record is gone, and with it the older ones of a former account.
+            // The record was truncated, and so were the older records of any former account.
             Ok(None) if is_final => 0,
-            // Until the history can tell, no earlier job counts as the user's own.
+            // Until the record is available, no earlier job counts as the user's own.
             Ok(None) | Err(_) => return state.last_job,
         };
         let mut cache = cache();

@@ -8,7 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeamd_front::service::Call;
 
-/// For a download, and for a login: that browser first warns of the certificate.
+/// The lifetimes of a download code and a login code. A login gets longer, because the browser
+/// first shows a certificate warning.
 const LIFETIMES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(120));
 const PER_USER_MAX: usize = 64;
 
@@ -30,7 +31,7 @@ impl LoginCodes {
         all
     }
 
-    /// A new code, unless the user has too many.
+    /// Issues a new code, unless the user has too many.
     pub fn issue(&self, grant: LoginCodeGrant) -> Option<String> {
         let (mut all, code) =
             (self.unexpired(), tiebeam_proto::canonical::hex(&random_bytes::<16>().ok()?));
@@ -44,7 +45,7 @@ impl LoginCodes {
         Some(code)
     }
 
-    /// Uses a code up.
+    /// Consumes a code and returns its grant.
     pub fn redeem(&self, code: &str) -> Option<LoginCodeGrant> {
         self.unexpired().remove(&one_time_hash(code)).map(|(_, grant)| grant)
     }

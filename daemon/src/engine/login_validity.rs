@@ -8,41 +8,44 @@ use tiebeam_core::proposal::{Body, Rehash};
 use tiebeam_core::{State, settings};
 use tiebeamd_front::service::{AuthMethod, Caller, LoginStatus};
 
-/// A caller who proved to be `user` by a one-time secret; `None` if there is no such user.
+/// Builds the caller for a user who authenticated with a one-time secret. Returns `None` if there
+/// is no such user.
 pub fn caller_by_secret(state: &State, user: &str) -> Option<Arc<Caller>> {
     let credential_revision = state.credential_revision(user)?;
     let user = user.to_owned();
     Some(Arc::new(Caller { user, via: AuthMethod::Basic, expires_us: None, credential_revision }))
 }
 
-/// Puts our own hash in the place of a migrated one, after a login that verified it.
+/// Replaces a migrated password hash with a native one, after a login has verified the password.
 pub async fn store_rehash(engine: &Engine, login: &auth::Login) {
     let Some(new) = &login.rehash else { return };
     let Some(old) = verified_hash(&engine.applied.state(), login) else { return };
     let rehash = Rehash { user: login.caller.user.clone(), old, new: new.expose().clone() };
-    // If it cannot be kept now, the next login tries again.
+    // If the proposal fails, the next login tries again.
     let _ = propose_via_master(engine, Body::Rehash(rehash)).await;
 }
 
-/// The hash that a login was verified against; `None` if the user was changed since: it may be
-/// that of another password now, which must not give way to the old one.
+/// The hash that a login was verified against, or `None` if the user's credential has changed
+/// since. A rehash of the old password must not overwrite a new password.
 fn verified_hash(state: &State, login: &auth::Login) -> Option<String> {
     let caller = &login.caller;
     let is_same = state.credential_revision(&caller.user) == Some(caller.credential_revision);
     state.credentials.get(caller.user.as_str()).filter(|_| is_same)?.hash.clone()
 }
 
-/// Whether a client's certificate is a login. A connection may be older than the setting.
+/// Whether client certificates count as logins. Checked on each use, because the setting may have
+/// changed since the connection was opened.
 pub fn accepts_client_certs(state: &State) -> bool {
     settings::string_setting(&state.config, "ssl", "cert_verify") != "none"
 }
 
-/// Whether a login is still good, by the State of this node.
+/// Whether a login is valid, revoked or expired, according to this node's State.
 pub fn login_status(engine: &Engine, caller: &Caller) -> LoginStatus {
     login_status_at(&engine.applied.state(), engine.applied.clock_us(), caller)
 }
 
-/// By cluster time, as at the login: the wall clocks of two nodes may be years apart.
+/// Checks expiry by cluster time, as the login did. The wall clocks of two nodes may be years
+/// apart.
 fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus {
     let revoked = match &caller.via {
         AuthMethod::Bearer { token_id } => auth::token::is_revoked(state, token_id),
@@ -59,7 +62,7 @@ fn login_status_at(state: &State, clock_us: u64, caller: &Caller) -> LoginStatus
     LoginStatus::Valid
 }
 
-/// Resolves when a login is revoked; never, if it is not.
+/// Resolves only when the login is revoked.
 pub async fn until_revoked(engine: &Engine, caller: &Caller) {
     let mut changes = engine.applied.follow_cluster();
     while login_status(engine, caller) != LoginStatus::Revoked {
@@ -88,7 +91,7 @@ mod tests {
         };
         let login = auth::Login { caller, rehash: None };
         assert_eq!(verified_hash(&state, &login).as_deref(), Some("$6$x"));
-        // While it was verified, somebody set another one.
+        // The password is changed while the login is being verified.
         let count = path(&["users", "admin", "credential"]);
         state.config = state.config.set(&count, &json!(99), revision + 1).expect("a count");
         assert_eq!(verified_hash(&state, &login), None);

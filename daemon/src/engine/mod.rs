@@ -1,10 +1,9 @@
 //! The engine: the shared state of a running node, which all tasks and handlers hold.
 //!
-//! One value of this type lives as long as the daemon serves. It holds the parts together and
-//! decides nothing itself. Beside it are the small tables that several of its users share: locks in
-//! `inflight_locks`, calls that are `wait_limits`, `subscriptions`, results that are `volatile_results`,
-//! the `published_revision` revision; and how they ask it for `records` and `login_validity`, or tell the cluster
-//! something (`propose`).
+//! One `Engine` lives as long as the daemon serves. It holds the components and makes no decisions.
+//! The submodules contain small shared tables (`inflight_locks`, `wait_limits`, `subscriptions`,
+//! `volatile_results`, `published_revision`), lookups (`records`, `login_validity`), and `propose`,
+//! which sends entries to the master.
 
 pub mod history_scan;
 pub mod inflight_locks;
@@ -46,65 +45,64 @@ use tiebeamd_store::history::{History, HistoryHandle};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// The parts of a running node.
+/// The components of a running node.
 pub struct Engine {
     /// The data folder.
     pub data: PathBuf,
     pub identity: Identity,
     /// The node's own settings.
     pub settings: ArcSwap<Settings>,
-    /// Its keys.
+    /// The node's keys.
     pub keys: Arc<NodeKeys>,
     /// The newest State.
     pub applied: Arc<AppliedState>,
-    /// The way into the log.
+    /// Proposes entries to the raft log.
     pub proposer: Proposer,
     /// The other members.
     pub cluster: Arc<crate::cluster::Cluster>,
-    /// The last facts of the other members, by node id.
+    /// The facts that the other members last reported, by node id.
     pub members_facts: ArcSwap<std::collections::BTreeMap<u32, serde_json::Value>>,
-    /// This node's part.
+    /// This node's raft role.
     pub role: watch::Receiver<RaftRole>,
-    /// The history, to read.
+    /// Read access to the history.
     pub history: History,
     /// The history's thread.
     pub history_thread: HistoryHandle,
     pub job_files: Arc<tiebeamd_store::jobfile::JobFileMetrics>,
-    /// Processes on this node.
+    /// Runs processes on this node.
     pub host: CommandHost,
-    /// The process that looks at devices.
+    /// The child process that polls devices.
     pub probe: probe_process::ProbeHandle,
     /// This member's firmware files.
     pub image_store: Arc<tiebeamd_store::images::ImageStore>,
     /// The errors of work that this master retries.
     pub retry_errors: retry_errors::RetryErrors,
-    /// The console's codes.
+    /// One-time codes for console logins and downloads.
     pub codes: login_codes::LoginCodes,
-    /// The observations that the cluster may not have yet.
+    /// This node's observations that may not be replicated yet.
     pub observations: Arc<ObservationSpool>,
-    /// Logins.
+    /// Authenticates callers.
     pub auth: Authenticator,
-    /// Locks of plans that are on their way into the log.
+    /// Locks of plans that have been proposed but not yet applied.
     pub inflight_locks: SharedInflightLocks,
-    /// Results that no record keeps.
+    /// Results of volatile reads, which have no history record.
     pub volatile: VolatileResults,
-    /// Subscriptions that are polled.
+    /// Event subscriptions of polling clients.
     pub subscriptions: subscriptions::Subscriptions,
     pub wait_limits: Arc<WaitLimits>,
     /// The first job of each account.
     pub first_jobs: job_ownership::FirstJobCache,
-    /// Bytes of large parameters that each user's reads put into the history.
+    /// Per-user quota for the bytes of large parameters that reads add to the history.
     pub read_parameters: quota::HourlyQuota,
-    /// Logouts of each user while State has little room for more.
+    /// Per-user quota for logouts. It applies while State is near its limit of revoked tokens.
     pub logouts: quota::HourlyQuota,
     pub published: PublishedRevision,
-    /// Room on the disk.
+    /// Monitors the free disk space.
     pub space: Arc<DiskSpace>,
-    /// Counters.
     pub metrics: Arc<Metrics>,
     /// The certificate that clients see.
     pub tls: Arc<TlsState>,
-    /// The one that peers see.
+    /// The certificate that peers see.
     pub peer_tls: Arc<crate::cluster::peer::PeerTls>,
     /// Fires when the node drains.
     pub stop: CancellationToken,
@@ -113,12 +111,12 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Pauses a loop; false once the node stops.
+    /// Sleeps for `pause`. Returns false if the node stops first.
     pub async fn sleep_unless_stopped(&self, pause: std::time::Duration) -> bool {
         self.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
     }
 
-    /// The moment by which permits and tokens expire.
+    /// The current time for checking the expiry of permits and tokens.
     pub fn expiry_clock(&self) -> tiebeam_core::expiry::Now {
         self.cluster.expiry_clock()
     }

@@ -1,5 +1,5 @@
-//! This member's probe for surveys: one child process, started with the first survey and ended when
-//! none has come for a while. A probe that dies costs the surveys under way and nothing else.
+//! Manages this member's survey probe. It is one child process, which starts with the first survey
+//! and ends after an idle period. If it dies, only the running surveys fail.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,24 +19,24 @@ use zeroize::Zeroizing;
 
 /// The probe's working directory below the data folder.
 const FOLDER: &str = "probe";
-/// Surveys at once: each holds its devices in memory.
+/// The limit of concurrent surveys. Each holds its devices in memory.
 const SURVEYS_MAX: usize = 256;
-/// The probe's timeout beyond a survey's own.
+/// The time that the probe gets in addition to a survey's own timeout.
 pub const TIMEOUT_MARGIN: Duration = Duration::from_secs(4);
 
-/// A request on its way: its number, its line, and where the answer goes.
+/// A pending request: its number, its JSON line and the channel for the response.
 type PendingRequest = (u64, Zeroizing<Vec<u8>>, oneshot::Sender<SurveyResult>);
 
-/// The way to the probe.
+/// A handle for sending survey requests to the probe process.
 pub struct ProbeHandle {
     requests: mpsc::Sender<PendingRequest>,
-    /// Fires when the probe has overrun a survey's time: a probe that stands still is replaced.
+    /// Notified when a survey overruns its timeout, so that the hung probe is replaced.
     is_stuck: Arc<Notify>,
     permits: Semaphore,
     next_number: AtomicU64,
 }
 
-/// The variables that a probe gets from the daemon.
+/// The environment variables that a probe inherits from the daemon.
 pub fn probe_environment() -> BTreeMap<String, String> {
     INHERITED_ENV
         .iter()
@@ -44,16 +44,17 @@ pub fn probe_environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The working directory of acts. The one of surveys is emptied whenever their probe starts.
+/// Creates the working directory for acts. It is separate from the surveys' directory, which is
+/// emptied whenever their probe starts.
 pub async fn create_act_dir(data: &Path) -> PathBuf {
     let folder = data.join(format!("{FOLDER}-acts"));
-    // Without the folder the command does not start, and says why.
+    // If this fails, the command fails to start and reports the reason.
     let _ = tokio::fs::create_dir_all(&folder).await;
     folder
 }
 
 impl ProbeHandle {
-    /// Starts no process yet. `program` is the daemon's own.
+    /// Creates the handle without starting a process. `program` is the daemon's executable.
     pub fn new(program: PathBuf, data: &Path) -> ProbeHandle {
         let (requests, receiver) = mpsc::channel(1);
         let is_stuck = Arc::new(Notify::new());
@@ -67,10 +68,10 @@ impl ProbeHandle {
         }
     }
 
-    /// Has the probe answer a request, whose secrets are open.
+    /// Sends a request to the probe and awaits the result. The request's secrets must be decrypted.
     ///
     /// # Errors
-    /// The probe cannot be started, has ended, or does not answer.
+    /// The probe cannot be started, has exited, or does not respond.
     pub async fn request(&self, mut request: ProbeRequest) -> SurveyResult {
         let failed =
             |why: &str| CheckFailureKind::Failed.with_reason(format!("the member's probe {why}"));
@@ -108,13 +109,13 @@ async fn supervise_probe(
 }
 
 async fn start(program: &Path, folder: &Path) -> io::Result<Child> {
-    // A probe that was killed has left files of ssh behind.
+    // A probe that was killed may have left ssh files behind.
     let _ = tokio::fs::remove_dir_all(folder).await;
     tokio::fs::create_dir_all(folder).await?;
     spawn(program, SURVEY, folder)
 }
 
-/// Starts a probe for one kind of work, with pipes to both ends. The probe dies with its handle.
+/// Spawns a probe for one kind of work, with piped stdin and stdout. Dropping the `Child` kills it.
 pub fn spawn(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
     let mut command = Command::new(program);
     command.arg0("tiebeamd").args([SUBCOMMAND, work]).current_dir(folder);
@@ -122,7 +123,7 @@ pub fn spawn(program: &Path, work: &str, folder: &Path) -> io::Result<Child> {
     command.kill_on_drop(true).spawn()
 }
 
-/// Writes and reads side by side: either pipe may be full while the other one is.
+/// Writes requests and reads responses concurrently, because both pipes may be full at once.
 async fn serve(
     mut child: Child,
     first: PendingRequest,
@@ -139,7 +140,8 @@ async fn serve(
             waiting().insert(number, reply);
             input.write_all(&line).await?;
             input.write_all(b"\n").await?;
-            // The probe remembers denied logins, so it outlives the longest survey and that pause.
+            // The probe remembers denied logins, so its idle timeout must exceed the longest survey
+            // plus `PAUSE_AFTER_DENIAL`.
             next = timeout(3 * PAUSE_AFTER_DENIAL, requests.recv()).await.ok().flatten();
         }
         Ok(())

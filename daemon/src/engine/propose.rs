@@ -1,4 +1,4 @@
-//! Proposes this node's own entries through the master, wherever that is.
+//! Proposes this node's own entries through the master, which may be local or remote.
 
 use super::Engine;
 use crate::cluster::rpc;

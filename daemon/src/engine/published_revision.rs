@@ -23,7 +23,7 @@ impl PublishedRevision {
         *self.revision.borrow()
     }
 
-    /// Follows the published revision.
+    /// Subscribes to changes of the published revision.
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.revision.subscribe()
     }

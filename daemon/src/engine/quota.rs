@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 const WINDOW: Duration = Duration::from_secs(3600);
 
-/// Amounts by user.
+/// Tracks each user's usage in the current hour.
 #[derive(Default)]
 pub struct HourlyQuota(Mutex<Window>);
 

@@ -55,8 +55,9 @@ impl Engine {
     }
 }
 
-/// Looks a record up, and tells "never existed" from "may be in a gap". Gaps are read before the
-/// lookup: a gap that is filled in between has the record, and a later gap removes nothing.
+/// Looks up a record, and distinguishes "never existed" from "may be in a gap". Gaps must be
+/// checked before the lookup. A gap that is filled in between then yields the record, and a gap
+/// that opens later removes no records.
 fn found_or_missing<T>(
     has_gap: impl FnOnce() -> bool,
     lookup: impl FnOnce() -> Result<Option<T>, HistoryUnreadable>,
@@ -72,7 +73,7 @@ fn parse_record(archived: &Archived) -> Option<Arc<JobRecord>> {
     serde_json::from_slice(&archived.canonical).ok().map(Arc::new)
 }
 
-/// Records of jobs that made a revision and wait for their committed stamp, newest first.
+/// Records of jobs that created a revision and have no commit timestamp yet, newest first.
 pub(super) fn uncommitted_records(state: &State) -> Vec<Arc<JobRecord>> {
     let jobs = state.uncommitted.iter().filter_map(|sequence| state.jobs.get(sequence));
     let mut records: Vec<_> = jobs.map(|job| job.record.clone()).collect();
@@ -131,7 +132,7 @@ pub fn full_tree(engine: &Engine, revision: u64) -> Result<Option<TreeRecord>, H
     engine.history.full_tree(revision)
 }
 
-/// The facts that were added after the job's record was final.
+/// The addenda that were appended after the job's record was final.
 pub fn addenda(engine: &Engine, id: &str) -> Vec<Value> {
     let found = engine.history.addenda(id).unwrap_or_default();
     found.iter().filter_map(|archived| serde_json::from_slice(&archived.canonical).ok()).collect()
@@ -161,7 +162,7 @@ mod tests {
 
     #[test]
     fn record_is_found_if_its_gap_fills_during_the_lookup() {
-        // A gap has it; it is filled right after the first look, whichever that is.
+        // The record is in a gap, which is filled right after whichever closure runs first.
         let filled = Cell::new(false);
         let (has_gap, lookup) =
             (|| !filled.replace(true), || Ok(filled.replace(true).then_some(7)));

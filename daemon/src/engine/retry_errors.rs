@@ -9,7 +9,7 @@ type Reasons = BTreeMap<(&'static str, String), String>;
 #[derive(Clone, Default)]
 pub struct RetryErrors(Arc<Mutex<Reasons>>);
 
-/// One subject's place, which is given up when the task that retries ends.
+/// The entry for one subject's last error. It is removed when the retrying task drops this value.
 pub struct RetryErrorSlot(RetryErrors, (&'static str, String));
 
 impl RetryErrors {
@@ -17,7 +17,7 @@ impl RetryErrors {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place without a failure yet.
+    /// Creates the slot for a subject. No error is recorded yet.
     pub fn slot(&self, kind: &'static str, subject: String) -> RetryErrorSlot {
         RetryErrorSlot(self.clone(), (kind, subject))
     }

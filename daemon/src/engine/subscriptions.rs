@@ -1,6 +1,6 @@
 //! Event subscriptions for clients that poll, each with its filter and cursor.
 //!
-//! The events themselves are in `AppliedState`; `methods/events.rs` brings both together.
+//! The events are stored in `AppliedState`. `methods/events.rs` matches them to subscriptions.
 
 use crate::state::progress::ProgressUpdate;
 use serde_json::Value;
@@ -12,20 +12,20 @@ use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Longest time that a call waits for events, in seconds.
 pub const POLL_S: u64 = 300;
-/// Subscriptions of one user that are polled.
+/// The limit of polled subscriptions per user.
 const PER_USER_MAX: usize = 64;
 
-/// A subscription that nobody asks for this long is gone; a call that waits asked when it began.
+/// A subscription expires if it is not polled for this long. A long poll counts from its start.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * POLL_S);
 
-/// Jobs that a filter may name.
+/// The maximum number of job ids in a filter.
 const JOBS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct SubscriptionFilter {
     jobs: JobSelector,
     kinds: BTreeSet<String>,
-    /// The cursor behind which the events begin; `None` for now.
+    /// Events are delivered after this cursor. `None` means only future events.
     pub since: Option<(u64, u32)>,
     /// Whether events name their job's parent, and a job in the filter includes its child jobs.
     pub parts: bool,
@@ -41,10 +41,10 @@ enum JobSelector {
 const KINDS: [&str; 7] = ["stage", "command", "progress", "config", "node", "cluster", "master"];
 
 impl SubscriptionFilter {
-    /// Reads the argument of `subscribe`.
+    /// Parses the argument of `subscribe`.
     ///
     /// # Errors
-    /// An unknown key, or a value that does not fit, by name.
+    /// A key is unknown or its value is invalid. The error names the key.
     pub fn parse(value: &Value) -> Result<SubscriptionFilter, RpcError> {
         let mut filter = SubscriptionFilter {
             jobs: JobSelector::Mine,
@@ -95,7 +95,7 @@ impl SubscriptionFilter {
         self.kinds.is_empty() || self.kinds.contains(kind)
     }
 
-    /// Whether a job of `owner` is one whose events this user asked for.
+    /// Whether `user`'s filter selects this job, which belongs to `owner`.
     fn matches_job(&self, user: &str, owner: &str, job: &str) -> bool {
         match &self.jobs {
             JobSelector::All => true,
@@ -104,7 +104,8 @@ impl SubscriptionFilter {
         }
     }
 
-    /// Whether the filter names no jobs, or one of these. With `parts`, only this checks names.
+    /// Whether the filter lists one of these jobs, or is not a list of jobs. If `parts` is set,
+    /// this is the only check of the job ids.
     pub fn matches_any_job(&self, jobs: &[String]) -> bool {
         match &self.jobs {
             JobSelector::Named(ids) => jobs.iter().any(|job| ids.contains(job)),
@@ -126,13 +127,13 @@ impl SubscriptionFilter {
         self.matches_kind(kind) && self.matches_job(user, event.user(), job)
     }
 
-    /// Whether `user` asked for this word of progress.
+    /// Whether `user`'s filter selects this progress update.
     pub fn matches_progress(&self, user: &str, update: &ProgressUpdate) -> bool {
         self.matches_kind("progress") && self.matches_job(user, &update.user, &update.job)
     }
 }
 
-/// No job id is longer.
+/// The maximum length of a job id.
 const ID_BYTES_MAX: usize = 64;
 
 fn parse_jobs(value: &Value) -> Option<JobSelector> {
@@ -162,20 +163,20 @@ fn parse_cursor(text: &str) -> Option<(u64, u32)> {
     Some((index.parse().ok()?, number.parse().ok()?))
 }
 
-/// A cursor as clients see it.
+/// Formats a cursor for clients.
 pub fn format_cursor(cursor: (u64, u32)) -> String {
     format!("{}.{}", cursor.0, cursor.1)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SubscriberCursor {
-    /// The last event.
+    /// The position of the last delivered event.
     pub cursor: (u64, u32),
     /// The number of progress updates so far. Earlier updates are not delivered.
     pub progress_count: u64,
 }
 
-/// Subscriptions that are polled.
+/// The event subscriptions of polling clients.
 #[derive(Default)]
 pub struct Subscriptions {
     inner: Mutex<SubscriptionTable>,
@@ -199,10 +200,10 @@ impl Subscriptions {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new subscription of this user; gives its id.
+    /// Adds a subscription for this user and returns its id.
     ///
     /// # Errors
-    /// The user has too many.
+    /// The user has too many subscriptions.
     pub fn add(
         &self,
         user: &str,
@@ -247,7 +248,7 @@ impl Subscriptions {
         Ok((found.filter.clone(), found.at))
     }
 
-    /// Keeps how far a subscription was read.
+    /// Stores the position up to which a subscription has been read.
     pub fn advance_cursor(&self, id: &str, at: SubscriberCursor) {
         if let Some(stored) = self.table().by_id.get_mut(id) {
             stored.at = at;
@@ -255,10 +256,10 @@ impl Subscriptions {
         }
     }
 
-    /// Ends a subscription; whether it was there.
+    /// Removes a subscription and returns whether it existed.
     ///
     /// # Errors
-    /// This user has none of that id.
+    /// The user has no subscription with this id.
     pub fn remove(&self, user: &str, id: &str) -> Result<bool, RpcError> {
         self.find(user, id)?;
         Ok(self.table().by_id.remove(id).is_some())

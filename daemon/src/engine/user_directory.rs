@@ -20,7 +20,6 @@ pub struct StateUsers {
 }
 
 impl StateUsers {
-    /// The users of this applied State, of the cluster with this id.
     pub fn new(
         applied: Arc<AppliedState>,
         cluster: Arc<Cluster>,
@@ -30,7 +29,7 @@ impl StateUsers {
     }
 }
 
-/// The user whom a certificate names: by its URI, else by its common name.
+/// The user that a certificate identifies, by its `tiebeam://` URI or else by its common name.
 fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option<String> {
     let prefix = format!("tiebeam://{cluster_id}/user/");
     let ours: Vec<&String> =
@@ -70,7 +69,7 @@ impl Users for StateUsers {
     }
 
     fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String> {
-        // A connection may be older than the setting.
+        // Check the setting again, because it may have changed since the connection was opened.
         accepts_client_certs(&self.applied.state())
             .then(|| certificate_user(certificate, &self.cluster_id))?
     }

@@ -1,5 +1,5 @@
-//! Results of volatile reads: nobody keeps a record, only this master knows them, for 5 minutes.
-//! Their ids are `<node>.v<number>`.
+//! Results of volatile reads. They have no history record, and stay in this master's memory for 5
+//! minutes. Their ids are `<node>.v<number>`.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,14 +8,15 @@ use tiebeam_proto::ResultObject;
 
 /// The lifetime of a result.
 const RESULT_TTL: Duration = Duration::from_secs(300);
-/// Results kept at once of each sort (see [`VolatileResults::insert`]).
+/// The maximum number of results in each of the two queues.
 const RESULTS_MAX: usize = 1_000;
-/// Numbers that each run of the daemon has for itself.
+/// The size of the id range that is reserved for each run of the daemon.
 const IDS_PER_RUN: u64 = 1_000_000_000;
-/// Bytes of them as JSON: a thousand times the whole configuration would be gigabytes.
+/// The limit of JSON bytes per queue. A thousand copies of the full configuration would take
+/// gigabytes.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
-/// The kept results.
+/// The in-memory store for the results of volatile reads.
 pub struct VolatileResults {
     node: u32,
     inner: Mutex<StoredResults>,
@@ -24,9 +25,9 @@ pub struct VolatileResults {
 #[derive(Default)]
 struct StoredResults {
     last: u64,
-    /// Of `job_start`: nobody has seen them yet.
+    /// Results of `job_start`, which their callers have not fetched yet.
     undelivered: VolatileQueue,
-    /// Of `job_exec`: their callers have them.
+    /// Results of `job_exec`, which their callers have already received.
     delivered: VolatileQueue,
 }
 
@@ -40,7 +41,7 @@ struct VolatileEntry {
     created: Instant,
     user: String,
     id: String,
-    /// The result object as JSON, which takes a fraction of its room.
+    /// The result object as JSON, which needs far less memory than the parsed form.
     json: Vec<u8>,
 }
 
@@ -66,8 +67,9 @@ impl VolatileResults {
         format!("{}.v{}", self.node, stored.last)
     }
 
-    /// Keeps a result of `user`; the oldest ones go for it. Those that were `answered` with do not
-    /// drive out those of which the caller has only the id so far.
+    /// Stores a result of `user`, and evicts the oldest ones if necessary. Results that were
+    /// already `delivered` have their own queue, so they never evict a result that its caller has
+    /// yet to fetch.
     pub fn insert(&self, user: &str, result: &ResultObject, delivered: bool) {
         // A result that cannot be serialized could not be returned either.
         let Ok(json) = serde_json::to_vec(result) else { return };
@@ -105,7 +107,7 @@ impl VolatileQueue {
     }
 }
 
-/// Whether an id is one of a volatile read.
+/// Whether an id belongs to a volatile read.
 pub fn is_volatile_id(id: &str) -> bool {
     id.split_once(".v").is_some_and(|(node, number)| {
         [node, number].iter().all(|part| {

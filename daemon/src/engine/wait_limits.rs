@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_proto::limits::{WAITING_PER_NODE_MAX, WAITING_PER_USER_MAX};
 use tiebeam_proto::{ErrorCode, RpcError};
 
-/// The counts.
+/// Counts the waiting calls, per user and in total.
 #[derive(Default)]
 pub struct WaitLimits {
     inner: Mutex<WaitCounts>,
@@ -17,7 +17,7 @@ struct WaitCounts {
     by_user: HashMap<String, usize>,
 }
 
-/// A call that waits; counted until this is dropped.
+/// Counts one waiting call until it is dropped.
 pub struct WaitPermit {
     waiting: Arc<WaitLimits>,
     user: String,
@@ -28,10 +28,10 @@ impl WaitLimits {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts one more call of `user`.
+    /// Acquires a permit for one more waiting call of `user`.
     ///
     /// # Errors
-    /// `too_busy` if that is one too many.
+    /// `too_busy` if the user's or the node's limit is reached.
     pub fn acquire(self: &Arc<WaitLimits>, user: &str) -> Result<WaitPermit, RpcError> {
         let mut counts = self.counts();
         let of_user = counts.by_user.get(user).copied().unwrap_or(0);

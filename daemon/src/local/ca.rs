@@ -1,9 +1,10 @@
 //! The cluster's own CA: its certificate, and the certificates of nodes and users.
 //!
-//! This module owns issuing: CA 20 years, node certificates 1 year, and the files beside the keys.
-//! Certificates are parsed by [`crate::local::certificate`]. It reads no clock: the time is
-//! an argument. `init`, `join`, renewal and `dev` call it; it reports and never panics. Peers use
-//! these certificates always, clients until `cert_update` brings another.
+//! This module issues certificates and stores them beside the keys. The CA is valid for 20 years,
+//! and node certificates for 1 year. Parsing is in [`crate::local::certificate`]. The time is
+//! always an argument, and errors never cause a panic. The callers are `init`, `join`, renewal and
+//! `dev`. Peers always use these certificates. Clients see them until `cert_update` installs
+//! another.
 
 use crate::local::identity::{Identity, is_node_name};
 use crate::local::secret::Secret;
@@ -28,8 +29,9 @@ pub const CA_DAYS: u64 = 20 * 365;
 pub const LEAF_DAYS: u64 = 365;
 /// Certificates are backdated by this many days, because machines' clocks differ.
 const BACKDATED_DAYS: u64 = 1;
-/// The CA is backdated further, because it cannot renew itself if the clock was ahead at `init`. A
-/// node certificate that is signed this far in the past has not expired yet.
+/// The CA is backdated further, because it cannot renew itself if the clock was ahead at `init`.
+/// The value is below a year, so that a node certificate issued at the CA's start date has not
+/// expired yet.
 const CA_BACKDATED_DAYS: u32 = 300;
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -42,7 +44,7 @@ pub enum CaError {
     /// The CA's certificate cannot be used.
     #[error("the CA's certificate cannot be used")]
     Authority(#[source] rcgen::Error),
-    /// A name cannot stand in a certificate.
+    /// A name is not valid in a certificate.
     #[error("{0:?} cannot stand in a certificate")]
     Name(String),
     /// The certificate could not be signed.
@@ -54,7 +56,6 @@ pub enum CaError {
     /// A certificate file could not be read.
     #[error("cannot read {}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
         #[source]
         source: io::Error,
@@ -79,12 +80,12 @@ pub fn create_authority(
     params.self_signed(&key).map(|certificate| certificate.pem()).map_err(CaError::Sign)
 }
 
-/// The CA, ready to sign.
+/// The cluster's CA with its private key, for signing certificates.
 pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// Whether this key (PEM) is the one of the certificate (PEM).
+/// Whether the private key (PEM) matches the certificate (PEM).
 pub fn key_matches_cert(key: &Secret<String>, certificate: &str) -> bool {
     let summaries = certificate::summaries_from_pem(certificate).unwrap_or_default();
     let cert_key_hash = summaries.first().map(|summary| &summary.key_hash);
@@ -92,10 +93,10 @@ pub fn key_matches_cert(key: &Secret<String>, certificate: &str) -> bool {
 }
 
 impl CertificateAuthority {
-    /// Takes the CA's certificate and key (both PEM).
+    /// Loads the CA from its certificate and key (both PEM).
     ///
     /// # Errors
-    /// One of them cannot be used.
+    /// The certificate or the key cannot be used.
     pub fn new(
         ca_certificate: &str,
         ca_key: &Secret<String>,
@@ -107,8 +108,9 @@ impl CertificateAuthority {
 
     /// A node's certificate (PEM) for its public key (PEM), valid for its name and its hosts.
     ///
-    /// `hosts` are addresses or names without port, as clients and peers dial them; addresses
-    /// that mean "all" are left out. It is for servers and clients: peers are both.
+    /// `hosts` are the addresses or names, without port, that clients and peers dial. Wildcard
+    /// addresses are omitted. The certificate allows both server and client authentication, because
+    /// peers need both.
     ///
     /// # Errors
     /// The key or a name cannot be used.
@@ -170,28 +172,28 @@ impl CertificateAuthority {
     }
 }
 
-/// The public key (PEM) of a private one: all that a node sends to have a certificate issued.
+/// Derives the public key (PEM) from a private key. A node sends only this to get a certificate.
 ///
 /// # Errors
-/// It is not a private key.
+/// `key` is not a private key.
 pub fn public_key(key: &Secret<String>) -> Result<String, CaError> {
     Ok(key_pair(key, "private key")?.public_key_pem())
 }
 
-/// `sha256:<hex>` of the public key (SubjectPublicKeyInfo) of a private one: what State keeps of a
-/// member.
+/// The hash of a private key's public key (SubjectPublicKeyInfo), as `sha256:<hex>`. State stores
+/// this hash for each member.
 ///
 /// # Errors
-/// It is not a private key.
+/// `key` is not a private key.
 pub fn key_hash(key: &Secret<String>) -> Result<String, CaError> {
     let pair = key_pair(key, "private key")?;
     Ok(keys::cluster_key::sha256_text(&[&pair.subject_public_key_info()]))
 }
 
-/// A request for a certificate (PEM), signed by the key that it is for.
+/// Creates a certificate signing request (PEM) for this key.
 ///
 /// # Errors
-/// It is not a private key.
+/// `key` is not a private key.
 pub fn create_csr(key: &Secret<String>) -> Result<String, CaError> {
     let pair = key_pair(key, "private key")?;
     let mut params = CertificateParams::default();
@@ -200,11 +202,11 @@ pub fn create_csr(key: &Secret<String>) -> Result<String, CaError> {
     request.pem().map_err(CaError::Sign)
 }
 
-/// The public key (PEM) of a request that was signed by that key, and its hash as State keeps it.
-/// Nothing else of the request counts.
+/// Verifies a certificate signing request, and returns its public key (PEM) and the key's hash in
+/// State's format. The rest of the request is ignored.
 ///
 /// # Errors
-/// It is no such request.
+/// The request is malformed or its signature is invalid.
 pub fn public_key_from_csr(request: &str) -> Result<(String, String), CaError> {
     let read = CertificateSigningRequestParams::from_pem(request);
     let read = read.map_err(|error| CaError::Key("certificate request", error))?;
@@ -213,7 +215,7 @@ pub fn public_key_from_csr(request: &str) -> Result<(String, String), CaError> {
     Ok((encode_pem("PUBLIC KEY", &public), hash))
 }
 
-/// DER as PEM.
+/// Encodes DER as PEM.
 pub fn encode_pem(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let mut lines = format!("-----BEGIN {label}-----\n");
@@ -228,10 +230,10 @@ pub fn encode_pem(label: &str, der: &[u8]) -> String {
     lines
 }
 
-/// Writes a certificate (PEM) into the keys folder, in place of an older one, mode 0600.
+/// Writes a certificate (PEM) to the keys directory with mode 0600, replacing any older one.
 ///
 /// # Errors
-/// It cannot be written; the older one is then still there.
+/// The write failed. The older certificate is then intact.
 pub fn write_certificate(data: &Path, name: &str, pem: &str) -> Result<(), CaError> {
     let path = data.join(keys::FOLDER).join(name);
     durable::replace(&path, pem.as_bytes(), 0o600).map_err(CaError::Write)
@@ -273,8 +275,9 @@ fn certificate_params(
     params.not_after = date_time_ymd(1970, 1, 1) + seconds.saturating_add(day(days));
     params.distinguished_name = name;
     params.subject_alt_names = sans;
-    // Made of the key otherwise: a renewed certificate would have the number of the one before it,
-    // which some clients refuse. It is positive, and so has at most 20 bytes.
+    // Use a random serial number. The default is derived from the key, so a renewed certificate
+    // would repeat it, which some clients reject. The number is positive and within the limit of 20
+    // bytes.
     params.serial_number = keys::cluster_key::random_bytes::<16>().ok().map(|mut number| {
         number[0] = number[0] & 0x7f | 0x40;
         SerialNumber::from_slice(&number)
@@ -286,7 +289,7 @@ fn uri_san(uri: String) -> Result<SanType, CaError> {
     uri.as_str().try_into().map(SanType::URI).map_err(|_| CaError::Name(uri))
 }
 
-/// The alternative name of a host; `None` for an address that means "all".
+/// The subject alternative name for a host, or `None` for a wildcard address.
 fn host_san(host: &str) -> Result<Option<SanType>, CaError> {
     let wrong = || CaError::Name(host.to_owned());
     match host.parse::<IpAddr>() {
@@ -367,7 +370,7 @@ pub(crate) mod tests {
         assert_eq!((days(certificate.not_before), days(certificate.not_after)), (-1, 365));
         assert!(!is_renewal_due(&certificate, Time(NOW.0 + 240 * 86_400_000_000)));
         assert!(is_renewal_due(&certificate, Time(NOW.0 + 244 * 86_400_000_000)));
-        // It was signed by a clock that has been put right since.
+        // The signer's clock was ahead and has since been corrected.
         assert!(is_renewal_due(&certificate, Time(NOW.0 - 2 * 86_400_000_000)));
     }
 

@@ -1,8 +1,8 @@
 //! The checks that all verifiers of node certificates share: the chain without its dates, and TLS
 //! 1.3 signatures.
 //!
-//! Who the certificate must be of is not decided here: `peer::verify` looks it up among the
-//! members, `join::dial` knows a fingerprint only.
+//! The callers check the certificate's identity. `peer::verify` looks it up among the members, and
+//! `join::dial` compares a fingerprint.
 
 use crate::local::certificate::CertSummary;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -13,11 +13,11 @@ use rustls::server::ParsedCertificate;
 use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use std::time::Duration;
 
-/// Checks that one of the roots signed the certificate, at a time at which it was valid: dates do
-/// not count. The cluster's CA signs nodes itself, so nothing stands between.
+/// Checks that one of the roots signed the certificate, ignoring its validity period. There are no
+/// intermediates, because the cluster's CA signs node certificates directly.
 ///
 /// # Errors
-/// It did not, or the certificate cannot be read.
+/// No root signed the certificate, or it cannot be parsed.
 pub fn check_chain(
     leaf: &CertificateDer<'_>,
     summary: &CertSummary,
@@ -34,7 +34,7 @@ pub fn check_chain(
     )
 }
 
-/// The answer to a signature of TLS 1.2: it is not spoken between nodes.
+/// Rejects a TLS 1.2 signature, because nodes use only TLS 1.3 with each other.
 ///
 /// # Errors
 /// Always.
@@ -42,10 +42,10 @@ pub fn reject_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::General("nodes speak TLS 1.3".to_owned()))
 }
 
-/// Checks a signature of TLS 1.3.
+/// Verifies a TLS 1.3 handshake signature.
 ///
 /// # Errors
-/// It is not by the certificate's key.
+/// The signature was not made with the certificate's key.
 pub fn check_signature(
     provider: &CryptoProvider,
     message: &[u8],
@@ -56,7 +56,7 @@ pub fn check_signature(
     rustls::crypto::verify_tls13_signature(message, leaf, signature, algorithms)
 }
 
-/// The schemes of signatures that are offered.
+/// The supported signature schemes.
 pub fn signature_schemes(provider: &CryptoProvider) -> Vec<SignatureScheme> {
     provider.signature_verification_algorithms.supported_schemes()
 }

@@ -1,9 +1,9 @@
 //! Parses a certificate: its names, validity, key hash, and its holder in this cluster.
 //!
-//! This module owns reading and checking. It issues nothing (that is [`crate::local::ca`]), opens
-//! no file and reads no clock: the time is an argument. The listener asks it who a verified peer
-//! is, `cert_info` shows its summary, `cert_update` asks it before switching. It works on input
-//! from outside, so it reports and never panics.
+//! This module only parses and validates. Issuing is in [`crate::local::ca`]. It opens no files,
+//! and takes the time as an argument. The listener uses it to identify a verified peer, `cert_info`
+//! to show a summary, and `cert_update` to validate a new certificate. Its input is untrusted, so
+//! it returns errors and never panics.
 
 use crate::local::keys::cluster_key::sha256_text;
 use crate::local::secret::Secret;
@@ -20,7 +20,7 @@ use std::{net::IpAddr, time::Duration};
 use tiebeam_proto::time::Time;
 use x509_parser::{extensions::GeneralName, prelude::X509Certificate, x509::X509Version};
 
-/// Certificates of a chain; public CAs send 2 to 4.
+/// The maximum number of certificates in a chain. Public CAs send 2 to 4.
 pub const CHAIN_MAX: usize = 10;
 /// The scheme of the URIs that name nodes and users.
 const SCHEME: &str = "tiebeam://";
@@ -38,43 +38,36 @@ pub enum CertError {
         field: &'static str,
         reason: String,
     },
-    /// The key has a passphrase, which nobody could type when a node starts.
+    /// The key has a passphrase, which cannot be entered when a node starts.
     #[error("`key` is encrypted: take its passphrase off (`openssl pkey -in KEY -out PLAIN`)")]
     Encrypted,
-    /// The key is of a kind that is not served.
+    /// The key uses the unsupported curve P-521.
     #[error("`key` is for the curve P-521, which is not served: take P-256, P-384, RSA or Ed25519")]
     Curve,
-    /// The certificate is of an old form, without the names that clients look at.
+    /// The certificate is older than X.509 version 3, so it lacks the alternative names that
+    /// clients check.
     #[error("{subject} is a certificate of version 1: have one of version 3 issued (-extfile)")]
     Version { subject: String },
     /// The issuer is unknown, so clients may be unable to build the chain.
     #[error("{subject} was issued by {issuer}, whose certificate is not in `cert`")]
-    Issuer {
-        subject: String,
-        /// By whom.
-        issuer: String,
-    },
+    Issuer { subject: String, issuer: String },
     /// The key belongs to another certificate.
     #[error("`key` does not belong to the first certificate of `cert`")]
     KeyMismatch,
-    /// A certificate's time is over.
+    /// A certificate has expired.
     #[error("{subject} expired at {at}")]
-    Expired {
-        subject: String,
-        /// When.
-        at: Time,
-    },
-    /// A certificate's time has not come.
+    Expired { subject: String, at: Time },
+    /// A certificate is not valid yet.
     #[error("{subject} is not valid before {at}")]
     NotYetValid {
         subject: String,
-        /// When it will be.
+        /// The start of the validity period.
         at: Time,
     },
     /// Some members' addresses or names are not in the certificate.
     #[error("the certificate does not cover {}", names.join(", "))]
     Names {
-        /// Those that are missing.
+        /// The names that the certificate lacks.
         names: Vec<String>,
     },
     /// The certificates do not lead to the CA.
@@ -87,7 +80,7 @@ pub enum CertError {
 }
 
 impl CertError {
-    /// The parameter that is meant.
+    /// The parameter of `cert_update` that caused the error.
     pub fn field(&self) -> &'static str {
         match self {
             CertError::Key | CertError::KeyMismatch | CertError::Encrypted | CertError::Curve => {
@@ -114,26 +107,22 @@ pub struct CertSummary {
     pub issuer: String,
     /// Alternative names, each as `DNS:…`, `IP:…` or `URI:…`.
     pub sans: Vec<String>,
-    /// Not valid before.
+    /// The start of the validity period.
     pub not_before: Time,
-    /// Not valid after.
+    /// The end of the validity period.
     pub not_after: Time,
     /// `sha256:<hex>` of the certificate.
     pub fingerprint: String,
-    /// `sha256:<hex>` of its public key (SubjectPublicKeyInfo): what State keeps of a member.
+    /// `sha256:<hex>` of the public key (SubjectPublicKeyInfo). State stores this hash for each
+    /// member.
     pub key_hash: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertHolder {
-    /// A member (or one that was: State knows).
-    Node {
-        /// Its node id.
-        node_id: u32,
-        /// Its incarnation.
-        incarnation: u32,
-    },
-    /// A user; State knows whether there is one.
+    /// A node. The caller must check in State whether it is still a member.
+    Node { node_id: u32, incarnation: u32 },
+    /// A user. The caller must check in State whether the user exists.
     User(String),
     /// No holder in this cluster: the certificate is another cluster's, names several, or has no
     /// usable name.
@@ -150,7 +139,7 @@ pub fn user_uri(cluster_id: &str, user: &str) -> String {
     format!("{SCHEME}{cluster_id}/user/{user}")
 }
 
-/// Whether a text can be a user's or group's name.
+/// Whether a string is a valid user or group name.
 pub fn is_user_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes.next().is_some_and(|b| matches!(b, b'a'..=b'z' | b'_'))
@@ -159,23 +148,23 @@ pub fn is_user_name(name: &str) -> bool {
 }
 
 impl CertSummary {
-    /// Whether nobody else issued it.
+    /// Whether the subject is also the issuer.
     pub fn is_self_signed(&self) -> bool {
         self.subject == self.issuer
     }
 
-    /// Reads one certificate.
+    /// Parses one DER certificate.
     ///
     /// # Errors
-    /// It is not an X.509 certificate; the error names `cert`.
+    /// The input is not an X.509 certificate. The error names `cert`.
     pub fn from_der(certificate: &CertificateDer<'_>) -> Result<CertSummary, CertError> {
         parse_summary(certificate, "cert")
     }
 
     /// The certificate's holder. The certificate must have been verified.
     ///
-    /// A `tiebeam:` URI decides; more than one of them is nobody, so that a node certificate never
-    /// logs a user in. Without one the common name is the user.
+    /// A `tiebeam:` URI takes precedence. A certificate with several of them has no holder, so that
+    /// a node certificate can never log a user in. Without such a URI, the common name is the user.
     pub fn holder(&self, cluster_id: &str) -> CertHolder {
         let mut ours = self
             .sans
@@ -205,10 +194,11 @@ impl CertSummary {
     }
 }
 
-/// The certificates of a PEM text, the holder's first.
+/// Parses the certificates in a PEM string, leaf first.
 ///
 /// # Errors
-/// There is none, more than [`CHAIN_MAX`], or the text is not PEM; the error names `field`.
+/// The string is not PEM, or has no certificate or more than [`CHAIN_MAX`]. The error names
+/// `field`.
 pub fn chain_from_pem(
     pem: &str,
     field: &'static str,
@@ -225,25 +215,25 @@ pub fn chain_from_pem(
     }
 }
 
-/// Summaries of all certificates of a PEM text, the holder's first.
+/// Summarizes all certificates in a PEM string, leaf first.
 ///
 /// # Errors
-/// The text is not a chain of certificates.
+/// The string is not a certificate chain.
 pub fn summaries_from_pem(pem: &str) -> Result<Vec<CertSummary>, CertError> {
     chain_from_pem(pem, "cert")?.iter().map(CertSummary::from_der).collect()
 }
 
-/// The name of the curve P-521 in a certificate: its object identifier, 1.3.132.0.35.
+/// The DER encoding of the object identifier of curve P-521, 1.3.132.0.35.
 const P521: &[u8] = &[0x06, 0x05, 0x2b, 0x81, 0x04, 0x00, 0x23];
 
 fn contains(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 
-/// A private key, PEM.
+/// Parses a private key from PEM.
 ///
 /// # Errors
-/// It is none, or has a passphrase.
+/// The input is not a private key, or the key has a passphrase.
 pub fn parse_private_key(pem: &Secret<String>) -> Result<PrivateKeyDer<'static>, CertError> {
     let text = zeroize::Zeroizing::new(tiebeam_proto::pem::text(pem.expose().as_bytes()));
     let is_encrypted = text.contains("ENCRYPTED");
@@ -274,11 +264,12 @@ pub fn certified_key(
 /// The trust anchor of a chain.
 #[derive(Clone, Copy, Debug)]
 pub enum ChainAnchor<'a> {
-    /// To one of these certificates, PEM.
+    /// The chain must lead to one of these certificates (PEM).
     Authority(&'a str),
-    /// To its own last certificate: each is signed by the next, and a single one is fine.
+    /// The chain's last certificate is the anchor. Each must be signed by the next, and a single
+    /// self-signed certificate is accepted.
     Last,
-    /// Anywhere: it is not checked.
+    /// The chain is not verified.
     Unchecked,
 }
 
@@ -286,7 +277,7 @@ pub enum ChainAnchor<'a> {
 /// left out, because clients have it.
 ///
 /// # Errors
-/// One of them is no certificate in PEM.
+/// `cert` or `ca` is not a certificate in PEM.
 pub fn served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String, CertError> {
     let mut served = tiebeam_proto::pem::text(cert_pem.as_bytes());
     let own = chain_from_pem(cert_pem, "cert")?;
@@ -302,9 +293,10 @@ pub fn served_chain(cert_pem: &str, ca_pem: Option<&str>) -> Result<String, Cert
     Ok(served)
 }
 
-/// Checks a certificate before clients are given it: match of the key, times, chain, names.
+/// Validates a certificate before it is served to clients: key match, validity period, chain and
+/// names.
 ///
-/// `names` are the addresses or names of all members; `force` skips only them.
+/// `names` are the addresses or names of all members. `force` skips only the check of the names.
 ///
 /// # Errors
 /// The first check that fails; [`CertError::field`] names the parameter.
@@ -333,7 +325,7 @@ pub fn check_server_certificate(
     CertSummary::from_der(leaf)
 }
 
-/// Clients take certificates of version 3 only: older ones name no address.
+/// Requires X.509 version 3. Clients reject older versions, which have no alternative names.
 fn check_version(chain: &[CertificateDer<'_>]) -> Result<(), CertError> {
     for certificate in chain {
         let parsed = x509_parser::parse_x509_certificate(certificate);
@@ -396,7 +388,8 @@ fn check_chain(
     .map_err(broken)
 }
 
-/// The certificates that clients trust: of a file with a whole chain those that signed themselves.
+/// The trust roots in a PEM string: its self-signed certificates, or all of them if none is
+/// self-signed.
 fn trust_roots(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
     let all = chain_from_pem(pem, "ca")?;
     let mut roots = Vec::new();
@@ -411,7 +404,7 @@ fn trust_roots(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertError> {
 /// The names that the clients' certificate does not cover.
 ///
 /// # Errors
-/// The text is not a chain of certificates.
+/// The string is not a certificate chain.
 pub fn uncovered_names(cert_pem: &str, names: &[String]) -> Result<Vec<String>, CertError> {
     let chain = chain_from_pem(cert_pem, "cert")?;
     match chain.first().map_or(Ok(()), |leaf| check_names(leaf, names)) {
@@ -465,7 +458,7 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Result<Vec<String>, S
     Ok(names.iter().filter_map(format_san).collect())
 }
 
-/// One alternative name as text; kinds that nothing here looks at are left out.
+/// Formats a DNS, URI or IP alternative name. Returns `None` for other kinds, which are unused.
 fn format_san(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some(format!("DNS:{name}")),
@@ -480,7 +473,7 @@ fn format_san(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// The one cryptography provider of the daemon, also before it is installed process-wide.
+/// The daemon's cryptography provider. It is usable before the process-wide default is installed.
 pub fn crypto_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }

@@ -1,10 +1,10 @@
 //! `<data>/reserve`: a file that reserves disk space, so that a node with a full disk can still
 //! finish its jobs.
 //!
-//! This module makes the file and removes it; [`crate::local::disk_space`] says when. The room is
-//! asked of the file system, not written, so it costs no time and no wear; a copy of the file may
-//! have holes, and then holds nothing and is made again. Where the file system has no such promise
-//! there is no reserve. Nothing is ever read from it.
+//! This module creates and removes the file, and [`crate::local::disk_space`] decides when. The
+//! space is allocated with `fallocate` instead of being written, which costs neither time nor wear.
+//! A sparse copy of the file reserves nothing, and is recreated. There is no reserve on file
+//! systems that cannot preallocate. The file is never read.
 
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, OpenOptions};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// The file's name below the data folder.
 pub const FILE: &str = "reserve";
 
-/// Bytes of a block of `st_blocks`, whatever the file system's own are.
+/// The unit of `st_blocks` in bytes. It is independent of the file system's block size.
 const BLOCK: u64 = 512;
 
 /// The reserve of a data folder.
@@ -26,22 +26,22 @@ pub struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// The reserve as it is there.
+    /// Inspects the existing reserve file of a data directory, if there is one.
     pub fn open(data: &Path) -> DiskReserve {
         let path = data.join(FILE);
         let held = allocated_bytes(&path);
         DiskReserve { path, held }
     }
 
-    /// Bytes that it holds.
+    /// The number of reserved bytes.
     pub fn bytes(&self) -> u64 {
         self.held
     }
 
-    /// Makes it hold this many bytes; 0 gives all of them back.
+    /// Resizes the reserve to `bytes`. 0 releases it.
     ///
     /// # Errors
-    /// What the system said; then it holds nothing, or what it held if it could not be removed.
+    /// An I/O error. The reserve is then empty, or unchanged if the file could not be removed.
     pub fn resize(&mut self, bytes: u64) -> io::Result<()> {
         self.resize_with(bytes, allocate)
     }
@@ -62,14 +62,14 @@ impl DiskReserve {
         if self.held < bytes {
             let _ = fs::remove_file(&self.path);
             self.held = 0;
-            // Some file systems say yes and hold nothing.
+            // Some file systems report success without allocating anything.
             return allocated.and(Err(io::ErrorKind::Unsupported.into()));
         }
         allocated
     }
 }
 
-/// Makes a file that holds this many bytes.
+/// Creates a file with this many bytes allocated.
 type Allocate = fn(&Path, u64) -> io::Result<()>;
 
 fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
@@ -77,7 +77,7 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     Ok(fallocate(&file, FallocateFlags::empty(), 0, bytes)?)
 }
 
-/// Bytes of a file that are really there; 0 if there are holes in it, or no file.
+/// The file's size if it is fully allocated, or 0 if it is sparse or missing.
 fn allocated_bytes(path: &Path) -> u64 {
     let metadata = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
     metadata.filter(|facts| facts.blocks() * BLOCK >= facts.len()).map_or(0, |facts| facts.len())
@@ -102,7 +102,7 @@ mod tests {
             assert_eq!(facts.mode() & 0o7777, 0o600);
         }
         assert_eq!(DiskReserve::open(folder.path()).bytes(), 2 << 20);
-        // As a copy that leaves out what is zero.
+        // Simulate a sparse copy of the file.
         fs::remove_file(&path).unwrap();
         fs::File::create(&path).unwrap().set_len(2 << 20).unwrap();
         let mut reserve = DiskReserve::open(folder.path());

@@ -1,11 +1,11 @@
 //! Tracks the free space of the data directory's disk.
 //!
-//! Three states. With enough room everything is taken, and a reserve is held. Below the settings'
-//! bound new modify and act jobs are refused with the reason; reads and finishing go on. When less
-//! is left than half of the reserve, the node is about to fail at a write and to acknowledge
-//! nothing any more: then the reserve is given back, what leaves a record is refused altogether,
-//! and the room goes to finishing, to a snapshot and to the cut of log and history that follows.
-//! The node stops by itself only if a write fails all the same.
+//! There are three states. With enough space, all jobs are accepted and a reserve is held. Below
+//! the configured minimum, new modify and act jobs are refused with the reason, while reads and
+//! running jobs continue. When the free space is less than half the reserve's size, writes are
+//! about to fail. The reserve is then released, and everything that would create a record is
+//! refused. The freed space is used to finish jobs, take a snapshot, and then truncate the log and
+//! the history. The node stops only if a write still fails.
 
 use crate::local::disk_reserve::DiskReserve;
 use crate::local::settings::DiskSettings;
@@ -13,11 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// The reserve is held while at least this many times its size would be free without it: once given
-/// back it is not made again of its own room.
+/// The reserve is created only if the free space, including the reserve, is at least this many
+/// times its size. This keeps a released reserve from being recreated out of the space that it
+/// freed.
 const HEADROOM_FACTOR: u64 = 4;
 
-/// The reserve is at most this part of the disk: on a small one there would never be room for it.
+/// The reserve is at most the disk's size divided by this, so that it also fits on a small disk.
 const RESERVE_SHARE: u64 = 8;
 
 pub struct DiskSpace {
@@ -30,14 +31,14 @@ pub struct DiskSpace {
     reserve: Mutex<ReserveState>,
 }
 
-/// The reserve, and what could not be held of it: that is not tried again and again.
+/// The reserve, and the size that last failed to allocate. That size is not retried.
 struct ReserveState {
     reserve: DiskReserve,
     failed_size: Option<u64>,
 }
 
 impl DiskSpace {
-    /// The room of a data folder, not yet measured.
+    /// Creates the monitor for a data directory, without measuring yet.
     pub fn new(data: &Path) -> DiskSpace {
         let reserve = DiskReserve::open(data);
         DiskSpace {
@@ -51,8 +52,8 @@ impl DiskSpace {
         }
     }
 
-    /// Measures, and makes the reserve or gives it back. True when it was given back just now, or
-    /// should have been: then the log is to be cut, and leadership is better elsewhere.
+    /// Measures the free space, and creates or releases the reserve. Returns true if the disk has
+    /// just become exhausted. The caller should then truncate the log and transfer leadership.
     pub fn measure(&self, disk: &DiskSettings) -> bool {
         let Ok(room) = rustix::fs::statvfs(&self.data) else { return false };
         let free = room.f_bavail.saturating_mul(room.f_frsize);
@@ -85,22 +86,23 @@ impl DiskSpace {
         just_released
     }
 
-    /// Whether new jobs that write may be taken.
+    /// Whether there is enough space to accept new jobs that write.
     pub fn has_enough_space(&self) -> bool {
         self.enough.load(Ordering::Relaxed)
     }
 
-    /// Whether the reserve is given back: nothing new that leaves a record may be taken.
+    /// Whether the reserve has been released. No new work that creates a record may be accepted
+    /// then.
     pub fn is_exhausted(&self) -> bool {
         self.exhausted.load(Ordering::Relaxed)
     }
 
-    /// Free and all bytes.
+    /// The free and the total size of the disk, in bytes.
     pub fn free_and_total(&self) -> (u64, u64) {
         (self.free_bytes.load(Ordering::Relaxed), self.total_bytes.load(Ordering::Relaxed))
     }
 
-    /// Bytes that the reserve holds.
+    /// The current size of the reserve.
     pub fn reserve_bytes(&self) -> u64 {
         self.reserve_bytes.load(Ordering::Relaxed)
     }

@@ -1,8 +1,8 @@
 //! Hardens the daemon's process, and checks and locks its data directory.
 //!
-//! Owns the umask, the core and dump limits, the lock that keeps a second daemon off a data
-//! folder, and the check of that folder's owner and mode. Called by `main` before anything is
-//! opened or started; every error ends the start with a sentence that says what to do.
+//! Sets the umask and the core dump limits, checks the data directory's owner and mode, and takes
+//! the lock that excludes a second daemon. `main` calls this before anything is opened or started.
+//! Every error aborts the start with a message that says how to fix it.
 
 use nix::{
     errno::Errno,
@@ -20,8 +20,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bits that a data folder must not have: nothing for others, no list and no write for the
-/// group. The group may pass through: the unix socket in it is the group's.
+/// Mode bits that a data directory must not have: any access for others, and read or write for the
+/// group. The group may traverse the directory to reach its unix socket.
 const FORBIDDEN_MODE_BITS: u32 = 0o067;
 
 #[derive(Debug, thiserror::Error)]
@@ -30,16 +30,13 @@ pub enum HardeningError {
     #[error("cannot {operation} for this process")]
     Process {
         operation: &'static str,
-        /// The kernel's reason.
         #[source]
         source: Errno,
     },
-    /// The data folder cannot be looked at.
+    /// The data directory's metadata cannot be read.
     #[error("cannot read the data folder {}", path.display())]
     Unreadable {
-        /// The folder.
         path: PathBuf,
-        /// The system's reason.
         #[source]
         source: io::Error,
     },
@@ -53,9 +50,8 @@ pub enum HardeningError {
         path.display()
     )]
     Owner {
-        /// The folder.
         path: PathBuf,
-        /// Its owner.
+        /// The uid of the directory's owner.
         owner: u32,
         /// The daemon's user.
         own: u32,
@@ -66,38 +62,31 @@ pub enum HardeningError {
          chmod it to 0700, or 0710 to let the socket's group through",
         path.display()
     )]
-    OpenToOthers {
-        /// The folder.
-        path: PathBuf,
-        /// Its mode.
-        mode: u32,
-    },
+    OpenToOthers { path: PathBuf, mode: u32 },
     /// The lock file cannot be used.
     #[error("cannot lock the data folder by {}", path.display())]
     Lock {
         /// The lock file.
         path: PathBuf,
-        /// The system's reason.
         #[source]
         source: io::Error,
     },
-    /// Another daemon has the data folder.
+    /// Another daemon holds the data directory's lock.
     #[error("another daemon{holder} uses the data folder {}", path.display())]
     InUse {
-        /// The folder.
         path: PathBuf,
         /// ` (process 123)`, or nothing if it is not known.
         holder: String,
     },
 }
 
-/// Protects this process: umask 077, no core dumps, memory and environment closed to other
-/// processes of the same user. To be called before the first file is made.
+/// Sets umask 077, disables core dumps and huge pages, and hides this process's memory and
+/// environment from other processes of the same user. Call this before creating any file.
 pub fn harden_process() -> Result<(), HardeningError> {
     let failed = |operation| move |source| HardeningError::Process { operation, source };
     umask(Mode::from_bits_truncate(0o077));
     setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(failed("set the core limit"))?;
-    // Huge pages make a small daemon a large one: 20 MB of use become 70 MB of memory.
+    // Transparent huge pages would inflate 20 MB of used memory to 70 MB resident.
     rustix::thread::disable_transparent_huge_pages(true).map_err(|error| {
         HardeningError::Process {
             operation: "turn huge pages off",
@@ -107,16 +96,18 @@ pub fn harden_process() -> Result<(), HardeningError> {
     prctl::set_dumpable(false).map_err(failed("forbid dumps"))
 }
 
-/// The right to use a data folder; given back when dropped, and by the kernel if the daemon dies.
+/// An exclusive lock on the data directory. It is released on drop, or by the kernel if the daemon
+/// dies.
 #[derive(Debug)]
 pub struct DataLock {
     _file: File,
 }
 
-/// Checks that the data folder is the daemon's own and closed to others, and locks it.
+/// Checks that the data directory belongs to the daemon's user and is closed to others, then locks
+/// it.
 ///
-/// The shims do not hold the lock: it is close-on-exec, so a daemon can start again while they
-/// watch over their commands.
+/// The lock is close-on-exec, so shims do not inherit it. A daemon can therefore restart while
+/// shims still wait for their commands.
 pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
     check_owner_and_mode(folder, Uid::effective().as_raw())?;
     let path = folder.join("lock");
@@ -142,8 +133,9 @@ pub fn lock_data_dir(folder: &Path) -> Result<DataLock, HardeningError> {
     Ok(DataLock { _file: file })
 }
 
-/// A file of another user that this process cannot use, in the data folder or one level below it,
-/// with its owner. Root leaves such files when it restores or repairs the data of another user.
+/// Finds a file of another user that this process cannot read and write, in the data directory or
+/// one level below, and returns it with its owner. Root leaves such files when it restores or
+/// repairs another user's data.
 pub fn find_foreign_file(folder: &Path) -> Option<(PathBuf, u32)> {
     let entries = |folder: &Path| {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
@@ -157,7 +149,7 @@ pub fn find_foreign_file(folder: &Path) -> Option<(PathBuf, u32)> {
     })
 }
 
-/// Whether nothing is in a folder, or there is none. A new file system has `lost+found`.
+/// Whether a directory is empty or missing. A new file system's `lost+found` is ignored.
 ///
 /// # Errors
 /// The folder cannot be read.
@@ -194,7 +186,7 @@ fn check_owner_and_mode(folder: &Path, own: u32) -> Result<(), HardeningError> {
     Ok(())
 }
 
-/// Writes this process's id into the lock file, for the message that the next one gets.
+/// Writes this process's id into the lock file, so that a second daemon can name it in its error.
 fn write_pid(file: &mut File) -> io::Result<()> {
     file.set_len(0)?;
     file.seek(SeekFrom::Start(0))?;

@@ -1,8 +1,9 @@
 //! The file `last-run`, which records how the previous run of this node ended.
 //!
-//! A run notes at its start that it runs, and on which boot of the machine; and at its end why it
-//! ends. Every 5 s it touches the file. So the next one knows whether its predecessor was
-//! stopped, failed, was killed, or went down with the machine, and when it was last there.
+//! At startup the daemon writes that it is running, with the machine's boot id. At exit it writes
+//! the reason. It also touches the file every 5 s. The next run can thus tell whether its
+//! predecessor was stopped, failed, was killed or went down with the machine, and when it was last
+//! alive.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -21,20 +22,20 @@ static FILE: OnceLock<PathBuf> = OnceLock::new();
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LastRun {
-    /// There was none.
+    /// There was no previous run.
     None,
-    /// Somebody stopped it.
+    /// The daemon was shut down on request.
     Stopped,
-    /// It could not go on, and why.
+    /// The daemon stopped with this fatal error.
     Failed(String),
     /// The process ended without recording a reason.
     Killed,
-    /// The machine went down with it, or was restarted.
+    /// The machine crashed or was rebooted while the daemon ran.
     Restarted,
 }
 
 impl LastRun {
-    /// One word, for programs.
+    /// The machine-readable name.
     pub fn as_str(&self) -> &'static str {
         match self {
             LastRun::None => "first",
@@ -57,29 +58,30 @@ impl LastRun {
     }
 }
 
-/// The machine's name for the time since it booted.
+/// The kernel's boot id, which changes with each boot.
 fn boot_id() -> String {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     id.trim().to_owned()
 }
 
-/// Says how the last run ended and when it was last there, and notes that this one runs.
+/// Records that this run has started. Returns how the previous run ended and when it was last
+/// alive.
 pub fn record_start(data: &Path) -> (LastRun, Option<Time>) {
     let path = data.join(NAME);
     let last_alive = std::fs::metadata(&path).and_then(|about| about.modified()).ok();
     let last_alive = last_alive.and_then(|last_alive| last_alive.duration_since(UNIX_EPOCH).ok());
     let last_alive = last_alive.and_then(|since| i64::try_from(since.as_micros()).ok()).map(Time);
     let last = parse(&std::fs::read_to_string(&path).unwrap_or_default(), &boot_id());
-    // Without the note the next start says "killed".
+    // A failed write is ignored. The next start may then misreport how this run ended.
     let _ = durable::replace(&path, format!("runs {}\n", boot_id()).as_bytes(), 0o600);
     let _ = FILE.set(path);
     (last, last_alive)
 }
 
-/// Notes that this run is still there.
+/// Updates the file's modification time, to record that this run is still alive.
 pub fn touch() {
     let file = FILE.get().and_then(|path| File::options().append(true).open(path).ok());
-    // Without it the next start knows less.
+    // A failure only makes the next start's last-alive time less precise.
     let _ = file.map(|file| file.set_modified(SystemTime::now()));
 }
 
@@ -94,12 +96,12 @@ fn parse(text: &str, boot: &str) -> LastRun {
     }
 }
 
-/// Notes that this run was stopped.
+/// Records a requested shutdown.
 pub fn note_stopped() {
     write_with_timeout("stopped\n".to_owned());
 }
 
-/// Notes that this run cannot go on.
+/// Records a fatal error.
 pub fn note_failed(why: &str) {
     let line: String = why.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     write_with_timeout(format!("failed {line}\n"));

@@ -1,7 +1,7 @@
-//! The daemon's own log: lines on standard error, text or JSON, for people and for journals.
+//! The daemon's own log, written to standard error as text or JSON.
 //!
-//! What a client sends is never logged as it came; errors are logged without parameters. Control
-//! characters cannot forge a line: the text format escapes them, the JSON format by its nature.
+//! Client input is never logged verbatim, and errors are logged without parameters. Control
+//! characters cannot forge a line, because both formats escape them.
 
 use crate::local::settings::{LogFormat, Settings};
 use std::collections::VecDeque;
@@ -11,7 +11,7 @@ use tiebeam_proto::time::Time;
 use tracing_subscriber::fmt;
 use tracing_subscriber::{EnvFilter, reload};
 
-/// Bytes of the last lines that are remembered, for `debug_collect`.
+/// The size of the in-memory buffer of recent lines, which `debug_collect` reads.
 const RECENT_BYTES_MAX: usize = 1 << 20;
 
 /// The last lines.
@@ -43,21 +43,21 @@ impl RecentLines {
     }
 }
 
-/// The time that a line begins with, in either format.
+/// Parses the timestamp at the start of a line, in either format.
 fn line_timestamp(line: &str) -> Option<Time> {
     let text = line.strip_prefix("{\"timestamp\":\"").unwrap_or(line);
     Time::parse(text.split([' ', '"']).next()?)
 }
 
-/// The remembered lines of that time.
+/// The buffered log lines between `from` and `to`.
 pub fn recent_lines(from: Time, to: Time) -> String {
     RECENT.lock().unwrap_or_else(PoisonError::into_inner).between(from, to)
 }
 
-/// Standard error, with a memory. The formatter writes each line at once.
+/// A writer that also copies each line to `RECENT`. The formatter writes one line per call.
 ///
-/// A writer that only remembers its errors, such as a full disk or a closed pipe. The formatter
-/// would otherwise panic in the thread that logs.
+/// Write errors, such as a full disk or a closed pipe, are ignored. The formatter would otherwise
+/// panic in the thread that logs.
 struct TeeWriter<W>(W);
 
 impl<W: Write> Write for TeeWriter<W> {
@@ -73,13 +73,13 @@ impl<W: Write> Write for TeeWriter<W> {
     }
 }
 
-/// Puts another filter into the running log.
+/// Replaces the filter of the running logger.
 type ReloadFilter = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
 
-/// The running log's filter; there is one log in a process.
+/// The reload handle of the process-wide logger.
 static FILTER: OnceLock<ReloadFilter> = OnceLock::new();
 
-/// Starts logging as the settings say; `RUST_LOG` wins over the level.
+/// Starts logging according to the settings. `RUST_LOG` overrides the level.
 pub fn start(settings: &Settings) {
     let lines = fmt().with_writer(|| TeeWriter(std::io::stderr())).with_ansi(false);
     let filter = filter(settings);
@@ -102,7 +102,7 @@ pub fn start(settings: &Settings) {
     }
 }
 
-/// Takes the level of settings that were read again; what `RUST_LOG` says still wins.
+/// Applies the log level of reloaded settings. `RUST_LOG` still overrides it.
 pub fn reload_level(settings: &Settings) {
     let Some(reload) = FILTER.get() else { return };
     if let Err(error) = reload(filter(settings)) {

@@ -14,6 +14,7 @@ pub fn machine_facts() -> Value {
         v4.or(address.as_sockaddr_in6().map(|v6| v6.ip().into()))
     });
     let addresses: Vec<IpAddr> = addresses.filter(|ip| !ip.is_loopback()).collect();
-    // A null would stop Ruby's and other strict clients of XML-RPC that read `node_info`.
+    // Use an empty string instead of null, which breaks strict XML-RPC clients of `node_info`, such
+    // as Ruby's.
     json!({"uuid": uuid.unwrap_or_default().trim().to_lowercase(), "addresses": addresses})
 }

@@ -1,8 +1,8 @@
 //! The file `notices`: a durable spool of observations that the cluster may not have yet.
 //!
-//! A row is appended and synced at once, so that a killed node reports it after its next start. It
-//! stays until the State of this node has it. Rows have numbers, and the file has a name made at
-//! random, by which State knows a row that comes twice ([`tiebeam_core::observation`]).
+//! Each row is appended and synced at once, so that a killed node reports it after its next start.
+//! The row stays until this node's State contains it. State detects duplicates by the row's number
+//! and the spool's random id ([`tiebeam_core::observation`]).
 //!
 //! A separate thread writes, so a hung or full disk delays no caller. Rows that are not on disk are
 //! still in memory, and are reported.
@@ -23,30 +23,30 @@ use tokio::sync::{Notify, oneshot};
 
 /// The file below the data folder.
 const NAME: &str = "notices";
-/// Rows that wait: some megabytes. Later facts about access are counted; events have as much room
-/// again.
+/// The limit of pending rows, a few megabytes. Beyond it, access observations are only counted, and
+/// events may fill twice this limit.
 const ROWS_MAX: usize = 10_000;
-/// The rows of one proposal. They fit easily into one log entry.
+/// The maximum number of rows per proposal. They fit easily into one log entry.
 const BATCH_MAX: usize = 1_000;
-/// The file is written anew when it has so many bytes and nothing waits.
+/// The file is rewritten when it exceeds this size and no rows are pending.
 const BYTES_MAX: usize = 256 << 10;
 
 /// The first line of the file.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct SpoolHeader {
-    /// The file's name.
+    /// The spool's random id.
     file: String,
     /// The number of the next row.
     next: u64,
 }
 
-/// The rows that wait.
+/// The durable queue of observations that are waiting to be proposed.
 pub struct ObservationSpool {
     pending: Mutex<PendingRows>,
     writer: mpsc::Sender<SpoolWrite>,
     /// Whether the last write failed.
     failed: Arc<AtomicBool>,
-    /// Fires when there is something to tell soon.
+    /// Notified when an event is added, which should be proposed promptly.
     event_added: Notify,
     access_added: Notify,
 }
@@ -56,7 +56,7 @@ struct PendingRows {
     file: String,
     next: u64,
     rows: VecDeque<ObservationRow>,
-    /// Facts that overflowed the spool, as one count for each kind.
+    /// Access observations that overflowed the spool, as one count for each kind.
     counts: BTreeMap<String, AuditRecord>,
     /// Bytes in the file.
     bytes: usize,
@@ -65,13 +65,13 @@ struct PendingRows {
 enum SpoolWrite {
     /// Append these lines, and answer when they are durable.
     Append(String, oneshot::Sender<()>),
-    /// Put this text in the place of the file.
+    /// Replace the file's content with this string.
     Replace(String),
 }
 
 impl ObservationSpool {
-    /// The rows that an earlier run left in this data folder. What cannot be read is left out: the
-    /// end of the file may be torn.
+    /// Opens the spool and loads the rows that an earlier run left. Unreadable rows are skipped,
+    /// because the end of the file may be torn.
     pub fn open(data: &Path) -> ObservationSpool {
         let path = data.join(NAME);
         let text = std::fs::read(&path).unwrap_or_default();
@@ -106,8 +106,8 @@ impl ObservationSpool {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps facts; `after` is the last entry that this node has applied. What comes back resolves
-    /// when they are on disk.
+    /// Appends observations. `after` is the last entry that this node has applied. The returned
+    /// receiver resolves when they have been written.
     pub fn add(&self, after: u64, facts: Vec<Observation>) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         let has_event = facts.iter().any(|fact| matches!(fact, Observation::Event(_)));
@@ -116,7 +116,7 @@ impl ObservationSpool {
         let lines: String =
             facts.into_iter().filter_map(|fact| pending.push(after, fact)).collect();
         pending.bytes += lines.len();
-        // The thread ends only with this value.
+        // The writer thread runs until the spool is dropped.
         let _ = self.writer.send(SpoolWrite::Append(lines, sender));
         drop(pending);
         if has_event {
@@ -127,7 +127,7 @@ impl ObservationSpool {
         receiver
     }
 
-    /// Grows with each fact that is kept.
+    /// The number of the next row. It increases with each stored observation.
     pub fn next_row_number(&self) -> u64 {
         self.pending().next
     }
@@ -147,7 +147,7 @@ impl ObservationSpool {
         self.access_added.notified().await;
     }
 
-    /// Whether what is added is on disk.
+    /// Whether the last write succeeded.
     pub fn is_durable(&self) -> bool {
         !self.failed.load(Ordering::Relaxed)
     }
@@ -158,7 +158,7 @@ impl ObservationSpool {
         pending.rows.len() + pending.counts.len()
     }
 
-    /// The rows to tell next, for an entry of this node; `None` if nothing waits.
+    /// The next batch of rows to propose for this node, or `None` if no rows are pending.
     pub fn next_batch(&self, node: u32, after: u64) -> Option<ObservationBatch> {
         let mut pending = self.pending();
         if pending.rows.is_empty() {
@@ -187,7 +187,8 @@ impl ObservationSpool {
         }
     }
 
-    /// The first facts about access, for a cluster that does not take rows yet.
+    /// The next batch of access observations, for a cluster whose feature level does not support
+    /// rows yet.
     pub fn next_access_batch(&self) -> Vec<(u64, AuditRecord)> {
         let pending = self.pending();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
@@ -197,7 +198,7 @@ impl ObservationSpool {
         access.take(BATCH_MAX).collect()
     }
 
-    /// Lets go of these rows: the cluster has them, but does not know their numbers.
+    /// Drops rows from `next_access_batch` that the cluster has recorded without their numbers.
     pub fn acknowledge_access(&self, reported: &[(u64, AuditRecord)]) {
         let mut pending = self.pending();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());
@@ -212,7 +213,7 @@ impl ObservationSpool {
 }
 
 impl PendingRows {
-    /// Reads the file; `None` if it does not begin as one.
+    /// Parses the file. Returns `None` if it has no valid header.
     fn parse(text: &str) -> Option<PendingRows> {
         let mut lines = text.lines();
         let head: SpoolHeader = serde_json::from_str(lines.next()?).ok()?;
@@ -229,7 +230,8 @@ impl PendingRows {
         std::iter::once(json_line(&head)).chain(rows).collect()
     }
 
-    /// Gives a fact its number and its line, if there is room.
+    /// Queues an observation as a numbered row and returns its line. Returns `None` if the spool is
+    /// full.
     fn push(&mut self, after: u64, fact: Observation) -> Option<String> {
         if let (true, Observation::Access(fact)) = (self.rows.len() >= ROWS_MAX, &fact) {
             let (audit, format, time) = (fact.audit.clone(), fact.format, fact.time);
@@ -250,20 +252,20 @@ impl PendingRows {
 }
 
 fn json_line<T: serde::Serialize>(value: &T) -> String {
-    // Plain texts and numbers always have a JSON form.
+    // Serializing strings and numbers to JSON cannot fail.
     let mut line = serde_json::to_string(value).unwrap_or_default();
     line.push('\n');
     line
 }
 
-/// Carries out orders until nobody gives any.
+/// The writer thread's loop. It ends when the channel is closed.
 fn run_writer(path: &Path, writes: &mpsc::Receiver<SpoolWrite>, failed: &AtomicBool) {
     let mut file: Option<File> = None;
     while let Ok(request) = writes.recv() {
         let (mut text, mut waiters) = (String::new(), Vec::new());
         let mut next = Some(request);
         let mut replacement = None;
-        // Everything that waits is one write and one sync.
+        // Batch all queued requests into one write and one sync.
         while let Some(request) = next {
             match request {
                 SpoolWrite::Append(lines, waiter) => {
@@ -345,7 +347,7 @@ mod tests {
         observations.add(7, vec![event("a"), login_failed(1)]).blocking_recv().unwrap();
         observations.add(8, vec![event("b")]).blocking_recv().unwrap();
         std::mem::forget(observations);
-        // A torn line at the end is none.
+        // A torn last line is ignored.
         let path = folder.path().join(NAME);
         let mut file = OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(b"{\"number\":4,\"aft").unwrap();

@@ -1,7 +1,7 @@
 //! Implements the replica's disk trait with files in the data directory.
 //!
-//! Files are 0600 and folders 0700. Only a write to a full disk is retried. Any other error is the
-//! caller's to stop for.
+//! Files have mode 0600 and directories 0700. Only a write to a full disk is retried. Any other
+//! error is returned, and the caller must stop.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use tiebeam_replica::env::{Disk, DiskError, FileId, OpenMode, Rng};
 use tiebeamd_store::durable;
 
-/// A write waits this long for disk space. The node measures each second, and then releases its
-/// reserve.
+/// A write waits this long for disk space. The node measures its free space every second, and
+/// releases its reserve when the disk is full.
 const DISK_FULL_WAIT: Duration = Duration::from_secs(3);
 const DISK_FULL_RETRY: Duration = Duration::from_millis(100);
 
-/// Files below one folder.
+/// A `Disk` that is backed by the files under one directory.
 pub struct DataDisk {
     root: PathBuf,
     open: BTreeMap<FileId, (String, File)>,
@@ -25,7 +25,8 @@ pub struct DataDisk {
 }
 
 impl Clone for DataDisk {
-    /// The same folder with no file open: handles belong to the disk that opened them.
+    /// Clones the root path but not the open files, because handles belong to the disk that opened
+    /// them.
     fn clone(&self) -> DataDisk {
         DataDisk::new(&self.root)
     }

@@ -1,15 +1,15 @@
-//! The restart of this daemon by a job. The daemon only stops, and systemd starts the program that
-//! is installed by then. So the unit without privileges can do it too.
+//! Restarts this daemon at a job's request. The daemon only exits, and systemd starts the currently
+//! installed program. This also works for the unprivileged unit.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-/// The exit status after which the units start the daemon again: `EX_TEMPFAIL`.
+/// The exit status on which the systemd units restart the daemon: `EX_TEMPFAIL`.
 pub const EXIT_STATUS: u8 = 75;
 
 static IS_REQUESTED: AtomicBool = AtomicBool::new(false);
 
-/// Tells this run of the daemon from every other one.
+/// A unique id for this run of the daemon.
 pub fn run_id() -> &'static str {
     static ID: LazyLock<String> =
         LazyLock::new(|| format!("{}-{}", std::process::id(), super::clock::wall_now().0));
@@ -21,13 +21,13 @@ pub fn is_supervised() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// Whether an upgrade has replaced the program's file under a daemon that systemd runs.
+/// Whether systemd runs this daemon and an upgrade has replaced its executable.
 pub fn is_binary_replaced() -> bool {
     is_supervised()
         && std::env::current_exe().is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
 }
 
-/// Begins an orderly stop, once, if this is the run that is meant.
+/// Starts a graceful shutdown for a restart, if `run` is this run's id. Repeated calls do nothing.
 pub fn request_restart(run: &str) {
     if run == run_id() && is_supervised() && !IS_REQUESTED.swap(true, SeqCst) {
         // A process may always signal itself.
@@ -36,7 +36,7 @@ pub fn request_restart(run: &str) {
     }
 }
 
-/// Whether the daemon has stopped in order to start again.
+/// Whether the shutdown was requested in order to restart.
 pub fn is_requested() -> bool {
     IS_REQUESTED.load(SeqCst)
 }

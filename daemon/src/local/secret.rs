@@ -1,9 +1,8 @@
-//! A value that must not be seen: passwords, keys, tokens.
+//! A wrapper for secret values such as passwords, keys and tokens.
 //!
-//! This module owns the wrapper and nothing else. [`Secret`] has neither `Debug` nor `Display` nor
-//! `Serialize`, so a secret cannot reach a log, an error or a file by accident: whoever needs the
-//! value writes `expose()`, which is easy to look for. The memory is zeroized on drop. Every part
-//! of the daemon that holds a secret uses it.
+//! [`Secret`] implements neither `Debug`, `Display` nor `Serialize`, so a secret cannot reach a
+//! log, an error or a file by accident. Access requires `expose()`, which is easy to search for.
+//! The memory is zeroized on drop. The daemon uses this type for every secret that it holds.
 
 use zeroize::Zeroize;
 
@@ -11,17 +10,17 @@ use zeroize::Zeroize;
 pub struct Secret<T: Zeroize>(T);
 
 impl<T: Zeroize> Secret<T> {
-    /// Takes a value into custody. Copies made before are the caller's to wipe.
+    /// Wraps a value. The caller must wipe any earlier copies.
     pub fn new(value: T) -> Secret<T> {
         Secret(value)
     }
 
-    /// The value, for the one who has a reason to see it.
+    /// Returns the secret value.
     pub fn expose(&self) -> &T {
         &self.0
     }
 
-    /// The value, for the one who fills it in place.
+    /// Returns the secret value mutably, for filling it in place.
     pub fn expose_mut(&mut self) -> &mut T {
         &mut self.0
     }

@@ -1,5 +1,5 @@
-//! The limits that a call meets before it becomes a job: disk space, and what one user may put into
-//! State and the history. They refuse new calls only, so apply does not know them.
+//! The limits that are checked before a call becomes a job: disk space, and how much one user may
+//! add to State and the history. They only refuse new calls, so apply does not enforce them.
 
 use crate::engine::Engine;
 use tiebeam_core::deferred::DEFERRED_MAX;
@@ -12,10 +12,10 @@ use tiebeam_proto::{ErrorCode, Kind, RpcError};
 /// Parameters up to this weight count towards no limit in bytes. The number of jobs bounds them.
 const SMALL_PARAMETERS_BYTES: usize = 2048;
 
-/// Checks the limits that hold for every recorded job.
+/// Checks the limits that apply to every recorded job.
 ///
 /// # Errors
-/// Names the limit and the way out.
+/// The error names the exceeded limit and a remedy.
 pub fn check_admission(
     engine: &Engine,
     state: &State,
@@ -48,8 +48,8 @@ fn check_deferred_count(state: &State, call: &AdmittedCall) -> Result<(), RpcErr
     Ok(())
 }
 
-/// The history drops its oldest records when it is full, whatever they are. So a user who may only
-/// read must not be able to fill it.
+/// Limits the bytes that a user's reads add to the history. A full history drops its oldest records
+/// of any kind, so a read-only user must not be able to fill it.
 fn check_read_parameters(
     engine: &Engine,
     state: &State,
@@ -91,7 +91,7 @@ pub fn check_waiting_bytes(state: &State, call: &AdmittedCall) -> Result<(), Rpc
         }
     }
     let (user_max, all_max) = WAITING_JOBS_BYTES_MAX;
-    // The last share is for administrators.
+    // One user's share of the total is reserved for administrators.
     let capacity = if state.is_issuer(&call.user) { all_max } else { all_max - user_max };
     let (whose, limit) = match (own > user_max, all > capacity) {
         (true, _) => ("your", user_max),
@@ -104,7 +104,8 @@ pub fn check_waiting_bytes(state: &State, call: &AdmittedCall) -> Result<(), Rpc
         .hint("wait until some have begun, or cancel some; `tiebeam jobs` lists them"))
 }
 
-/// The record lacks secret parameters, and the sealed text does not show how many values it holds.
+/// Estimates the weight of a job's parameters from both the record and the sealed inputs. The
+/// record lacks secret parameters, and the sealed string does not show how many values it holds.
 fn parameter_weight(job: &Job) -> usize {
     let sealed = job.inputs.as_ref().map_or(0, |text| text.len() / 4 * 3);
     let weight = weight_of_members(&job.record.parameters).max(sealed);

@@ -21,7 +21,7 @@ use tiebeam_executor::job_runner;
 use tiebeam_jobs::CommandRequest;
 use tiebeamd_host::{CommandEnd, CommandSpec, CommandStart, FenceResult, HostError, ProgramOrigin};
 
-/// Pause between two looks whether this node has caught up.
+/// The interval for polling whether this node has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval for deleting old journals.
 const SWEEP_EVERY: Duration = Duration::from_secs(3600);
@@ -71,12 +71,13 @@ async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: Com
     }
     lock(&agent).untrack(&tracker);
     if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
-        // The command came into doubt while it was tracked, so it needs another check.
+        // The command's outcome became indeterminate while it was tracked, so the agent must check
+        // it again.
         engine.applied.notify_due();
     }
 }
 
-/// Does one step for a command and tells what came of it.
+/// Performs one action for a command and returns its result.
 async fn perform_action(
     engine: &Engine,
     tracker: &CommandTracker,
@@ -125,8 +126,8 @@ async fn perform_action(
     }
 }
 
-/// A salt, so that an erased output cannot be guessed from its hash. A cluster below that feature
-/// level would drop it.
+/// A random salt, so that an erased output cannot be guessed from its hash. `None` below level
+/// `RECORDED`, where the cluster would drop the salt.
 fn output_salt(engine: &Engine) -> Option<String> {
     let is_supported = engine.applied.state().feature_level >= level::RECORDED;
     let random = is_supported.then(random_bytes::<16>)?.ok()?;
@@ -140,7 +141,8 @@ fn ahead_of_master(engine: &Engine) -> Option<i64> {
     engine.cluster.clocks.ahead_of(master)
 }
 
-/// An output that the record cannot hold is on further members before the command counts as ended.
+/// Replicates an output that is too large for the record to other members, before the command is
+/// reported as ended.
 async fn replicate_output(
     engine: &Engine,
     tracker: &CommandTracker,
@@ -218,8 +220,8 @@ async fn build_command_start(engine: &Engine, id: &str, command: &Command) -> Op
     })
 }
 
-/// Drops old journals of jobs that are archived, now and then; not those of jobs in doubt: an empty
-/// journal would prove that the command never ran.
+/// Periodically deletes the old command journals of archived jobs. Journals of jobs in doubt are
+/// retained, because an empty journal counts as proof that the command never ran.
 pub async fn sweep_journals(engine: Arc<Engine>) {
     loop {
         tokio::select! {
@@ -237,15 +239,17 @@ pub async fn sweep_journals(engine: Arc<Engine>) {
     }
 }
 
-/// When a job was archived, by its last stage's time, in microseconds, or, if its record is gone,
-/// when its journals were last written; `None` if it is live, or if the end of one of its commands
-/// is still in doubt: an empty journal proves that a command never ran, so that one must stay.
+/// The time at which a job was archived, in microseconds. It is the time of the job's last stage
+/// or, if the record is gone, of the last write to its journals.
+///
+/// Returns `None` if the job is live or one of its commands is still in doubt. Such a journal must
+/// stay, because an empty journal counts as proof that the command never ran.
 fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
     if !has_final_outcome(&engine.applied.state(), job) {
         return None;
     }
     let Some(archived) = engine.history.job(job).ok()? else {
-        // Records of reads are pruned, and others cut, before their journals are old enough.
+        // A record can be pruned or truncated before its journals are old enough to delete.
         return engine.host.last_write_us(job);
     };
     let record: tiebeam_proto::record::JobRecord =
@@ -253,7 +257,7 @@ fn archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
     record.stages.committed.or(record.stages.finished).map(|time| time.0)
 }
 
-/// Whether a job has ended in State as applied here, and no end of a command is in doubt.
+/// Whether a job has ended in this node's State, with no command left in doubt.
 fn has_final_outcome(state: &State, job: &str) -> bool {
     parse_job_id(job).is_some() && replicate::has_left_state(state, job)
 }

@@ -1,4 +1,5 @@
-//! `base_revision`: a change is made only on the configuration that its preview has shown.
+//! Enforces `base_revision`, so that a change applies only to the configuration that its preview
+//! showed.
 
 use super::job_world::{JobRunContext, JobWorld};
 use crate::engine::Engine;
@@ -12,7 +13,8 @@ fn stale_error(why: String) -> RpcError {
     RpcError::new(ErrorCode::Conflict, why).field("base_revision").hint("make a new preview")
 }
 
-/// Refuses a call if something below its locks differs from its base, or is about to.
+/// Refuses a call if a path that it locks has changed since its base revision, or if another job is
+/// about to change it.
 pub(super) fn check_unchanged(
     engine: &Arc<Engine>,
     call: &AdmittedCall,

@@ -1,7 +1,9 @@
-//! Runs a child job and waits for it. Its key makes it start once, even across a failover.
+//! Runs a child job and waits for it. The child's key ensures that it starts only once, even across
+//! a failover.
 //!
-//! A child job is admitted like any call of the same user, so a right that was revoked meanwhile
-//! counts. Its id is recorded in the parent job. Until then its request id finds it.
+//! A child job is admitted like any call of the same user, so a right that was revoked in the
+//! meantime takes effect. The child's id is recorded in the parent job. Until then, the child is
+//! found by its request id.
 
 use super::submit;
 use crate::engine::Engine;
@@ -20,13 +22,14 @@ use tiebeam_jobs::world::ChildJob;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, RpcError};
 
-/// Pause before a start that the log did not take is tried again.
+/// The delay before retrying a start that failed with a transient error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Runs a child job of the job with this sequence number to its end.
+/// Runs a child of the job with this sequence number, and waits for it to end.
 ///
 /// # Errors
-/// The part made no job, or its job is to stop.
+/// The child job could not be started, the parent is being stopped, or the child's outcome is
+/// unknown.
 pub async fn run_child_job(
     engine: &Arc<Engine>,
     sequence: u64,
@@ -97,7 +100,8 @@ async fn start(
 ) -> Result<String, JobError> {
     let state = engine.applied.state();
     let parent = state.jobs.get(&sequence).ok_or_else(|| JobError::failed("the job has ended"))?;
-    // A part that the last master began must be found although no further one may begin.
+    // Look for a child that the previous master started before the checks below, which forbid only
+    // new children.
     if let Some(begun) = state.live_child(parent, &child_job.key) {
         return Ok(begun.record.job.to_string());
     }
@@ -142,7 +146,7 @@ async fn start(
     }
 }
 
-/// Whether the same start may do better in a moment.
+/// Whether the error is transient, so that retrying the start may succeed.
 pub(crate) fn is_transient(error: &RpcError) -> bool {
     matches!(error.code, ErrorCode::NoMaster | ErrorCode::TooBusy | ErrorCode::OutcomeUnknown)
 }
@@ -152,7 +156,7 @@ fn reason_to_stop(engine: &Engine, sequence: u64) -> Option<JobError> {
     JobError::stop_reason(engine.applied.state().jobs.get(&sequence)?, engine.applied.clock_us())
 }
 
-/// The caller's reason, without the prefix that marks a child job.
+/// The caller's reason, without the suffix that marks a child job.
 fn caller_reason(job: &JobRecord) -> Option<&str> {
     let reason = job.reason.as_deref()?;
     job.part_of()

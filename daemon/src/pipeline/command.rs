@@ -1,7 +1,8 @@
-//! A command of a running job, on the master: its intent, the wait for its node, and its end.
+//! Runs a job's command from the master: proposes its intent, waits for its node, and awaits the
+//! result.
 //!
-//! What follows from what is [`tiebeam_executor::command`]'s to decide; here are the clock, the log
-//! and the waiting.
+//! [`tiebeam_executor::command`] makes the decisions. This module provides the clock, the log and
+//! the waiting.
 
 use super::job_entries::{propose_job_entry, record_value};
 use super::job_world::LiveJob;
@@ -19,7 +20,7 @@ use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
 use tokio::time::Instant;
 
-/// Pause between two looks whether a node is there.
+/// The interval for polling a node's liveness and capacity, and a request's expiry.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a command of a live job: it proposes the intent, and awaits the result. After the job is
@@ -47,7 +48,8 @@ pub async fn run_command(
         match command::next_action(&state, command, &digest, is_given_up, node) {
             CommandAction::Ended(record) => return Ok(*record),
             CommandAction::Refused(refusal) => return Err(refusal.into()),
-            // The end wakes us; a State that was replaced meanwhile is looked at again.
+            // The command's end wakes this task. The loop then rereads State, which may have been
+            // replaced.
             CommandAction::Await => tokio::select! {
                 _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
                 Ok(()) = given_up.changed() => {}
@@ -80,7 +82,7 @@ pub async fn run_command(
     }
 }
 
-/// Ends a request as expired if that is due; else waits a moment.
+/// Proposes the request's expiry if `due_us` has passed, then sleeps for one poll interval.
 async fn expire_if_due(
     engine: &Engine,
     (job, key): (u64, &str),
@@ -109,7 +111,7 @@ fn node_presence(
     NodePresence::from_wait(online, waited_us, request.timeout_s.saturating_mul(1_000_000))
 }
 
-/// Resolves when the node of a command is offline and has been waited for long enough.
+/// Resolves when the command's node is offline and the command's timeout has elapsed.
 async fn wait_node_timeout(engine: &Engine, job: u64, request: &CommandRequest, begun: Instant) {
     tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;
     while node_presence(engine, job, request, begun) != NodePresence::TimedOut {

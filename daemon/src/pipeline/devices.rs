@@ -15,10 +15,10 @@ use tiebeam_proto::report;
 use tiebeamd_host::CommandSpec;
 use zeroize::Zeroizing;
 
-/// Has a member make a survey.
+/// Runs a survey on the given node, locally or through a peer request.
 ///
 /// # Errors
-/// The member could not look.
+/// The node is unreachable or could not run the survey.
 pub async fn survey_on_node(engine: &Engine, node: u32, survey: DeviceSurvey) -> SurveyResult {
     if node == engine.identity.node_id {
         return survey_locally(engine, survey).await;
@@ -35,10 +35,10 @@ pub async fn survey_on_node(engine: &Engine, node: u32, survey: DeviceSurvey) ->
     serde_json::from_slice(&answer).map_err(|error| failed(error.to_string()))?
 }
 
-/// Makes a survey on this member.
+/// Runs a survey with this node's probe.
 ///
 /// # Errors
-/// The probe could not look.
+/// The probe could not run the survey.
 pub async fn survey_locally(engine: &Engine, mut survey: DeviceSurvey) -> SurveyResult {
     decrypt_credentials(engine, &mut survey.logins).await;
     let grants =
@@ -47,7 +47,8 @@ pub async fn survey_locally(engine: &Engine, mut survey: DeviceSurvey) -> Survey
     engine.probe.request(ProbeRequest { number: 0, survey, grants }).await
 }
 
-/// A secret that cannot be opened becomes empty, and only the cells that need it say so.
+/// Decrypts device credentials in place. A secret that cannot be decrypted becomes empty, so only
+/// the checks that need it fail.
 pub(super) async fn decrypt_credentials(engine: &Engine, logins: &mut DeviceCredentials) {
     for login in logins.values_mut() {
         wait_for_key(&engine.keys.cluster, &login.secret).await;
@@ -67,7 +68,8 @@ fn authorize_program(engine: &Engine, program: &SiteProgram) -> Result<ExecGrant
     Ok(ExecGrant { program, account })
 }
 
-/// Makes a command of an act: this program as a probe, with the order on its input.
+/// Fills in `spec` so that it runs an act: the daemon's executable as a probe, with the act on its
+/// stdin.
 pub async fn prepare_act_command(engine: &Engine, mut act: DeviceAction, spec: &mut CommandSpec) {
     decrypt_credentials(engine, &mut act.logins).await;
     if let DeviceRequest::Program { program, .. } = &act.to {
@@ -84,6 +86,6 @@ pub async fn prepare_act_command(engine: &Engine, mut act: DeviceAction, spec: &
     spec.cwd = Some(probe_process::create_act_dir(&engine.data).await);
     spec.env = probe_process::probe_environment();
     spec.stdin = Zeroizing::new(serde_json::to_vec(&act).unwrap_or_default());
-    // The filter for outputs would not find a password inside the JSON.
+    // List the passwords explicitly, because the output filter would not find them inside the JSON.
     spec.secrets = act.logins.into_values().map(|login| Zeroizing::new(login.secret)).collect();
 }

@@ -1,4 +1,4 @@
-//! Running a job function once, to a plan.
+//! Runs a job function once to produce a plan.
 
 use super::job_world::JobWorld;
 use crate::engine::Engine;
@@ -11,7 +11,8 @@ use tiebeam_core::declaration::Params;
 use tiebeam_core::proposal::Plan;
 use tiebeam_jobs::{Job, JobError, Run};
 
-/// Runs the job function against `state`. Never fails: a failure is a plan, a panic too.
+/// Runs the job function against `state`. This never fails, because an error or a panic becomes a
+/// failed plan.
 pub async fn run_job_function(
     engine: &Arc<Engine>,
     job: &'static Job,

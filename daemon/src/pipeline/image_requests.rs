@@ -19,7 +19,7 @@ use tokio::io::AsyncWriteExt;
 /// Sends a request to a member's image store.
 ///
 /// # Errors
-/// Says why the member could not, or gave no word.
+/// A message that gives the member's error, or says that it did not respond.
 pub async fn send_image_request(
     engine: &Engine,
     node: u32,
@@ -48,7 +48,7 @@ pub async fn send_image_request(
 /// Handles a request to this member's image store.
 ///
 /// # Errors
-/// Says why not.
+/// A message that gives the reason for the failure.
 pub async fn handle_locally(engine: &Engine, request: ImageRequest) -> Result<Value, String> {
     let serves = engine.settings.load().images.listen.is_some();
     let done = match request {
@@ -71,8 +71,8 @@ pub async fn handle_locally(engine: &Engine, request: ImageRequest) -> Result<Va
     done.map_err(|error| error.to_string())
 }
 
-/// The name of an attempt's marks. It has more than the job's id, because a restored cluster may
-/// reuse ids.
+/// The name of the marker files for a transfer attempt. It includes the cluster's incarnation,
+/// because a restored cluster may reuse job ids.
 pub fn transfer_mark_name(
     engine: &Engine,
     TransferAttempt { job, nth }: TransferAttempt,
@@ -104,7 +104,8 @@ async fn transfer_state(
     .await
 }
 
-/// BMCs often have no DNS, and see another address of this member than clients do.
+/// The IP address and port at which a BMC reaches this node's image listener. BMCs often have no
+/// DNS, and see a different address than clients do.
 async fn address_for_bmc(engine: &Engine, bmc: &Address) -> io::Result<SocketAddr> {
     let settings = engine.settings.load().images.clone();
     let own = settings
@@ -114,7 +115,8 @@ async fn address_for_bmc(engine: &Engine, bmc: &Address) -> io::Result<SocketAdd
     if !own.ip().is_unspecified() {
         return Ok(own);
     }
-    // Connecting a datagram socket sends nothing, and asks the routing table.
+    // Connecting a UDP socket sends nothing. It only selects the local address from the routing
+    // table.
     let socket = tokio::net::UdpSocket::bind((own.ip(), 0)).await?;
     socket.connect((bmc.host.as_str(), own.port())).await?;
     Ok(SocketAddr::new(socket.local_addr()?.ip().to_canonical(), own.port()))

@@ -27,10 +27,10 @@ pub async fn record_value(
     }
 }
 
-/// Puts into the log what a job's function needs there. Whether it is there is looked for in State.
+/// Proposes an entry for a running job. The caller must check in State whether it was applied.
 ///
 /// # Errors
-/// As [`record_value`].
+/// The job has ended, or this node has lost leadership.
 pub async fn propose_job_entry(engine: &Engine, job: u64, body: Body) -> Result<(), JobError> {
     let answer = engine.proposer.propose(body).await;
     let leadership = engine.role.borrow().leadership();

@@ -17,8 +17,8 @@ type FoundRecord = Option<(Arc<JobRecord>, bool)>;
 /// The record of a job that `user` may see, and whether it ended.
 ///
 /// # Errors
-/// `unknown_job_id`, the same for a job that is hidden and one that never was; `internal` for who
-/// sees every job, if the history is not whole where the record would be.
+/// `unknown_job_id` for both a hidden and a nonexistent job. A user who may see all jobs gets
+/// `internal` if the record may be in a gap or a damaged part of the history.
 pub fn visible_record(
     engine: &Engine,
     user: &str,
@@ -55,7 +55,7 @@ pub fn result_object(engine: &Engine, user: &str, record: &JobRecord, ended: boo
     result
 }
 
-/// Derives the secrets of a result again for the user whose job it was.
+/// Re-derives the one-time secrets of a result, if `user` owns the job.
 fn fill_in_secrets(engine: &Engine, user: &str, record: &JobRecord, result: &mut ResultObject) {
     let state = engine.applied.state();
     let Some(Value::Object(output)) = &mut result.result_output else { return };
@@ -75,8 +75,8 @@ fn fill_in_secrets(engine: &Engine, user: &str, record: &JobRecord, result: &mut
     }
 }
 
-/// The secrets that the result of this job shows at this cluster time. State's own clock stands
-/// while nothing is entered, and would show them for as long.
+/// The secrets of this job's result that have not expired at cluster time `clock_us`. State's own
+/// clock is not used, because it does not advance while the log is idle.
 fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [DerivedSecretRef] {
     let derived = job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
     let derived = derived.filter(|(until, _)| clock_us <= *until);
@@ -98,7 +98,7 @@ mod tests {
         };
         let mut state = State::default();
         state.derived.insert(7, (600, vec![secret.clone()]));
-        // No entry has moved State's clock on since.
+        // No entry has advanced State's clock.
         assert_eq!(state.clock_us, 0);
         assert_eq!(unexpired_secrets(&state, "11.7", 600), [secret]);
         assert!(unexpired_secrets(&state, "11.7", 601).is_empty());

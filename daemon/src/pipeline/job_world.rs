@@ -41,16 +41,16 @@ use tiebeam_proto::timeline::Seen;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
 
-/// Changes that a look back undoes at most: a full tree is never further, unless the newest of
-/// them waits for its committed stamp.
+/// The maximum number of changes that `tree_at` undoes. A full tree is at most `TREE_EVERY`
+/// revisions away, or twice that if the newest one still waits for its commit timestamp.
 const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
 
 /// Allows one scan of the whole history at a time. Such a scan takes a blocking thread for minutes,
 /// and logins need the same few threads.
 static FULL_SCAN: Semaphore = Semaphore::const_new(1);
 
-/// Scans of `what_happened` and `config_log` at once: half of the cores. Two at least, so that one
-/// long scan does not hold up all others.
+/// Limits concurrent scans of `what_happened` and `config_log` to half the cores, at most 4. The
+/// minimum is 2, so that one long scan does not block all others.
 static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     Semaphore::new((cores / 2).clamp(2, 4))
@@ -70,28 +70,25 @@ pub struct JobRunContext {
 /// A job that is in State.
 #[derive(Clone, Debug)]
 pub struct LiveJob {
-    /// Its sequence number.
     pub sequence: u64,
-    /// Its id.
     pub id: String,
-    /// Turns true when its commands are not waited for any more.
+    /// Becomes true when the scheduler stops waiting for the job's commands.
     pub given_up: watch::Receiver<bool>,
 }
 
-/// The world of one run.
+/// The `World` through which one run of a job function reaches the daemon.
 pub struct JobWorld {
     engine: Arc<Engine>,
     facts: JobRunContext,
 }
 
 impl JobWorld {
-    /// The world of a run of this job.
     pub fn new(engine: Arc<Engine>, facts: JobRunContext) -> JobWorld {
         JobWorld { engine, facts }
     }
 
-    /// The job, if it may have commands and child jobs. A dry run of an act certainly does nothing,
-    /// whatever its function asks for.
+    /// Returns the live job if it may run commands and child jobs. A dry run is always refused, so
+    /// it has no side effects whatever its function requests.
     fn require_live_job(&self) -> Result<LiveJob, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
             return Err(JobError::failed("a dry run has no commands and no parts"));
@@ -112,7 +109,8 @@ impl JobWorld {
             tokio::select! {
                 done = wait => Some(done),
                 () = wait_for_stop(&engine, sequence) => {
-                    // A function that counts its pauses asks for all that are left, one by one.
+                    // Yield, because a job function that counts its sleeps runs through all
+                    // remaining ones without pausing.
                     tokio::task::yield_now().await;
                     None
                 }
@@ -275,7 +273,8 @@ impl Secrets for JobWorld {
     fn is_sealed_value(&self, sealed: &str, value: &Value) -> bool {
         let keys = &self.engine.keys.cluster;
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
-        // A removed node has the older keys, so a secret under one of them is sealed anew.
+        // A removed node still has the older keys, so a secret under one of them must be sealed
+        // again.
         keys.uses_newest_key(sealed) && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
     }
 
@@ -483,7 +482,8 @@ impl Devices for JobWorld {
         let pending = self.unless_stopped(async move {
             tokio::select! {
                 found = super::devices::survey_on_node(&engine, node, survey) => Some(found),
-                // A caller waits for the answer. A live job goes on under the next master instead.
+                // On shutdown, abort only for a waiting caller. A live job continues under the next
+                // master instead.
                 () = engine.stop.cancelled(), if !is_live => None,
             }
         });
@@ -505,9 +505,10 @@ impl Devices for JobWorld {
 }
 
 impl JobWorld {
-    /// The nearest whole configuration at or above a revision: a full tree, or the newest one.
+    /// The nearest complete configuration at or above a revision: a stored full tree, or the
+    /// current configuration.
     fn nearest_tree(&self, state: &State, revision: u64) -> Result<(Tree, u64), JobError> {
-        // The first revision of a new incarnation has a full tree, too, whatever lies before it.
+        // The first revision of a new incarnation also has a full tree.
         for full in [revision.next_multiple_of(TREE_EVERY), revision.next_multiple_of(GAP)] {
             if full >= state.revision {
                 continue;
@@ -538,17 +539,17 @@ async fn run_with_permit<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await
 }
 
-/// The revision before the one that this record made: a new incarnation leaves a gap.
+/// The revision before the one that this record created. A new incarnation leaves a gap in the
+/// numbers.
 fn previous_revision(revision: u64, record: &JobRecord) -> u64 {
     if revision.is_multiple_of(GAP) { record.scheduling.base_revision } else { revision - 1 }
 }
 
-/// Hands leadership to the first of these members that takes it; if none is named, to any voter
-/// that can. One that has just become a voter may not be ready to lead yet, so there is a second
-/// round.
+/// Transfers leadership to the first of these nodes that accepts it, or to the best successor if
+/// `to` is empty. The candidates are tried twice, because a new voter may not be ready to lead yet.
 ///
 /// # Errors
-/// Nobody takes it.
+/// No candidate took over.
 pub async fn transfer_leadership(engine: &Engine, to: &[u32]) -> Result<(), JobError> {
     let state = engine.applied.state();
     let voter = |node: &u32| state.members.get(node).filter(|m| m.voter).map(|m| m.raft_id);
@@ -560,7 +561,7 @@ pub async fn transfer_leadership(engine: &Engine, to: &[u32]) -> Result<(), JobE
     for next in candidates.iter().chain(&candidates) {
         engine.proposer.transfer_leadership(Some(*next));
         let stepped_down = role.wait_for(|role| !role.leads);
-        // Raft ignores a second request for the same member until the first one is given up.
+        // Raft ignores a second transfer to the same member until the first one has timed out.
         let wait = engine.cluster.election_timeout() + HAND_OVER_MARGIN;
         if tokio::time::timeout(wait, stepped_down).await.is_ok() {
             return Ok(());

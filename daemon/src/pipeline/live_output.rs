@@ -1,9 +1,9 @@
 //! Reads the live output of running commands, from this node's journal or from the node that runs
 //! them.
 //!
-//! The shim has masked secrets before a byte reached the journal, as in the record. What is shown
-//! is the newest part and bounded: the record has both ends of it when the command has ended.
-//! `job_info` asks; nothing here waits for a node that does not answer.
+//! The shim masks secrets before writing the journal, so the output is masked like the record's.
+//! Only a bounded tail is shown. Once the command has ended, the record has both its head and its
+//! tail. `job_info` is the caller. Offline nodes are skipped instead of awaited.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{self, RemoteError};
@@ -13,13 +13,13 @@ use serde_json::{Map, Value, json};
 use std::time::Duration;
 use tiebeam_core::job::parse_job_id;
 
-/// Bytes of one command that are shown: a screen or two.
+/// The limit of output shown per command: a screen or two.
 const COMMAND_BYTES_MAX: usize = 8 << 10;
-/// Bytes of all commands of one answer.
+/// The limit of output for all commands in one response.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
-/// Bytes in one answer of `job_output` while the command runs.
+/// The chunk size of one `job_output` response while the command runs.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Longest wait for a node.
+/// Timeout for a node's response.
 const NODE_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,21 +28,21 @@ pub struct LiveOutputRequest {
     pub job: String,
     /// The command's key.
     pub key: String,
-    /// Bytes at most.
+    /// The maximum number of bytes to return.
     pub bytes_max: usize,
 }
 
 /// The newest output of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LiveOutput {
-    /// Bytes that it has printed so far, as far as they are kept.
+    /// The number of bytes that the command has printed and the journal has stored so far.
     pub output_bytes: u64,
-    /// The last of them, from a whole character on.
+    /// The tail of the output, starting at a character boundary.
     pub output: String,
 }
 
-/// The newest output of every command of a job that runs, by key; none of a node that does not
-/// answer or has not begun.
+/// The output tail of each running command of a job, by key. Commands without output, or whose node
+/// does not respond, are omitted.
 pub async fn job_tails(engine: &Engine, id: &str) -> Map<String, Value> {
     let state = engine.applied.state();
     let Some(job) = state.live_job(id).filter(|job| !job.has_ended()) else { return Map::new() };
@@ -60,7 +60,7 @@ pub async fn job_tails(engine: &Engine, id: &str) -> Map<String, Value> {
     futures_util::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// A command's key and what is shown of it.
+/// Fetches one command's output tail from its node, and returns it with the command's key.
 async fn fetch_tail(
     engine: &Engine,
     node: u32,
@@ -80,7 +80,8 @@ async fn fetch_tail(
     (output_bytes > 0).then_some((wanted.key, entry))
 }
 
-/// The newest output of a command of this node; only while State says that it is to run here.
+/// The output tail of a local command. Returns `None` unless State has the command running on this
+/// node.
 pub async fn read_local(engine: &Engine, wanted: &LiveOutputRequest) -> Option<LiveOutput> {
     let (_, sequence) = parse_job_id(&wanted.job)?;
     let state = engine.applied.state();
@@ -120,7 +121,7 @@ pub async fn read_chunk(
     Some(chunk)
 }
 
-/// The text of a part of an output: it may begin within a character, and end within one.
+/// Decodes a slice of output as UTF-8, and drops partial characters at both ends.
 fn decode_fragment(bytes: &[u8]) -> String {
     let inside = |byte: &u8| byte & 0b1100_0000 == 0b1000_0000;
     let begin = bytes.iter().take(3).take_while(|byte| inside(byte)).count();
@@ -132,7 +133,7 @@ fn decode_fragment(bytes: &[u8]) -> String {
     String::from_utf8_lossy(aligned.get(..end).unwrap_or_default()).into_owned()
 }
 
-/// The output so far of a command on a member.
+/// Requests a command's output tail from another member.
 async fn request_tail(
     cluster: &Cluster,
     member: u64,

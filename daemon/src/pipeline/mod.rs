@@ -1,5 +1,6 @@
-//! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and `job_world`
-//! gives it commands, child jobs and devices. `agent` runs the commands on every node.
+//! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and
+//! `job_world` gives the job access to commands, child jobs and devices. `agent` runs the commands
+//! on every node.
 
 pub mod admission_limits;
 pub mod agent;

@@ -8,12 +8,12 @@ use tiebeam_executor::expiry::send_window_us;
 use tiebeamd_host::CommandSpec;
 use tiebeamd_probe::deadline::{DEADLINE_VAR, uptime};
 
-/// Time for the master's answer. A master that stands still has a successor by then.
+/// Timeout for the master's response. A hung master has been replaced by then.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before the question is asked again.
+/// The delay before the master is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// The master's answer, in microseconds; `None` if this node is not the master.
+/// A command's remaining time in microseconds, or `None` if this node is not the master.
 pub async fn remaining_us(engine: &Engine, command: (u64, &str)) -> Option<u64> {
     let state = engine.confirmed_state().await.ok()?;
     engine.is_master().then(|| send_window_us(&state, command, engine.applied.clock_us()))
@@ -30,11 +30,11 @@ async fn query_remaining_us(engine: &Engine, (job, key): &CommandId) -> Option<u
     .ok()
 }
 
-/// Tells the probe of a command when its time ends. The time counts from the question, because the
-/// answer may have been on its way for long.
+/// Sets a probe command's deadline and timeout to the remaining time that the master reports. The
+/// time counts from when the query was sent, because the response may have been delayed.
 ///
 /// # Errors
-/// Why nothing may be sent.
+/// The reason why the request must not be sent to the device.
 pub async fn apply_deadline(
     engine: &Engine,
     name: &CommandId,

@@ -5,7 +5,8 @@ use crate::engine::Engine;
 use crate::local::restart;
 use tiebeam_jobs::world::DaemonInstance;
 
-/// Asks a member; `None` without an answer.
+/// Queries a node's daemon instance, and restarts it if `ending` is its run id. Returns `None` if
+/// the node does not respond.
 pub async fn query_or_restart(
     engine: &Engine,
     node: u32,
@@ -22,7 +23,7 @@ pub async fn query_or_restart(
     serde_json::from_slice(&answer.ok()?).ok()
 }
 
-/// The answer of this member.
+/// Describes this daemon instance, and starts its restart if `ending` is its run id.
 pub fn handle_locally(engine: &Engine, ending: &str) -> DaemonInstance {
     restart::request_restart(ending);
     DaemonInstance {

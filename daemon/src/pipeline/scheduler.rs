@@ -22,7 +22,7 @@ use tiebeam_executor::scheduler::{
 use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
 
-/// After its commands are given up, a function has this long to return their known results.
+/// After its commands are abandoned, a job function has this long to return their known results.
 const FINAL_GRACE: Duration = Duration::from_millis(250);
 
 /// The scheduler, shared with the tasks that run jobs.
@@ -32,7 +32,7 @@ fn lock(scheduler: &SharedScheduler) -> MutexGuard<'_, Scheduler> {
     scheduler.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Conducts until the node stops.
+/// Runs the scheduler loop until the node stops.
 pub async fn run(engine: Arc<Engine>) {
     let scheduler = SharedScheduler::default();
     let mut due = engine.applied.follow_due();
@@ -75,14 +75,14 @@ fn step(engine: &Engine, scheduler: &SharedScheduler) -> SchedulerOutput {
     lock(scheduler).step(input, &engine.cluster.member_view(leadership.term))
 }
 
-/// Proposes an action of the scheduler. Its result shows in State.
+/// Proposes a scheduler action. The result is ignored, because the next step reads it from State.
 async fn propose_action(engine: &Engine, act: &SchedulerAction) {
     if let Some(body) = act.proposal_body(engine.proposer.wall_now()) {
         let _ = engine.proposer.propose(body).await;
     }
 }
 
-/// This node's clocks now.
+/// Reads the monotonic clock and the cluster time.
 fn read_clocks(engine: &Engine) -> ClockReading {
     ClockReading { now_us: now_us(engine), clock_us: engine.applied.clock_us() }
 }
@@ -95,7 +95,7 @@ fn now_us(engine: &Engine) -> u64 {
 /// Runs a job's function in a task of its own.
 fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
     let (engine, scheduler) = (engine.clone(), scheduler.clone());
-    // A panic of the job's own function is caught further in, and only fails that job.
+    // A panic in the job function is caught in `execute`, and fails only that job.
     tokio::spawn(supervisor::stop_on_panic("job-runner", async move {
         let state = engine.applied.state();
         if let Some(job) = state.jobs.get(&sequence) {
@@ -121,7 +121,7 @@ async fn run_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
     }
 }
 
-/// Runs the function until it ends, or is not waited for any more.
+/// Runs the job function until it returns or is abandoned, and returns the plan.
 async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
     let (job, view) = (run.job().clone(), run.view().clone());
     let indeterminate = |why: &str| Plan::unsuccessful(view.revision, Outcome::Indeterminate, why);
@@ -161,7 +161,8 @@ async fn compute_plan(engine: &Arc<Engine>, run: &mut JobDriver) -> Plan {
                 if run.extend_grace(&engine.applied.state(), now_us(engine)) {
                     continue;
                 }
-                // Once more it is asked what it knows of its commands: that is the evidence.
+                // First abandon only the commands, so that the function can return their known
+                // results. Abandon the function on the next timeout.
                 if stopping && give_up.send_replace(true) {
                     return run.abandoned_plan(&engine.applied.state());
                 }
@@ -181,7 +182,7 @@ async fn decrypt_params(keys: &ClusterKeys, job: &Job) -> Option<Params> {
     serde_json::from_slice(opened.expose()).ok()
 }
 
-/// Proposes the end, as often as it takes; true if the plan has to be made again.
+/// Proposes the job's `Finish` entry, with retries. Returns true if the job must be planned again.
 async fn propose_finish(
     engine: &Engine,
     run: &mut JobDriver,

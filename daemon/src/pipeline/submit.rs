@@ -1,9 +1,10 @@
-//! Admission: from a call to a job in the log, or an error that made no job.
+//! Admission: turns a call into a job in the log, or returns an error without creating a job.
 //!
-//! Checks are in this order: is there such a job, are kwargs and parameters well formed, may the
-//! caller, was the call made before, is there room. Then the one-entry path where it can be taken,
-//! the long path where not; what is decided on the way is in [`tiebeam_executor::submit`].
-//! Everything from here on runs in a task of its own: a client that goes away stops nothing.
+//! The checks run in this order: the job exists, kwargs and parameters are well formed, the caller
+//! is authorized, the call is not a duplicate, and no limit is exceeded. The job then takes the
+//! one-entry path if it can, and is queued otherwise. [`tiebeam_executor::submit`] makes these
+//! decisions. After the checks, the work runs in its own task, so a client that disconnects does
+//! not interrupt it.
 
 use super::{admission_limits, execute};
 use crate::engine::Engine;
@@ -28,7 +29,7 @@ use tiebeam_proto::report;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
 use tiebeamd_front::service::{Call, RequestSource};
 
-/// A call that passed its checks, and the job that it is for.
+/// A call that passed admission, with its job definition.
 struct AdmittedJobCall {
     job: &'static Job,
     call: submit::AdmittedCall,
@@ -49,10 +50,10 @@ pub fn find_job(engine: &Engine, name: &str) -> Result<&'static Job, RpcError> {
     })
 }
 
-/// Starts a job. What it returns has an id and is durable.
+/// Starts a job by name. On success, the job has an id and is durable.
 ///
 /// # Errors
-/// Everything that makes no job.
+/// Any refusal or failure that prevents the job from being created.
 pub async fn start_by_name(
     engine: &Arc<Engine>,
     call: &Call,
@@ -67,10 +68,10 @@ pub async fn start_by_name(
     started.map_err(|error| RpcError { request_id: error.request_id.clone().or(key), ..error })
 }
 
-/// As [`start_by_name`], for a job that may be unlisted.
+/// Like `start_by_name`, but takes the job's definition, so the job may be unlisted.
 ///
 /// # Errors
-/// As [`start_by_name`].
+/// As `start_by_name`.
 pub async fn start_job(
     engine: &Arc<Engine>,
     call: &Call,
@@ -83,7 +84,7 @@ pub async fn start_job(
 /// Starts a child job of a job (see [`tiebeam_jobs::world::ChildJob`]) for the job's user.
 ///
 /// # Errors
-/// As [`start_by_name`].
+/// As `start_by_name`.
 pub async fn start_child(
     engine: &Arc<Engine>,
     parent: &JobRecord,
@@ -103,10 +104,10 @@ pub async fn start_child(
     start_admitted(engine, admit(engine, &submitter, job, kwargs)?).await
 }
 
-/// Starts a controller's job. Its user is root, whom nobody can delete.
+/// Starts a controller's job as root, the one user that cannot be deleted.
 ///
 /// # Errors
-/// As for a call.
+/// As `start_by_name`.
 pub async fn start_as_root(
     engine: &Arc<Engine>,
     name: &str,
@@ -148,11 +149,11 @@ async fn start_admitted(
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
 }
 
-/// Runs a volatile read: no record. This node stores the result under its id
-/// ([`crate::engine::run_volatile`]).
+/// Runs a volatile read, which leaves no record. The result gets an id from `VolatileResults`,
+/// under which this node can store it.
 ///
 /// # Errors
-/// Everything that gives no result.
+/// Any refusal or failure that prevents a result.
 pub async fn run_volatile(
     engine: &Arc<Engine>,
     call: &Call,
@@ -248,7 +249,7 @@ fn admit(
     }
 }
 
-/// Whole numbers are those of 64 bits with a sign: XML-RPC has no larger ones.
+/// Rejects integers that do not fit into `i64`, because XML-RPC has no larger ones.
 fn check_integer_range(params: &Params) -> Result<(), RpcError> {
     fn fits(value: &Value) -> bool {
         match value {
@@ -265,7 +266,7 @@ fn check_integer_range(params: &Params) -> Result<(), RpcError> {
         .hint("give it as a text"))
 }
 
-/// A source as audit records show it.
+/// Formats a call's source for audit records.
 pub fn format_source(source: RequestSource) -> String {
     match source {
         RequestSource::Address(address) => address.to_string(),
@@ -289,7 +290,7 @@ async fn run_or_queue(
     }
 }
 
-/// The long path: the job waits in State for its locks.
+/// The queued path: submits the job, which then waits in State for its locks.
 async fn queue_job(
     engine: &Arc<Engine>,
     call: &submit::AdmittedCall,
@@ -309,8 +310,9 @@ async fn queue_job(
         .map_or_else(|| Err(RpcError::new(ErrorCode::Internal, "a submission is never stale")), Ok)
 }
 
-/// Plans against the newest State and proposes; again while what was read has changed. If another
-/// job's lock came first meanwhile, the plan is dropped and the job queues up.
+/// The one-entry path: plans against the newest State and proposes the result. Replans if the
+/// values that were read have changed. If another job has taken a conflicting lock in the meantime,
+/// the plan is dropped and the job is queued.
 async fn run_in_one_entry(
     engine: &Arc<Engine>,
     admitted: &AdmittedJobCall,
@@ -351,7 +353,7 @@ async fn run_in_one_entry(
     }
 }
 
-/// Proposes; `None` if the plan was stale.
+/// Proposes a call's entry. Returns `None` if its plan was stale.
 async fn propose_call(
     engine: &Engine,
     call: &submit::AdmittedCall,
@@ -383,7 +385,7 @@ fn build_submission(
     Ok(call.submission(state, master, shown, inputs))
 }
 
-/// The parameters for the job function, sealed, for the log.
+/// Encrypts the job function's parameters for the log.
 fn sealed_inputs(engine: &Engine, params: &Params) -> Result<String, RpcError> {
     let plain = zeroize::Zeroizing::new(canonical::to_vec(&Value::Object(params.clone())));
     engine.keys.cluster.seal(&plain).map_err(|error| internal_error("seal the parameters", &error))

@@ -5,11 +5,11 @@ use crate::local::keys::{ClusterKeys, KeyError};
 use std::time::Duration;
 use tiebeam_executor::job_runner;
 
-/// Longest wait for the cluster key that something is sealed with.
+/// Timeout for a missing cluster key to arrive.
 const KEY_WAIT: Duration = Duration::from_secs(10);
 
-/// A node that was away may have to fetch the cluster key first that a command, or the parameters
-/// of a job, are sealed with.
+/// Waits up to `KEY_WAIT` for the cluster key that opens `sealed`. A node that was offline may
+/// first have to fetch the key for a command or a job's parameters.
 pub async fn wait_for_key(keys: &ClusterKeys, sealed: &str) {
     let until = tokio::time::Instant::now() + KEY_WAIT;
     while let Err(KeyError::UnknownKey(_)) = keys.open(sealed)
@@ -19,7 +19,8 @@ pub async fn wait_for_key(keys: &ClusterKeys, sealed: &str) {
     }
 }
 
-/// Resolves when what a job has begun is to be stopped.
+/// Resolves when the job must stop its commands and child jobs, for example after a cancel or at
+/// its deadline.
 pub async fn wait_for_stop(engine: &Engine, sequence: u64) {
     let mut due = engine.applied.follow_running();
     loop {

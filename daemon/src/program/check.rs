@@ -1,5 +1,5 @@
-//! `tiebeamd check`: verifies a stopped node's log, snapshots, history and chain, offline, and
-//! says in words what is wrong. It changes nothing.
+//! `tiebeamd check`: verifies a stopped node's log, snapshots, history and chain, and prints the
+//! problems that it finds. It changes nothing.
 
 use crate::background::health::expected_proof;
 use crate::local::ca;
@@ -23,34 +23,31 @@ use tiebeamd_store::history::{
 
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// A daemon runs on it, or it is not the caller's.
+    /// A daemon is using the data directory, or another user owns it.
     #[error("the folder cannot be checked now")]
     Folder(#[source] HardeningError),
-    /// It is no node's.
+    /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
-    /// A file could not be read.
     #[error("the snapshots cannot be read")]
     Snapshots(#[source] SnapshotError),
-    /// A file could not be read.
     #[error("the log cannot be read")]
     Log(#[source] LogError),
-    /// A file could not be read.
     #[error("the history cannot be read")]
     History(#[source] HistoryError),
-    /// Snapshot and log, each sound, do not make a State.
+    /// The snapshot and the log are intact, but replaying them fails.
     #[error("snapshot and log do not lead to a State")]
     Replay(#[source] OfflineStateError),
-    /// State cannot be had at the index.
+    /// State cannot be reconstructed at the requested index.
     #[error("there is no digest of this node's State")]
     Digest(#[source] OfflineStateError),
 }
 
-/// Prints what must be equal on all nodes at the same index: State, configuration, chain. Without
-/// an index it is the newest one that this node can prove to be committed.
+/// Prints the hashes of State, the configuration and the chain, which must be equal on all nodes at
+/// the same index. The index defaults to the newest one that this node can prove to be committed.
 ///
 /// # Errors
-/// The index is not kept, not known to be committed, or the folder is in use or damaged.
+/// The index is compacted or not known to be committed, or the directory is in use or damaged.
 pub fn print_digest(data: &Path, at: Option<u64>) -> Result<(), CheckError> {
     let identity = Identity::read(data).map_err(CheckError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(CheckError::Folder)?;
@@ -76,10 +73,10 @@ fn format_digest(state: &State) -> String {
     )
 }
 
-/// Prints what was checked and what is wrong; true if nothing is.
+/// Runs all checks and prints their results. Returns true if no problem was found.
 ///
 /// # Errors
-/// Something cannot be read at all.
+/// The data directory or one of its files cannot be read at all.
 pub fn check(data: &Path) -> Result<bool, CheckError> {
     let identity = Identity::read(data).map_err(CheckError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(CheckError::Folder)?;
@@ -103,7 +100,7 @@ pub fn check(data: &Path) -> Result<bool, CheckError> {
     Ok(sound)
 }
 
-/// Whether the keys and certificates are there without which the node does not start.
+/// Returns whether the keys and the certificate that the node needs to start can be loaded.
 fn check_keys(data: &Path) -> bool {
     let keys = NodeKeys::load(data).map(drop).map_err(|error| tiebeam_proto::report::chain(&error));
     let certificate = ca::read_certificate(data, ca::NODE_CERTIFICATE);
@@ -115,10 +112,10 @@ fn check_keys(data: &Path) -> bool {
     wrong.is_none()
 }
 
-/// The newest whole snapshot.
+/// The newest intact snapshot.
 struct NewestSnapshot {
     meta: SnapshotMeta,
-    /// The chain as it has it.
+    /// The chain position recorded in the snapshot.
     chain: HistoryChain,
 }
 
@@ -129,7 +126,7 @@ impl NewestSnapshot {
     }
 }
 
-/// Whether the snapshots are sound, and the newest whole one.
+/// Returns whether all snapshots are intact, and the newest intact one.
 fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), CheckError> {
     let mut disk = DataDisk::new(data);
     let mut sound = true;
@@ -174,7 +171,7 @@ fn check_snapshots(data: &Path) -> Result<(bool, Option<NewestSnapshot>), CheckE
     Ok((sound, newest))
 }
 
-/// Whether nothing is in a folder, or there is none.
+/// Whether a directory is empty or missing.
 fn is_empty(folder: &Path) -> bool {
     std::fs::read_dir(folder).map_or(true, |mut entries| entries.next().is_none())
 }
@@ -202,9 +199,12 @@ fn check_log(data: &Path) -> Result<bool, CheckError> {
     Ok(sound)
 }
 
-/// A snapshot is written only when the history is durable up to it: `chain` says what must be
-/// there, and what stood before a cut. A gap of a member of several is no damage: the other members
-/// have its records, and the hashes on both sides of it pin them.
+/// Verifies the history against the snapshot's `chain`, which gives the range of records that must
+/// exist and the hash before that range. A snapshot is written only after the history is durable up
+/// to it.
+///
+/// A gap is not damage in a cluster of several nodes. The other nodes have the missing records, and
+/// the hashes on both sides of the gap authenticate them.
 fn check_history(
     data: &Path,
     chain: Option<HistoryChain>,
@@ -260,8 +260,8 @@ fn check_history(
     Ok((sound, Some(report)))
 }
 
-/// Whether log and history, each sound in itself, reach as far as they must. A part that is gone as
-/// a whole leaves no wrong byte behind, so one is measured by the other.
+/// Checks that neither the log nor the history has lost its tail. A missing segment leaves no
+/// corrupt byte to detect, so each is compared with the other.
 fn check_truncation(
     data: &Path,
     identity: &Identity,

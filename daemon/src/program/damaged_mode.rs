@@ -1,6 +1,6 @@
-//! A node that found damage: it stays up, answers `/health`, `/metrics` and the unix socket's
-//! status call, and nothing else. It takes no part in the log, so it can neither lose nor invent
-//! anything; what it found is for the operator to read.
+//! The service of a node that found corrupt data. The node stays up and serves only `/health`,
+//! `/metrics` and the status call on the unix socket, so that the operator can read the diagnosis.
+//! It does not take part in raft, so it can neither lose nor invent entries.
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use tiebeamd_front::service::{
     MethodClass, RequestSource, Routing, Service,
 };
 
-/// The one method that is left: what was found.
+/// The only method served. It reports the damage.
 const STATUS_METHOD: &str = "node_damage";
 
 /// The service of a damaged node.
@@ -21,7 +21,7 @@ pub struct DamagedService {
     pub damage: String,
 }
 
-/// The way out for the operator.
+/// Recovery instructions for the operator.
 const HINT: &str = "tiebeamd check shows the places. One of several nodes: node_remove on another \
                     one, then tiebeamd join with an empty data folder. A single node: put back a \
                     copy of the data folder, or tiebeamd restore with a backup";
@@ -76,8 +76,8 @@ impl Service for DamagedService {
         false
     }
 
-    /// Passwords are in State, which is not to be trusted here: only who is root on this machine
-    /// is let in, over the unix socket.
+    /// Accepts only root over the unix socket. Passwords are stored in State, which cannot be
+    /// trusted on a damaged node.
     fn login(
         &self,
         credentials: Credentials,

@@ -1,8 +1,8 @@
-//! `tiebeamd dev`: a real cluster of child processes on loopback, in one terminal. What it starts
-//! it stops, by process id.
+//! `tiebeamd dev`: runs a real cluster of child processes on loopback, in one terminal. It stops
+//! the processes that it started, by process id.
 //!
-//! The first node is made by `init`, each further one by a token and `join`, as an operator does
-//! it; `node_process` runs the processes, `setup_client` runs the jobs that this takes.
+//! As an operator would, it creates the first node with `init` and the others with a token and
+//! `join`. `node_process` manages the processes, and `setup_client` runs the setup jobs.
 
 mod node_process;
 mod setup_client;
@@ -24,9 +24,9 @@ use std::time::Duration;
 
 /// The first node's id; the others follow.
 const FIRST_ID: u32 = 11;
-/// Nodes of a new cluster, if nobody says how many.
+/// The default number of nodes in a new cluster.
 const DEFAULT_NODES: u32 = 3;
-/// Nodes at most: as many as may vote.
+/// The maximum number of nodes, which is the limit on voters.
 const NODES_MAX: u32 = 7;
 /// Seconds until all nodes must be ready.
 const READY_S: u32 = 60;
@@ -50,7 +50,7 @@ pub enum DevError {
     /// Too many nodes, or none.
     #[error("--nodes must be from 1 to {NODES_MAX}")]
     Nodes,
-    /// There are not so many addresses behind the first one.
+    /// There are not enough consecutive addresses after the first one.
     #[error("--listen {0}: the nodes behind it need the addresses that follow")]
     Addresses(SocketAddr),
     /// A file or process could not be handled.
@@ -71,16 +71,16 @@ pub enum DevError {
     /// A node could not join.
     #[error("tiebeamd join failed for node {0}")]
     Join(u32),
-    /// Another `dev`, or a person, has started it.
+    /// Another `dev` or the user has already started this node.
     #[error("a node runs already on {}: stop it first, or take another --data", .0.display())]
     AlreadyRunning(PathBuf),
-    /// The node did not come up; its words are in the file.
+    /// The node did not become ready. The path is that of its log.
     #[error("the node did not become ready: see {}", .0.display())]
     NotReady(PathBuf),
     /// A job that the cluster needs could not be run.
     #[error("the cluster cannot be set up")]
     Call(#[source] CallError),
-    /// Somebody stopped it.
+    /// A stop signal arrived.
     #[error("stopped before the cluster was up")]
     Stopped,
 }
@@ -90,7 +90,7 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> DevError 
     move |error| DevError::Io(what, error)
 }
 
-/// A folder that is removed when it is dropped, if it was made here.
+/// The cluster's directory. A temporary one is removed on drop.
 struct ClusterFolder {
     path: PathBuf,
     temporary: bool,
@@ -114,7 +114,7 @@ impl Drop for ClusterFolder {
 
 /// The cluster: its folder and its nodes, stopped when it is dropped.
 struct DevCluster {
-    // Dropped first: a folder is removed when nobody writes to it.
+    // Dropped before `folder`, so that no node writes to the directory while it is removed.
     nodes: Vec<NodeProcess>,
     password: PathBuf,
     folder: ClusterFolder,
@@ -123,7 +123,7 @@ struct DevCluster {
 
 impl Drop for DevCluster {
     fn drop(&mut self) {
-        // All at once: one after the other they would wait for each other.
+        // Stop all nodes together. Stopped one at a time, they would wait for each other.
         node_process::stop_all(&mut self.nodes);
     }
 }
@@ -156,7 +156,8 @@ fn create_folder(options: &DevOptions) -> Result<ClusterFolder, DevError> {
     let (path, temporary) = match &options.data {
         Some(path) => (path.clone(), false),
         None => {
-            // Drawn: there is none of this name yet, neither an earlier cluster's nor a stranger's.
+            // A random name cannot collide with the directory of an earlier cluster or another
+            // user.
             let suffix = keys::cluster_key::random_bytes::<8>().map_err(DevError::Password)?;
             let name = format!("tiebeam-dev-{}", tiebeam_proto::canonical::hex(&suffix));
             (std::env::temp_dir().join(name), true)
@@ -206,7 +207,7 @@ impl DevCluster {
         self.data_folder(id).join(identity::FILE).exists()
     }
 
-    /// Starts the nodes that are there, makes those that are not, waits until all are ready.
+    /// Starts the existing nodes, creates the missing ones, and waits until all are ready.
     fn bring_up(&mut self, options: &DevOptions) -> Result<(), DevError> {
         let existing: Vec<u32> =
             (FIRST_ID..FIRST_ID + NODES_MAX).filter(|id| self.node_exists(*id)).collect();
@@ -238,13 +239,15 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Waits for all nodes that were started: two of three must be there before one is ready.
+    /// Waits until every started node is ready. Start the existing nodes first, because none is
+    /// ready without a quorum.
     fn wait_until_ready(&mut self) -> Result<(), DevError> {
         self.nodes.iter_mut().try_for_each(|node| node.wait_until_ready(&mut self.signals))
     }
 
-    /// Runs `init` or `join`: whether it succeeded. Half a node would be in the way of the next
-    /// start, so who stops this process waits for it, and a terminal's Ctrl-C does not reach it.
+    /// Runs `init` or `join` and returns whether it succeeded. A half-created node would block the
+    /// next start. A stop signal therefore waits for the command, and the terminal's Ctrl-C does
+    /// not reach it.
     fn run_setup_command(&mut self, mut command: Command) -> Result<bool, DevError> {
         command.process_group(0).stdout(Stdio::null());
         match self.signals.run(command, None)? {
@@ -308,7 +311,7 @@ impl DevCluster {
         first.join(keys::FOLDER).join(ca::CA_CERTIFICATE)
     }
 
-    /// The address of a node, for those who need one.
+    /// The URL of the first node.
     fn url(&self) -> String {
         self.nodes.first().map(NodeProcess::url).unwrap_or_default()
     }
@@ -318,7 +321,7 @@ impl DevCluster {
         self.nodes.iter().map(NodeProcess::url).collect::<Vec<_>>().join(",")
     }
 
-    /// Runs a job as admin to its end: its output.
+    /// Runs a job as `admin`, waits for it to finish, and returns its output.
     fn run_job(&mut self, job: &str, params: Value) -> Result<Value, DevError> {
         let addresses = self.nodes.iter().map(|node| node.address.clone()).collect();
         let calls = AdminClient::new(addresses, &self.ca_file(), &self.password);
@@ -389,14 +392,14 @@ impl DevCluster {
             .env("TIEBEAM_DEV", json_file);
         // A signal to this process stops the command, which still gives an exit status.
         let (status, _) = self.signals.run(shell, Some(Signal::SIGTERM))?;
-        // As a shell says it of a command that a signal ended.
+        // Like a shell, report death by a signal as 128 plus the signal number.
         let code = status.code().or(status.signal().map(|signal| 128 + signal));
         let code = code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
         Ok(ExitCode::from(code))
     }
 }
 
-/// Pause between two looks at something.
+/// Interval for polling the state of a child process.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]

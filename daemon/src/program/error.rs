@@ -17,7 +17,7 @@ use tiebeamd_store::history::HistoryError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The process or the folder is not as it must be.
+    /// Hardening the process or checking the data directory failed.
     #[error("this node cannot start")]
     Hygiene(#[source] HardeningError),
     /// There is no identity.
@@ -27,7 +27,7 @@ pub enum NodeError {
         .0.display()
     )]
     Identity(PathBuf, #[source] IdentityError),
-    /// A file of the data folder is another user's.
+    /// A file in the data directory belongs to another user.
     #[error(
         "{} belongs to {owner}, and the daemon runs as {own}. As root, run: chown -R {own} {}",
         .file.display(),
@@ -38,7 +38,7 @@ pub enum NodeError {
         data: PathBuf,
         /// The first such file.
         file: PathBuf,
-        /// Its owner.
+        /// The file's owner.
         owner: String,
         /// The daemon's user.
         own: String,
@@ -64,19 +64,19 @@ pub enum NodeError {
     /// The command journal cannot be used.
     #[error("the command journal cannot be opened")]
     Host(#[source] HostError),
-    /// The node certificate cannot be used towards peers.
+    /// The node certificate cannot be used for peer connections.
     #[error("the node certificate cannot be used towards other nodes")]
     Peers(#[source] crate::cluster::peer::PeerTlsError),
     /// The address cannot be listened on.
     #[error("cannot listen on {0}")]
     Listen(std::net::SocketAddr, #[source] std::io::Error),
-    /// The front cannot serve.
+    /// The API server cannot start.
     #[error("cannot serve")]
     Front(#[source] FrontError),
     /// The runtime or a signal handler cannot be made.
     #[error("the runtime cannot start")]
     Runtime(#[source] std::io::Error),
-    /// The log lost its end: what is in the history had been in the log before.
+    /// The log is truncated. The history has records whose entries are missing from the log.
     #[error(
         "the log in {} has lost its end: the history has records up to {history}, snapshot and \
          log only up to {chain}; going on would give the lost ids and revisions away again",
@@ -103,7 +103,7 @@ fn user_name(uid: Uid) -> String {
 }
 
 impl NodeError {
-    /// The error that names a wrong owner, if that is why a permission was denied.
+    /// Replaces a permission error with an ownership error if another user owns a file in `data`.
     #[must_use]
     pub fn or_wrong_owner(self, data: &Path) -> NodeError {
         let mut causes =
@@ -120,8 +120,8 @@ impl NodeError {
         NodeError::Owner { data: data.to_owned(), file, owner, own: user_name(Uid::effective()) }
     }
 
-    /// Whether what is kept is damaged, so that trying again is of no use and the node must say
-    /// what it found.
+    /// Whether the stored data is corrupt. A retry cannot help then, so the node must report the
+    /// damage.
     pub fn is_damage(&self) -> bool {
         match self {
             NodeError::LogLost { .. } => true,

@@ -26,10 +26,10 @@ pub struct InitOptions {
     pub data: PathBuf,
     /// The node's id.
     pub node_id: u32,
-    /// Its name.
+    /// The node's name.
     pub name: String,
     pub listen: std::net::SocketAddr,
-    /// The address for others, if it differs.
+    /// The address that others connect to, if it differs from `listen`.
     pub advertise: Option<String>,
     /// The cluster's name.
     pub cluster: String,
@@ -39,19 +39,19 @@ pub struct InitOptions {
 
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// There is something in the folder.
+    /// The data directory is not empty.
     #[error("{} is not empty: init makes a new cluster and destroys nothing", .0.display())]
     NotEmpty(PathBuf),
-    /// The folder cannot be looked at or made.
+    /// The data directory cannot be read or created.
     #[error("cannot use the folder {}", .0.display())]
     Folder(PathBuf, #[source] std::io::Error),
-    /// A name does not fit.
+    /// An argument is invalid.
     #[error("{0}")]
     Argument(String),
     /// The password file cannot be read.
     #[error("cannot read the password file {}", .0.display())]
     PasswordFile(PathBuf, #[source] std::io::Error),
-    /// The password does not fit.
+    /// The password is not acceptable, or cannot be hashed.
     #[error("the password of admin cannot be used")]
     Password(#[source] PasswordError),
     /// Keys cannot be made.
@@ -66,7 +66,7 @@ pub enum InitError {
     /// A file cannot be written.
     #[error("the settings cannot be written")]
     Write(#[source] DurableError),
-    /// The first State does not fit its own limits.
+    /// The initial State exceeds its own limits.
     #[error("the first configuration cannot be made")]
     Genesis(#[source] tiebeam_core::tree::TreeError),
     /// The first snapshot or log cannot be written.
@@ -75,19 +75,20 @@ pub enum InitError {
 }
 
 pub struct InitReport {
-    /// A password that was made and is shown once.
+    /// The generated password, if any. It is shown only once.
     pub password: Option<Secret<String>>,
     /// The CA's certificate file.
     pub ca_file: PathBuf,
 }
 
-/// Bytes of a unix socket's path that Linux takes.
+/// The maximum length of a unix socket path on Linux, in bytes.
 const SOCKET_BYTES_MAX: usize = 107;
 
 /// Makes the cluster.
 ///
 /// # Errors
-/// See [`InitError`]; what was begun is left in the folder, which a second `init` refuses.
+/// See [`InitError`]. Files that were already written stay in the directory, so a second `init`
+/// refuses it.
 pub async fn init(options: &InitOptions) -> Result<InitReport, InitError> {
     validate_options(options)?;
     let (password, generated) = admin_password(options)?;
@@ -124,15 +125,15 @@ pub async fn init(options: &InitOptions) -> Result<InitReport, InitError> {
     let text = settings::template::render_file(&settings);
     durable::write_new(&options.data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(InitError::Write)?;
-    // The room is not needed yet: if there is none, the node says so when it runs.
+    // Low disk space is not an error here. The node reports it when it runs.
     DiskSpace::new(&options.data).measure(&settings.disk);
-    // The identity comes last: a folder without one is no node.
+    // Write the identity last, because it marks the directory as a complete node.
     identity.write_once(&options.data).map_err(InitError::Identity)?;
     let ca_file = options.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     Ok(InitReport { password: generated, ca_file })
 }
 
-/// Checks what names a new node.
+/// Validates the id, names, addresses and data path of a new node.
 pub(crate) fn validate_options(options: &InitOptions) -> Result<(), InitError> {
     let name = |text: &str| Err(InitError::Argument(text.to_owned()));
     if options.node_id == 0 || options.node_id > 0xffff {
@@ -163,7 +164,7 @@ pub(crate) fn validate_options(options: &InitOptions) -> Result<(), InitError> {
     Ok(())
 }
 
-/// Checks that nothing is in a folder, or that there is none.
+/// Checks that a directory is empty or missing.
 pub(crate) fn check_empty(data: &Path) -> Result<(), InitError> {
     match hardening::is_empty_dir(data) {
         Ok(true) => Ok(()),
@@ -172,7 +173,7 @@ pub(crate) fn check_empty(data: &Path) -> Result<(), InitError> {
     }
 }
 
-/// The password of admin, and the same again if it was made here.
+/// Reads or generates the password of `admin`. The second value is a copy of a generated password.
 fn admin_password(
     options: &InitOptions,
 ) -> Result<(Secret<String>, Option<Secret<String>>), InitError> {

@@ -1,9 +1,9 @@
-//! One entry for each way to call `tiebeamd`: `run`, `dev`, `init`, `join`, `check`, `backup`,
-//! `restore` and `recover`.
+//! The subcommands of `tiebeamd`: `run`, `dev`, `init`, `join`, `check`, `backup`, `restore` and
+//! `recover`.
 //!
-//! `startup` puts a running node together, `damaged_mode` is what a node with damaged files serves,
-//! `offline_state` reads the State of a stopped node, `offline_commands` has the words of the commands that
-//! need no daemon.
+//! `startup` assembles a running node, `damaged_mode` is the service of a node with corrupt files, and
+//! `offline_state` reads the State of a stopped node. `offline_commands` has the arguments and output of the
+//! commands that need no daemon.
 
 pub mod backup;
 pub mod check;

@@ -1,6 +1,6 @@
 //! The command line of `check`, `recover`, `backup` and `restore`, which need no daemon.
 //!
-//! It owns their arguments and their words, and nothing of what they do. `main` calls it.
+//! This module defines only their arguments and output. `main` calls it.
 
 use crate::local::hardening;
 use crate::program::backup::{self, BackupOptions};
@@ -90,7 +90,7 @@ fn exit_code(result: Result<(), Error>) -> ExitCode {
     }
 }
 
-/// A path that does not depend on where the caller stands.
+/// Makes a path independent of the working directory.
 fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
     Ok(std::path::absolute(path)?)
 }

@@ -1,9 +1,9 @@
 //! Reads State from a data directory without a daemon, by replaying the log on a snapshot. It
 //! writes nothing.
 //!
-//! `tiebeamd check --digest`, `recover` and `backup` call it. It never guesses: what is damaged,
-//! not there, or not known to be committed is an error that says so. A running daemon may write to
-//! the folder meanwhile; then something may be gone between two looks, and the caller looks again.
+//! `tiebeamd check --digest`, `recover` and `backup` use it. Data that is corrupt, missing or not
+//! known to be committed causes an error. A running daemon may delete a file between two reads, in
+//! which case the caller retries.
 
 use crate::local::raft_disk::DataDisk;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,7 +27,7 @@ pub enum OfflineStateError {
     /// The log could not be read.
     #[error("the log cannot be read")]
     Log(#[source] LogError),
-    /// Something that was acknowledged is lost.
+    /// Acknowledged log data is lost.
     #[error("the log is damaged: {0}")]
     Damaged(Damage),
     /// There is a snapshot and no log.
@@ -36,27 +36,27 @@ pub enum OfflineStateError {
     /// The snapshots could not be read.
     #[error("the snapshots cannot be read")]
     Snapshots(#[source] SnapshotError),
-    /// A snapshot that is whole is no State.
+    /// An intact snapshot does not decode to a State.
     #[error("the snapshot at index {index} cannot be read")]
     State {
-        /// Its index.
+        /// The snapshot's index.
         index: u64,
         #[source]
         source: tiebeam_core::snapshot::SnapshotError,
     },
-    /// The index lies before everything that is kept.
+    /// The index is older than the retained snapshots and log.
     #[error(
         "index {wanted} is not kept on this node: its oldest snapshot is at index {oldest}, and \
          its log begins behind index {floor}"
     )]
     TooOld {
         wanted: u64,
-        /// Index of the oldest whole snapshot.
+        /// Index of the oldest intact snapshot.
         oldest: u64,
         /// Index before the first entry of the log.
         floor: u64,
     },
-    /// There is no whole snapshot that the log reaches back to.
+    /// No intact snapshot connects to the start of the log.
     #[error("there is no whole snapshot that the log, which begins behind {floor}, reaches")]
     NoSnapshot {
         /// Index before the first entry of the log.
@@ -69,67 +69,56 @@ pub enum OfflineStateError {
     )]
     NotCommitted {
         wanted: u64,
-        /// Up to where it is known.
+        /// The highest index known to be committed.
         known: u64,
         last: u64,
     },
-    /// An entry is no proposal.
+    /// An entry does not decode to a proposal.
     #[error("entry {index} cannot be read")]
     Entry {
-        /// Its index.
         index: u64,
         #[source]
         source: DecodeError,
     },
-    /// An entry is no change of membership.
+    /// An entry does not decode to a membership change.
     #[error("entry {index} is no change of membership")]
     Change {
-        /// Its index.
         index: u64,
         #[source]
         source: ChangeError,
     },
-    /// With this entry the cluster rose above this version.
+    /// An entry raises the feature level beyond the levels that this version supports.
     #[error(
         "with entry {index} the cluster rose to feature level {level}; this version supports \
          levels up to {FEATURE_LEVEL}: use the newer version"
     )]
-    Level {
-        /// Its index.
-        index: u64,
-        /// The level.
-        level: u32,
-    },
+    Level { index: u64, level: u32 },
     /// Applying an entry panics.
     #[error(
         "entry {index} cannot be applied; if every member stops at it, `tiebeamd recover \
          --skip-entry {index}` on all of them is the way past it"
     )]
-    Panicked {
-        /// Its index.
-        index: u64,
-    },
+    Panicked { index: u64 },
 }
 
 /// The snapshots and the log of a data folder.
 pub struct OfflineState {
     disk: DataDisk,
-    /// The newest snapshot that is whole.
+    /// The newest intact snapshot.
     newest: Snapshot,
-    /// Indices of all of them.
+    /// The indices of all snapshots.
     snapshots: Vec<u64>,
     log: Recovered,
 }
 
-/// State at an index, and what led there.
+/// The State at an index, and the records that the replay produced.
 #[derive(Debug)]
 pub struct ReplayedState {
-    /// State.
     pub state: State,
     /// The history's head in the snapshot from which replay began. Records up to there were durable
     /// before that snapshot.
     pub from: HistoryChain,
-    /// The records that came after that, in their order.
+    /// The records produced by the replay, in order.
     pub records: Vec<Archived>,
 }
 
@@ -137,10 +126,11 @@ impl OfflineState {
     /// Reads the newest snapshot and the log.
     ///
     /// # Errors
-    /// The log is damaged or gone, or the disk said something.
+    /// The log is corrupt or missing, or an I/O error occurs.
     pub fn read(data: &Path) -> Result<OfflineState, OfflineStateError> {
         let mut disk = DataDisk::new(data);
-        // The snapshots first: of a running node the log reaches back to those that were there.
+        // Read the snapshots first. On a running node, a log that is read later still connects to
+        // them.
         let loaded =
             snapshot::load(&mut disk, SNAPSHOT_FOLDER).map_err(OfflineStateError::Snapshots)?;
         let snapshots = snapshot::list_indices(&mut disk, SNAPSHOT_FOLDER)
@@ -163,20 +153,20 @@ impl OfflineState {
         Ok(OfflineState { disk, newest, snapshots, log })
     }
 
-    /// The log, as far as it belongs to the newest snapshot.
+    /// The log. It is empty if it does not connect to the newest snapshot.
     pub fn log(&self) -> &Recovered {
         &self.log
     }
 
-    /// Index of the newest whole snapshot.
+    /// Index of the newest intact snapshot.
     pub fn newest_snapshot(&self) -> u64 {
         self.newest.meta.position.index
     }
 
-    /// The cluster's name, as that snapshot has it.
+    /// The cluster's name in the newest snapshot.
     ///
     /// # Errors
-    /// The snapshot is no State.
+    /// The snapshot does not decode to a State.
     pub fn cluster_name(&self) -> Result<String, OfflineStateError> {
         self.decode_snapshot(&self.newest).map(|replayed| replayed.state.cluster.name)
     }
@@ -195,8 +185,8 @@ impl OfflineState {
     /// State at exactly this index, which must be known to be committed.
     ///
     /// # Errors
-    /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or what is wrong with
-    /// the folder.
+    /// [`OfflineStateError::NotCommitted`], [`OfflineStateError::TooOld`], or the data directory is
+    /// damaged.
     pub fn committed_at(&self, index: u64, own: u64) -> Result<ReplayedState, OfflineStateError> {
         if index <= self.known_committed() {
             return self.replay_to(index);
@@ -209,11 +199,11 @@ impl OfflineState {
         self.replay_to(index)
     }
 
-    /// State at the newest index that is certainly committed. `own` is this node's raft id: where
-    /// it is the only voter, everything in its log is.
+    /// State at the newest index that is certainly committed. `own` is this node's raft id. If this
+    /// node is the only voter, every entry in its log is committed.
     ///
     /// # Errors
-    /// What is wrong with the folder.
+    /// The data directory is damaged.
     pub fn newest_committed(&self, own: u64) -> Result<ReplayedState, OfflineStateError> {
         let mut replayed = self.replay_to(self.known_committed())?;
         for entry in self.entries_after(replayed.state.applied) {
@@ -229,7 +219,7 @@ impl OfflineState {
     /// State with everything that is in the log, whether it is known to be committed or not.
     ///
     /// # Errors
-    /// What is wrong with the folder.
+    /// The data directory is damaged.
     pub fn replay_all(&self) -> Result<ReplayedState, OfflineStateError> {
         self.replay_to(self.last_index())
     }
@@ -250,7 +240,7 @@ impl OfflineState {
         Ok(replayed)
     }
 
-    /// The newest whole snapshot at or below an index, if the log reaches back to it.
+    /// Loads the newest intact snapshot at or below `index`.
     fn snapshot_below(&self, index: u64) -> Result<ReplayedState, OfflineStateError> {
         let mut disk = self.disk.clone();
         let floor = self.log.floor.index;
@@ -280,14 +270,13 @@ impl OfflineState {
         Ok(ReplayedState { from: state.chain, state, records: Vec::new() })
     }
 
-    /// The log's entries behind an index.
     fn entries_after(&self, index: u64) -> &[Entry] {
         let after = self.log.entries.partition_point(|entry| entry.index <= index);
         self.log.entries.get(after..).unwrap_or_default()
     }
 }
 
-/// Whether the log has this position.
+/// Whether the log contains this index with this term.
 fn has_position(log: &Recovered, position: LogPosition) -> bool {
     match position.index.checked_sub(log.floor.index) {
         None => false,
@@ -316,7 +305,7 @@ impl ReplayedState {
             }
         };
         let state = &mut self.state;
-        // Apply asserts hard. Here that is a finding about the folder, and it has a name.
+        // Apply panics on a violated invariant. Report that as an error that names the entry.
         let effects = catch_unwind(AssertUnwindSafe(|| match role {
             Some(role) => state.apply_conf_change(index, term, role, proposal.as_ref()).1,
             None => state.apply(index, term, proposal.as_ref()).1,
@@ -362,7 +351,7 @@ mod tests {
         let entries = |from: u64| (from..from + 4).map(|n| proposal(&first, n).encode()).collect();
         append(data, entries(100), 3);
         let before = OfflineState::read(data).unwrap();
-        // It is the only voter: what is in its log is committed.
+        // The node is the only voter, so its entire log is committed.
         assert_eq!((before.known_committed(), before.last_index()), (3, 5));
         let digests: Vec<_> =
             (1..=5).map(|at| before.committed_at(at, own).unwrap().state.digest()).collect();
@@ -371,7 +360,7 @@ mod tests {
             matches!(beyond, OfflineStateError::NotCommitted { known: 5, last: 5, .. }),
             "{beyond}"
         );
-        // To another member it is not known to be.
+        // Another node could not know that these entries are committed.
         let other = before.committed_at(5, own + 1).unwrap_err();
         assert!(matches!(other, OfflineStateError::NotCommitted { known: 3, .. }), "{other}");
         take_snapshot(data);

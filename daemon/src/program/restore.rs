@@ -1,10 +1,11 @@
-//! `tiebeamd restore`: a new cluster of one node from a backup.
+//! `tiebeamd restore`: creates a new one-node cluster from a backup.
 //!
-//! The node is a new one, with keys and a certificate of its own; State and history are those of
-//! the backup; the incarnation is the next one, so that no id or revision that was given away after
-//! the backup is given away again. Others join it afterwards like any node. What the backup holds
-//! is checked before anything is written, and the history once more when it lies in its place. As
-//! with `init`, the identity comes last: a folder without one is no node.
+//! The node is new and has its own keys and certificate. State and history come from the backup.
+//! The incarnation is incremented, so that no id or revision issued after the backup is reused.
+//! Other nodes join afterwards as usual.
+//!
+//! The backup is verified before anything is written, and the history again after it is unpacked.
+//! As in `init`, the identity is written last, because it marks the directory as a complete node.
 
 use crate::local::ca::{self, CaError};
 use crate::local::clock::wall_now;
@@ -47,10 +48,10 @@ pub struct RestoreOptions {
     pub data: PathBuf,
     /// The new node's id.
     pub node_id: u32,
-    /// Its name.
+    /// The new node's name.
     pub name: String,
     pub listen: SocketAddr,
-    /// The address for others, if it differs.
+    /// The address that others connect to, if it differs from `listen`.
     pub advertise: Option<String>,
     /// A file with the backup's passphrase.
     pub passphrase_file: Option<PathBuf>,
@@ -60,10 +61,10 @@ pub struct RestoreOptions {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// There is something in the folder.
+    /// The data directory is not empty.
     #[error("{} is not empty: restore makes a new node and destroys nothing", .0.display())]
     NotEmpty(PathBuf),
-    /// A name does not fit, or the folder cannot be used.
+    /// An argument is invalid, or the data directory cannot be used.
     #[error("the node cannot be made")]
     Node(#[source] InitError),
     /// The backup cannot be read.
@@ -81,7 +82,7 @@ pub enum RestoreError {
          --without-secrets to go on without the secrets and with a new CA"
     )]
     NoPassphrase,
-    /// The keys cannot be opened.
+    /// The keys cannot be decrypted.
     #[error("the keys cannot be opened")]
     Open(#[source] SealedKeysError),
     /// The keys cannot be written.
@@ -90,7 +91,7 @@ pub enum RestoreError {
     /// Certificates cannot be made.
     #[error("the certificates cannot be made")]
     Certificates(#[source] CaError),
-    /// A part that must be there is not.
+    /// The backup lacks a required entry.
     #[error("the backup has no part {0}")]
     MissingEntry(&'static str),
     /// State cannot be read.
@@ -99,10 +100,10 @@ pub enum RestoreError {
     /// The backup's entries belong to different log indexes.
     #[error("the parts of the backup do not fit each other: {0}")]
     Inconsistent(&'static str),
-    /// The node id was used up.
+    /// The node id has no incarnation numbers left.
     #[error("node id {0} has joined 65535 times: take another one")]
     UsedUp(u32),
-    /// The configuration does not take the new node.
+    /// The configuration rejects the new node.
     #[error("the configuration cannot be changed")]
     Config(#[source] TreeError),
     /// A file cannot be unpacked.
@@ -111,7 +112,7 @@ pub enum RestoreError {
     /// The history cannot be written.
     #[error("the history cannot be written")]
     History(#[source] HistoryError),
-    /// The history is not what it was.
+    /// The unpacked history fails verification.
     #[error("the history does not verify after it was unpacked: {0}")]
     Broken(String),
     /// A file cannot be written.
@@ -134,7 +135,7 @@ impl From<BackupFileError> for RestoreError {
 #[derive(Debug)]
 pub struct RestoreReport {
     pub manifest: file::BackupManifest,
-    /// Its digest.
+    /// The backup's digest.
     pub digest: String,
     /// The first State of the new incarnation.
     pub state: State,
@@ -147,7 +148,8 @@ pub struct RestoreReport {
 /// Makes a new node from a backup.
 ///
 /// # Errors
-/// See [`RestoreError`]; what was begun is left in the folder, which a second run refuses.
+/// See [`RestoreError`]. Files that were already written stay in the directory, so a second run
+/// refuses it.
 pub fn restore(options: &RestoreOptions) -> Result<RestoreReport, RestoreError> {
     let backup = VerifiedBackup::open(&options.from)?;
     validate_restore_options(options, &backup)?;
@@ -189,7 +191,7 @@ pub fn restore(options: &RestoreOptions) -> Result<RestoreReport, RestoreError> 
     let text = settings::template::render_file(&settings);
     durable::write_new(&data.join(settings::FILE), text.as_bytes(), 0o600)
         .map_err(RestoreError::Write)?;
-    // As with `init`: if there is no room to set aside, the node says so when it runs.
+    // As in `init`, low disk space is not an error here. The node reports it when it runs.
     DiskSpace::new(data).measure(&settings.disk);
     identity.write_once(data).map_err(RestoreError::Identity)?;
     let ca_file = data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
@@ -217,7 +219,7 @@ fn validate_restore_options(
     })
 }
 
-/// The cluster's keys; `None` if it goes on without.
+/// Decrypts the cluster's keys. Returns `None` with `--without-secrets`.
 fn open_keys(
     options: &RestoreOptions,
     backup: &VerifiedBackup,
@@ -231,8 +233,9 @@ fn open_keys(
     sealed_keys::open(&sealed, &passphrase).map(Some).map_err(RestoreError::Open)
 }
 
-/// Compares State with the manifest, and gives the records behind the segments, linked to the
-/// newest one there: they lead to State's own head, or the backup is not of one index.
+/// Checks State against the manifest, and returns the records that follow the history segments,
+/// chained to their head. The chain must end at State's head. Otherwise the backup's entries are
+/// from different log indexes.
 fn verify_tail_records(
     backup: &VerifiedBackup,
     state: &State,
@@ -263,7 +266,7 @@ fn parse_head(hash: &str, index: u64) -> Result<Head, RestoreError> {
     Ok(Head { index, hash })
 }
 
-/// Writes keys and certificates; says whether the CA is a new one.
+/// Writes the keys and certificates. Returns the keys and whether the CA is new.
 fn make_keys(
     data: &Path,
     backup: &VerifiedBackup,
@@ -288,7 +291,7 @@ fn make_keys(
     Ok((keys, new_ca))
 }
 
-/// Puts the files of the history and the outputs of commands into their places.
+/// Extracts the history files and the command outputs into the data directory.
 fn unpack(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
     for folder in ["history", "blobs"] {
         durable::make_folder(&data.join(folder), 0o700).map_err(RestoreError::Write)?;
@@ -297,7 +300,7 @@ fn unpack(data: &Path, backup: &VerifiedBackup) -> Result<(), RestoreError> {
         if !name.starts_with(file::HISTORY) && !name.starts_with(file::BLOBS) {
             return Ok(());
         }
-        // A name that a backup has is a plain one below its folder: the check saw to that.
+        // Opening the backup has verified that no entry name escapes its directory.
         let path = data.join(name);
         write_file(&path, reader).map_err(|error| RestoreError::Unpack(path, error))
     })?;
@@ -344,8 +347,8 @@ fn new_incarnation(
     })
 }
 
-/// Appends the records behind the segments and those of the new incarnation, then checks all of it
-/// across the boundary.
+/// Appends the records that follow the segments and those of the new incarnation, then verifies the
+/// entire history.
 fn write_history(
     data: &Path,
     from: Head,

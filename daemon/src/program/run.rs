@@ -1,8 +1,9 @@
-//! Runs a node: recovery, threads, tasks, the front, and shutdown.
+//! Runs a node: recovery, threads, tasks, the API server, and shutdown.
 //!
-//! Start: lock the folder, load keys and settings, load the newest snapshot, open the history and
-//! the log, start the threads, wait until what was committed is applied, then listen. Stop: close
-//! the listeners, hand over, let every open request get its answer, sync, exit 0.
+//! Startup locks the data directory, loads keys, settings and the newest snapshot, opens the
+//! history and the log, starts the threads, waits until the committed entries are applied, and then
+//! listens. Shutdown closes the listeners, transfers leadership, completes the open requests,
+//! syncs, and exits with 0.
 
 use crate::background::certificates::serving;
 use crate::background::members::reconcile;
@@ -39,11 +40,11 @@ use tokio::sync::watch;
 
 /// The unix socket below the data folder.
 pub const SOCKET: &str = "tiebeam.sock";
-/// Longest wait for a first leader at the start, and then for one more entry to be applied.
+/// Timeout at startup for the first election, and then for each further entry to be applied.
 const FIRST_LEADER_WAIT: Duration = Duration::from_secs(10);
-/// Time for blocking work that is under way when all else has stopped.
+/// Grace period for blocking tasks that still run at the end of shutdown.
 const BLOCKING_GRACE: Duration = Duration::from_secs(2);
-/// Time for answers that were given to members at the very end to leave this node.
+/// Grace period for sending the last responses to peers at shutdown.
 const RESPONSE_GRACE: Duration = Duration::from_millis(100);
 
 /// Runs a node until SIGTERM or Ctrl-C.
@@ -56,7 +57,7 @@ pub fn run(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
 
 fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
     hardening::harden_process().map_err(NodeError::Hygiene)?;
-    // Before the front counts them.
+    // Raise the open-file limit before the API server reads it.
     tiebeamd_host::open_files::raise_limit();
     let data = std::path::absolute(data).map_err(NodeError::Runtime)?;
     let identity =
@@ -75,8 +76,8 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), NodeError> {
         .build()
         .map_err(NodeError::Runtime)?;
     let ended = runtime.block_on(serve(data, identity, settings, flags));
-    // All that counts is durable by now. What only reads, as a check of the whole history, would
-    // hold up the stop for minutes.
+    // All important data is durable at this point. Do not wait for read-only work, because
+    // verifying the history could delay the exit by minutes.
     runtime.shutdown_timeout(BLOCKING_GRACE);
     ended
 }
@@ -121,7 +122,7 @@ async fn serve(
     notify_systemd("READY=1");
     tasks::spawn(&engine, "systemd-status", report_status(engine.clone()));
     tracing::info!(
-        // Scripts wait for this line: the name in it stays, wherever the code is.
+        // Scripts wait for this line, so its target must not change when the code moves.
         target: "tiebeamd::node",
         node = engine.identity.node_id,
         listen = %engine.settings.load().listen,
@@ -135,7 +136,7 @@ async fn serve(
         &engine,
         node_event(&engine, "stopped", "stopped", "it was stopped".to_owned()),
     );
-    // The next master is to know why there is one.
+    // Announce the clean stop, so that the next master can record the cause of its election.
     engine.cluster.broadcast_stop_reason("");
     for one in &listening {
         one.close();
@@ -144,14 +145,14 @@ async fn serve(
     // results from the log.
     transfer_leadership(&engine).await;
     engine.stop.cancel();
-    // From now on it reports nothing any more: nobody is to wait for that.
+    // Send a final report, so that the peers stop waiting for this node's progress.
     engine.cluster.announce_shutdown(reconcile::current_report(&engine));
     front.drain().await;
     stop_node(node).await;
     Ok(())
 }
 
-/// An event about this node, now.
+/// Creates an event about this node with the current time.
 fn node_event(engine: &Engine, event: &str, reason: &str, text: String) -> ObservedEvent {
     let node = Some(engine.identity.node_id);
     let (event, reason) = (event.to_owned(), Some(reason.to_owned()));
@@ -165,12 +166,13 @@ fn node_event(engine: &Engine, event: &str, reason: &str, text: String) -> Obser
     }
 }
 
-/// Keeps that this node started, and how its last run ended; and has it say why, should it fail.
+/// Records the start of this node and how its previous run ended. Also installs the hook that
+/// broadcasts the reason for a fatal error.
 fn report_start(engine: &Arc<Engine>) {
     let (last, last_alive) = last_run::record_start(&engine.data);
     let last_alive =
         last_alive.map(|last_alive| format!(", last there at {last_alive}")).unwrap_or_default();
-    // Versions before feature level 3 left no note.
+    // Versions before feature level 3 did not write `last-run`.
     let is_upgrade = engine.applied.state().feature_level < tiebeam_core::level::RECORDED;
     let how = match last {
         last_run::LastRun::None if is_upgrade => "for the first time with this version".to_owned(),
@@ -184,7 +186,7 @@ fn report_start(engine: &Arc<Engine>) {
     });
 }
 
-/// Gives leadership to another voter, if there is one that takes it.
+/// Transfers leadership to another voter, if one is available.
 async fn transfer_leadership(engine: &Engine) {
     let successors = succession::ranked_successors(&engine.cluster, &engine.applied.state());
     if !engine.role.borrow().leads || successors.is_empty() {
@@ -195,7 +197,7 @@ async fn transfer_leadership(engine: &Engine) {
     tracing::info!(given, took_ms = begun.elapsed().as_millis(), "leadership handed over");
 }
 
-/// Tells systemd what this node is, as it changes.
+/// Reports this node's role to systemd whenever it changes.
 async fn report_status(engine: Arc<Engine>) {
     let mut role = engine.role.clone();
     loop {
@@ -226,7 +228,7 @@ fn notify_systemd(state: &str) {
             Some((_, text)) => sd_notify::NotifyState::Status(text),
             None => continue,
         };
-        // Without systemd there is nobody to tell.
+        // Ignore errors, because the daemon may run without systemd.
         let _ = sd_notify::notify(&[state]);
     }
 }
@@ -235,7 +237,8 @@ async fn wait_for_leader(engine: &Arc<Engine>) -> Result<(), NodeError> {
     let mut role = engine.role.clone();
     let led = role.wait_for(|role| role.leads);
     let led = matches!(tokio::time::timeout(FIRST_LEADER_WAIT, led).await, Ok(Ok(_)));
-    // The first entry of the own term: whatever was committed before is applied with it.
+    // Wait for the first entry of this term. Applying it implies that all earlier committed entries
+    // are applied.
     let applied = engine.applied.follow_applied();
     match led && wait_while_applying(applied, || engine.is_master(), FIRST_LEADER_WAIT).await {
         true => Ok(()),
@@ -243,8 +246,8 @@ async fn wait_for_leader(engine: &Arc<Engine>) -> Result<(), NodeError> {
     }
 }
 
-/// Waits until something is reached, for as long as it takes while entries are applied; false if
-/// none is for the time of `patience`.
+/// Waits until `is_reached` holds, without a limit while entries keep being applied. Returns false
+/// if no entry is applied for `idle_timeout`.
 async fn wait_while_applying(
     mut applied: watch::Receiver<u64>,
     is_reached: impl Fn() -> bool,
@@ -259,11 +262,10 @@ async fn wait_while_applying(
     true
 }
 
-/// Refuses a history that is ahead of the log. An entry is applied only when the own log has it
-/// durably, so there is one way to get there: a part of the log was lost as a whole, which leaves
-/// no damaged byte behind.
+/// Fails if the history is ahead of the log. An entry is applied only once it is durable in the
+/// local log, so the log must have lost its tail. Such a loss leaves no corrupt byte to detect.
 async fn check_log_truncation(engine: &Arc<Engine>) -> Result<(), NodeError> {
-    // The history first: State is confirmed to be newer than what was looked at.
+    // Read the history first, so that the confirmed State is at least as new.
     let history = engine.history.newest();
     let Ok(state) = engine.confirmed_state().await else { return Err(NodeError::NoLeader) };
     let chain = state.chain.index;
@@ -283,7 +285,7 @@ async fn serve_damaged(
     let found = report::chain(error);
     tracing::error!(found, "this node found damage: it serves nothing but its health");
     let keys = NodeKeys::load(data).map_err(NodeError::Keys)?;
-    // Without a State that can be trusted it shows its own certificate.
+    // State cannot be trusted, so serve the node's own certificate.
     let own = tiebeam_core::State::default();
     let tls = serving::build_tls(data, &keys, &own).map_err(NodeError::Certificates)?;
     let status = format!("READY=1\nSTATUS=damaged: {found}");
@@ -325,8 +327,8 @@ async fn listen(
     Ok(listening)
 }
 
-/// Gives the socket, and the way to it, to its group, if there is such a group and this process
-/// may. The group passes through the data folder; it can list and read nothing else there.
+/// Gives `group` access to the socket, if the group exists and this process has permission. The
+/// group may traverse the data directory, but cannot list it or read other files in it.
 fn share_socket(group: &str, data: &Path, socket: &Path) {
     use std::os::unix::fs::PermissionsExt;
     let Ok(Some(group)) = nix::unistd::Group::from_name(group) else { return };
@@ -339,7 +341,7 @@ fn share_socket(group: &str, data: &Path, socket: &Path) {
     }
 }
 
-/// The signals that a node heeds. What comes from [`Signals::follow`] on is not lost.
+/// The signals that a node handles. No signal is lost after [`Signals::follow`] returns.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -383,12 +385,12 @@ fn reload(engine: &Engine, flags: &[(&str, String)]) {
     tracing::info!(applied = ?change.applied, needs_restart = ?change.restart, "settings");
 }
 
-/// The way down, after the front has drained.
+/// Stops the node's threads and peer connections. Call it after the API server has drained.
 async fn stop_node(node: RunningNode) {
     let RunningNode { engine, replica, history, job_files, peers_end, .. } = node;
     observations::flush(&engine).await;
     if !engine.cluster.other_members().is_empty() {
-        // Calls that other nodes passed on were answered when the drain began.
+        // Let the responses to forwarded calls go out. They were produced when the drain began.
         tokio::time::sleep(RESPONSE_GRACE).await;
     }
     peers_end.cancel();
@@ -404,7 +406,7 @@ async fn stop_node(node: RunningNode) {
     }
 }
 
-/// Whether the node behind a unix socket says that it is ready.
+/// Whether the node on this unix socket reports that it is ready.
 pub fn is_ready(socket: &Path) -> bool {
     let Ok(mut stream) = UnixStream::connect(socket) else { return false };
     let timeout = Some(Duration::from_secs(2));
@@ -442,7 +444,7 @@ mod tests {
             applied
         });
         let index = seen.clone();
-        // It takes longer than the patience.
+        // The replay takes longer than the idle timeout.
         assert!(
             wait_while_applying(seen, || *index.borrow() == last, Duration::from_secs(1)).await
         );

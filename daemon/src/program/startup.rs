@@ -1,5 +1,5 @@
-//! Puts a node together: keys, snapshot and log, history, threads, peers, and the engine that
-//! holds them. It starts nothing that answers a client; `run` does that.
+//! Assembles a node: keys, snapshot and log, history, threads, peers, and the engine that holds
+//! them. `run` starts the client listeners afterwards.
 
 use crate::auth::Authenticator;
 use crate::background::certificates::serving;
@@ -39,7 +39,7 @@ use tiebeamd_store::jobfile;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Pause between two looks whether this node has caught up.
+/// Interval for polling whether this node has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The parts of a node that shutdown stops in order.
@@ -47,23 +47,22 @@ pub struct RunningNode {
     pub engine: Arc<Engine>,
     /// The threads around the replica.
     pub replica: ReplicaThreads,
-    /// The history.
     pub history: HistoryThread,
-    /// The job files.
+    /// The thread that writes the job files.
     pub job_files: jobfile::JobFileProjection,
     /// The raft thread's queue.
     pub raft: Sender<ToRaft>,
     /// Whether this node is certainly the only voter.
     pub alone: bool,
-    /// Ends the connections to other members: they outlast the drain, which needs them.
+    /// Closes the peer connections. They stay open during the drain, which needs them.
     pub peers_end: CancellationToken,
 }
 
 /// Recovers, and starts threads, peers and the engine.
 ///
-/// All that can be refused is read first, so a node that finds damage takes no part. Raft sends as
-/// soon as it runs, so the connections to the members come before it. The engine holds what runs,
-/// so it comes last; requests of members are answered with 503 until then.
+/// Everything that can fail validation is read first, so that a damaged node never takes part in
+/// raft. The peer connections start before raft, which sends messages immediately. The engine is
+/// built last, because it holds the running components. Until then, peer requests get a 503.
 ///
 /// # Errors
 /// See [`NodeError`].
@@ -88,7 +87,7 @@ struct NodeBuilder {
     settings: Settings,
 }
 
-/// The way to the other members, and what comes from them.
+/// The peer connections, and the channels between them and raft.
 struct PeerNetwork {
     cluster: Arc<Cluster>,
     peer_handler: Arc<PeerHandler>,
@@ -101,7 +100,8 @@ struct PeerNetwork {
 impl NodeBuilder {
     fn open(&self) -> Result<(NodeStorage, CommandHost, Vec<RecoveredCommand>), NodeError> {
         let (stored, host) = std::thread::scope(|scope| {
-            // Thousands of small files, beside a few large ones.
+            // Open the command journal's thousands of small files in parallel with the few large
+            // files.
             let host = scope.spawn(|| open_host(&self.data, &self.settings));
             (NodeStorage::open(&self.data, &self.identity), host.join())
         });
@@ -226,7 +226,8 @@ impl NodeStorage {
         let recovered = RecoveredReplica::load(data, identity).map_err(NodeError::Replica)?;
         let alone = recovered.is_alone();
         let chain = recovered.state().chain;
-        // A node alone never jumps: a history that ends before its State is damage.
+        // A sole voter never installs a snapshot from a peer, so its history must not end before
+        // its State.
         let start = match alone {
             true => HistoryOptions::in_data_dir(data, None),
             false => {
@@ -268,7 +269,7 @@ async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredComm
     }
 }
 
-/// The commands that run for jobs which have left State, and of which no end is in doubt.
+/// The running commands whose jobs have left State and hold no locks in doubt.
 fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
     commands.retain(|one| {
         one.state == RecoveredState::Running && replicate::has_left_state(state, &one.job)
@@ -322,7 +323,7 @@ fn log_history_opened(history: &HistoryThread) {
     );
 }
 
-/// The settings' part about commands.
+/// The policy for running commands, from the `exec` settings.
 pub fn exec_policy(settings: &Settings) -> ExecPolicy {
     ExecPolicy {
         enabled: settings.exec.enabled,

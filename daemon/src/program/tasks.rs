@@ -20,7 +20,8 @@ pub fn spawn(engine: &Engine, name: &'static str, task: impl Future<Output = ()>
     tokio::spawn(supervisor::run_until(name, engine.stop.clone(), task));
 }
 
-/// Starts the loops of every node. `ssl_revision` is that of the certificates that are served.
+/// Starts the loops that every node runs. `ssl_revision` is the revision of the certificates being
+/// served.
 pub fn spawn_all(engine: &Arc<Engine>, raft: &Sender<ToRaft>, ssl_revision: Option<u64>) {
     tokio::spawn(supervisor::stop_on_panic("catch-up", reconcile::catch_up(engine.clone())));
     let snapshots = snapshot_install::fetch_snapshots(

@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 /// The number of master changes that one call follows.
 const MOVES_MAX: u32 = 3;
 
-/// The service over an engine.
+/// Serves client calls with the engine.
 pub struct ClientService(pub Arc<Engine>);
 
 impl ClientService {
@@ -49,8 +49,8 @@ pub(super) async fn log_in(
     }
 }
 
-/// Runs a call here if this node is the master, else there; again when the master moved before
-/// anything was proposed.
+/// Runs a call locally if this node is the master, and forwards it otherwise. Retries if the master
+/// changed before anything was proposed.
 pub(super) async fn run_or_forward(
     engine: &Arc<Engine>,
     call: Call,
@@ -89,7 +89,7 @@ impl Service for ClientService {
             return Routing::Here;
         }
         match crate::service::forward::master_address(engine) {
-            // Elected, and not ready before it has applied the first entry of its term.
+            // This node is elected, but not ready until it has applied the first entry of its term.
             _ if engine.role.borrow().leads => Routing::NoMaster,
             Some(address) => Routing::Master { address },
             None => Routing::NoMaster,
@@ -147,7 +147,7 @@ impl Service for ClientService {
     }
 
     fn is_job(&self, name: &str) -> bool {
-        // A reserved one has its own refusal, which the call itself gives.
+        // Accept reserved names here, so that the call fails with their specific error.
         tiebeam_jobs::find_at_level(name, self.engine().applied.state().feature_level).is_some()
             || tiebeam_jobs::reserved::is_reserved(name)
     }
@@ -216,7 +216,7 @@ impl Service for ClientService {
     fn confirm_master(&self) -> BoxFuture<'static, bool> {
         let engine = self.0.clone();
         Box::pin(async move {
-            // Only what a quorum says within one election timeout counts.
+            // A quorum must confirm the leadership within one election timeout.
             let confirmed = engine.confirmed_state();
             let in_time = tokio::time::timeout(engine.cluster.election_timeout(), confirmed);
             engine.is_master() && matches!(in_time.await, Ok(Ok(_))) && engine.is_master()
@@ -233,7 +233,7 @@ impl Service for ClientService {
         let led = engine.cluster.leader().is_some();
         let is_complete = engine.history.gaps(state.chain.floor_index.max(1)).is_empty();
         let caught_up = engine.cluster.is_caught_up();
-        // The only voter cannot fill a gap from anybody, so it reports a problem and serves.
+        // A sole voter has no peer to fill a gap from, so it reports the problem and keeps serving.
         let alone = succession::is_only_voter(&state, engine.identity.node_id);
         let ready = led && (is_complete || alone) && caught_up && !engine.stop.is_cancelled();
         let health = crate::background::health::health_report(engine);

@@ -17,17 +17,18 @@ use tiebeamd_front::service::{
 };
 use zeroize::Zeroizing;
 
-/// A download is held in this node's memory.
+/// The maximum size of a download, which is buffered in this node's memory.
 const DOWNLOAD_BYTES_MAX: usize = 256 << 20;
 
-/// The grant of a code whose maker is still logged in.
+/// Redeems a code and returns its grant, if the login that created the code is still valid.
 fn redeem(engine: &Engine, code: &str) -> Option<LoginCodeGrant> {
     let is_good =
         |caller: &Arc<Caller>| login_validity::login_status(engine, caller) == LoginStatus::Valid;
     engine.codes.redeem(code).filter(|grant| grant.call.caller.as_ref().is_some_and(is_good))
 }
 
-/// The browser may be on another machine than the code's maker, so this is a login of its own.
+/// Logs in with a one-time code. This is recorded as a separate login, because the browser may run
+/// on another machine than the client that created the code.
 async fn log_in_by_code(
     engine: &Engine,
     code: &str,
@@ -40,7 +41,8 @@ async fn log_in_by_code(
     caller.ok_or(LoginError::Wrong)
 }
 
-/// A token that counts only with `key`, and what the page has to know.
+/// Returns a session token that is valid only together with `key`, and the session details for the
+/// page.
 pub async fn open_session(
     engine: Arc<Engine>,
     proof: SessionCredential,
@@ -71,7 +73,7 @@ pub async fn open_session(
     .map_err(|_| LoginError::NoMaster)?;
     claims.bound = Some(token::BrowserBinding::new(&key, now_us + idle_s * 1_000_000));
     match &caller.via {
-        // With one id, a logout also ends the tokens from before a renewal.
+        // Reuse the token id, so that a logout also revokes the tokens from before the renewal.
         AuthMethod::Bearer { token_id } if is_renewal => claims.id.clone_from(token_id),
         AuthMethod::Bearer { token_id } => claims.link_to_parent(token_id),
         _ => {}
@@ -92,7 +94,7 @@ pub async fn open_session(
     Ok((Zeroizing::new(token.expose().clone()), about))
 }
 
-/// The output that a code stands for, read with the rights that its maker has now.
+/// Reads the command output that a code refers to, with the current rights of the code's creator.
 pub async fn download(engine: Arc<Engine>, code: String) -> Result<Vec<u8>, String> {
     let Some(LoginCodeGrant { call, output: Some((job, command)) }) = redeem(&engine, &code) else {
         return Err("this link is used up or too old".to_owned());

@@ -1,7 +1,7 @@
 //! Forwards calls from a follower to the master.
 //!
-//! What was not sent is sent again; what may have arrived is not, unless the call may be made
-//! twice.
+//! A call that was never sent is retried. A call that may have arrived is retried only if it is
+//! idempotent.
 
 use crate::cluster::{Cluster, address_of, rpc};
 use crate::engine::Engine;
@@ -19,24 +19,22 @@ use tokio::time::Instant;
 /// Timeout for a forwarded call to find a master.
 const MASTER_WAIT: Duration = Duration::from_secs(6);
 
-/// Pause between two looks.
+/// Delay between two attempts to reach the master.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Longest time that a call which waits for nothing may take on the master.
+/// Timeout for a forwarded call, except for methods that block by design.
 const CALL_WAIT: Duration = Duration::from_secs(12);
 
 /// During shutdown, the timeout for the master's response to a forwarded call.
 const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
-/// The interval at which the stopping node reminds the master of that response.
+/// Interval at which a stopping node repeats its request to end a forwarded call.
 const STOP_INTERVAL: Duration = Duration::from_millis(300);
 
-/// A call that another node took.
+/// A call that a follower forwards to the master.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ForwardedCall {
-    /// The method.
     pub method: String,
-    /// Its arguments.
     pub params: Params,
     /// The caller; `None` for a login.
     #[serde(default)]
@@ -45,7 +43,7 @@ pub struct ForwardedCall {
     /// The client's address; `None` for the unix socket.
     #[serde(default)]
     pub source: Option<IpAddr>,
-    /// By what the member names this try when it drains; 0 if it does not.
+    /// The id by which the forwarding node ends this attempt when it shuts down; 0 for none.
     #[serde(default)]
     pub number: u64,
 }
@@ -53,13 +51,12 @@ pub struct ForwardedCall {
 /// The caller as the forwarding member authenticated it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ForwardedCaller {
-    /// The user.
     pub user: String,
     /// `basic`, `bearer`, `certificate` or `unix`.
     pub via: String,
     /// The token's id, the certificate's subject, or the uid.
     pub detail: String,
-    /// When the proof ends, in cluster time.
+    /// Expiry of the credential, in cluster time.
     #[serde(default)]
     pub expires_us: Option<u64>,
     /// The user's credential revision that the member saw.
@@ -83,7 +80,7 @@ impl ForwardedCaller {
         }
     }
 
-    /// The caller that is meant; `None` if the statement cannot be read.
+    /// Converts back to a `Caller`. Returns `None` if `via` or `detail` is invalid.
     pub fn into_caller(self) -> Option<Caller> {
         let via = match self.via.as_str() {
             "basic" => AuthMethod::Basic,
@@ -97,7 +94,7 @@ impl ForwardedCaller {
     }
 }
 
-/// Whether a call may be made twice without doing anything twice.
+/// Whether a call can be repeated without repeating its effects.
 fn is_idempotent(method: &str, params: &Params) -> bool {
     let kwargs = match params {
         Params::Positional(list) => list.get(1),
@@ -113,8 +110,8 @@ fn is_idempotent(method: &str, params: &Params) -> bool {
     }
 }
 
-/// Takes the time that a call has waited from what it is to wait at most: it is made again, and its
-/// caller counts on.
+/// Subtracts `waited` from the call's timeout parameter, so that a retry does not extend the
+/// caller's total wait.
 pub fn reduce_timeout(method: &str, params: &mut Params, waited: Duration) {
     let name = if method == "job_exec" { "kwargs" } else { "timeout_s" };
     let second = match params {
@@ -133,11 +130,11 @@ pub fn reduce_timeout(method: &str, params: &mut Params, waited: Duration) {
     }
 }
 
-/// Passes a call on to the master and brings its answer.
+/// Forwards a call to the master and returns its response.
 ///
 /// # Errors
-/// What the master says; `no_master` if none was found and nothing was sent, `outcome_unknown` if
-/// the master was lost with the call.
+/// The master's error, `no_master` if no master was found and nothing was sent, or
+/// `outcome_unknown` if the master was lost during the call.
 pub async fn call_master(
     engine: &Arc<Engine>,
     call: &Call,
@@ -161,7 +158,8 @@ pub async fn call_master(
         let begun = Instant::now();
         let attempt = forward_once(engine, call, &mut forwarded).await;
         if method == "job_exec" && matches!(attempt, ForwardOutcome::Lost) {
-            // So long it waited on the master that was lost; it did not look for one.
+            // Time spent waiting on the lost master does not count toward the timeout for finding
+            // one.
             until += begun.elapsed();
         }
         match attempt {
@@ -173,7 +171,7 @@ pub async fn call_master(
             {
                 return Err(error);
             }
-            // This node drains: another one answers what is asked again.
+            // Do not retry while this node drains. The client can retry on another node.
             ForwardOutcome::Lost
                 if !repeat || Instant::now() >= until || call.stop.is_cancelled() =>
             {
@@ -201,15 +199,15 @@ fn lost_call_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
 }
 
 enum ForwardOutcome {
-    /// It answered.
+    /// The master responded.
     Answered(Result<Value, RpcError>),
-    /// It certainly saw nothing of the call.
+    /// The call certainly did not reach the master.
     Unsent,
     /// The call may have arrived, and no answer comes.
     Lost,
 }
 
-/// Asks the master once.
+/// Makes one attempt to forward the call.
 async fn forward_once(
     engine: &Arc<Engine>,
     call: &Call,
@@ -224,12 +222,12 @@ async fn forward_once(
     let (Some(master), Some(peers)) = (cluster.remote_master(), cluster.peers()) else {
         return ForwardOutcome::Unsent;
     };
-    // Drawn, not counted: the master may still run a call from before this node was restarted.
+    // Use a random id, because a counter could collide with a call from before this node's restart.
     forwarded.number =
         crate::local::keys::cluster_key::random_bytes().map_or(0, u64::from_le_bytes);
     let body = serde_json::to_vec(forwarded).unwrap_or_default();
     let sent = rpc::post("/call".to_owned(), body);
-    // Calls that wait take as long as they take; the channel notices a master that is gone.
+    // Blocking calls have no timeout. The peer connection detects a lost master.
     let method = forwarded.method.as_str();
     let waits = matches!(method, "job_exec" | "job_wait" | "events" | "system.multicall");
     let limit = async {
@@ -270,14 +268,15 @@ async fn end_on_shutdown(
     let until = Instant::now() + DRAIN_WAIT;
     while Instant::now() < until {
         let stop = rpc::post(format!("/call-stop/{}", forwarded.number), Bytes::new());
-        // Said again, whatever the master says: it may have come before the call.
+        // Repeat the request regardless of the response, because it may arrive before the call
+        // does.
         let _ = cluster.request_peer(master, stop, STOP_INTERVAL).await;
         tokio::time::sleep(STOP_INTERVAL).await;
     }
     ForwardOutcome::Lost
 }
 
-/// The answer of a forwarded call as it travels.
+/// Encodes the response to a forwarded call for the wire.
 pub fn encode_response(answer: Result<Value, RpcError>) -> Vec<u8> {
     let answer = match answer {
         Ok(value) => json!({"ok": value}),
@@ -286,7 +285,7 @@ pub fn encode_response(answer: Result<Value, RpcError>) -> Vec<u8> {
     answer.to_string().into_bytes()
 }
 
-/// Parses the output of [`encode_response`]; `None` for anything else.
+/// Parses the output of `encode_response`; `None` for anything else.
 fn decode_response(text: &[u8]) -> Option<Result<Value, RpcError>> {
     let answer: Value = serde_json::from_slice(text).ok()?;
     match answer.get("error") {

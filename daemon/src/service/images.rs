@@ -1,4 +1,5 @@
-//! `images.listen`: plain HTTP that gives a BMC the file of an open attempt, and nothing else.
+//! The plain HTTP server on `images.listen`. It serves a firmware image to a BMC only while the
+//! update attempt is open.
 
 use crate::background::images::with_image_store;
 use crate::engine::Engine;
@@ -24,9 +25,10 @@ use tiebeamd_store::images::TransferMark;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-/// Further transfers wait: many BMCs give up for good at a 503.
+/// Limits concurrent transfers. Excess transfers wait, because many BMCs never retry after a 503.
 static TRANSFERS: Semaphore = Semaphore::const_new(64);
-/// The port has no login, and must not use up the daemon's files.
+/// Limits connections, so that this unauthenticated port cannot exhaust the daemon's file
+/// descriptors.
 static CONNECTIONS: Semaphore = Semaphore::const_new(512);
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Time for which a member that lags waits for the entry that opens an attempt.
@@ -49,14 +51,14 @@ pub async fn serve(engine: Arc<Engine>, listener: TcpListener) {
             let mut http = hyper::server::conn::http1::Builder::new();
             http.timer(TokioTimer::new()).header_read_timeout(HEAD_READ).title_case_headers(true);
             let served = http.serve_connection(TokioIo::new(stream), service);
-            // The job learns of a broken transfer from the marks.
+            // Ignore errors. The job detects a broken transfer from the transfer marks.
             let _ = tokio::time::timeout(Duration::from_secs(LOAD_S), served).await;
             drop(permit);
         });
     }
 }
 
-/// The offer of an attempt that is open in the State of this member.
+/// Returns this node's image offer for an attempt, if the attempt is open in the local State.
 fn open_offer(engine: &Engine, attempt: TransferAttempt) -> Option<ImageOffer> {
     let state = engine.applied.state();
     let job = state
@@ -77,7 +79,7 @@ async fn find_image(engine: &Engine, path: &str) -> Option<(String, ImageFile)> 
     Some((transfer_mark_name(engine, attempt), offer.file))
 }
 
-/// The one range of a header. Any other header is ignored, as HTTP allows.
+/// Parses a `Range` header with a single range. Other forms are ignored, as HTTP allows.
 fn parse_range(header: &str, bytes: u64) -> Option<Range<u64>> {
     Some(match header.strip_prefix("bytes=")?.split_once('-')? {
         ("", last) => bytes.saturating_sub(last.parse().ok()?)..bytes,
@@ -118,7 +120,8 @@ async fn handle_request(
     head.header(CONTENT_TYPE, "application/octet-stream").body(body)
 }
 
-/// A transfer that has begun outlives its job, since a cancel tears nothing from a BMC.
+/// Streams a range of the image. A transfer that has begun outlives its job, so that a cancel does
+/// not interrupt a BMC's download.
 async fn stream_image(
     engine: Arc<Engine>,
     attempt: String,

@@ -1,5 +1,5 @@
-//! Answers `what_happened` from this node's own disk while there is no master, which is when people
-//! ask it most.
+//! Serves `what_happened` from this node's own disk while there is no master. Operators need that
+//! job most during such an outage.
 
 use super::methods::arguments::Arguments;
 use crate::engine::Engine;
@@ -11,10 +11,10 @@ use tiebeam_core::validate_call::check_params;
 use tiebeam_proto::{ErrorCode, Params, ResultObject, RpcError};
 use tiebeamd_front::service::Call;
 
-/// The job that is answered.
+/// The only job that runs without a master.
 const JOB: &str = "what_happened";
 
-/// Whether a call asks what happened.
+/// Whether a call is a `job_exec` of `what_happened`.
 pub fn is_what_happened(method: &str, params: &Params) -> bool {
     let name = match params {
         Params::Positional(list) => list.first(),
@@ -23,8 +23,8 @@ pub fn is_what_happened(method: &str, params: &Params) -> bool {
     method == "job_exec" && name.is_some_and(|name| name == JOB)
 }
 
-/// The answer of this member to a call that found no master; `None` if it is another call, or
-/// another master's to answer.
+/// Runs `what_happened` locally for a call that found no master. Returns `None` for any other call,
+/// and for one without a login or with invalid arguments.
 pub async fn run_locally(
     engine: &Arc<Engine>,
     call: &Call,

@@ -1,7 +1,8 @@
 //! Handles peers' raft messages, reports and requests.
 //!
-//! A peer is a member whose certificate was verified; it is trusted to state who called it and
-//! nothing more: what it proposes is only what a member has to say itself.
+//! A peer is a member whose certificate was verified. It is trusted to identify the caller of a
+//! forwarded call, but no further. It may only submit proposals that report its own results and
+//! observations.
 
 use crate::background::images;
 use crate::background::outputs::replicate;
@@ -36,10 +37,9 @@ use tiebeamd_front::service::{AuthMethod, Call, Caller, LoginStatus, RequestSour
 use tiebeamd_store::blobs::is_digest;
 use tiebeamd_store::blobs::references::{BlobRefs, TEXT_BYTES_MAX};
 
-/// Bytes of a request's body: a call of 1 MiB with its facts, or a proposal.
+/// The maximum size of a request body. It must hold a 1 MiB call with its metadata, or a proposal.
 const BODY_MAX: usize = 9 << 20;
 
-/// A peer's answer.
 pub type PeerResponse = Response<BoxBody<Bytes, io::Error>>;
 
 /// The daemon's side of the peer channel.
@@ -50,12 +50,12 @@ pub struct PeerHandler {
 }
 
 impl PeerHandler {
-    /// A handler that has no engine behind it yet: requests are answered with 503 until then.
+    /// Creates a handler without an engine. Requests get a 503 until the engine is attached.
     pub fn new(cluster: Arc<Cluster>, raft: Sender<ToRaft>) -> PeerHandler {
         PeerHandler { cluster, raft, engine: OnceLock::new() }
     }
 
-    /// Opens it for requests.
+    /// Attaches the engine, so that requests are served.
     pub fn attach_engine(&self, engine: &Arc<Engine>) {
         // This function is called only once, at the start.
         let _ = self.engine.set(Arc::downgrade(engine));
@@ -66,7 +66,7 @@ impl PeerService for PeerHandler {
     fn on_frame(&self, from: u64, kind: u8, frame: Bytes) {
         match kind {
             FRAME_RAFT => {
-                // The raft thread has gone only if the node stops.
+                // The send fails only during shutdown.
                 let _ = self.raft.send(ToRaft::Message { from, bytes: frame });
             }
             FRAME_REPORT => match MemberReport::decode(&frame) {
@@ -74,7 +74,7 @@ impl PeerService for PeerHandler {
                 None => tracing::warn!(from, "a member's report cannot be read"),
             },
             FRAME_HISTORIES => match HistoryRangesReport::decode(&frame) {
-                // A former leader may have older information.
+                // Ignore a former leader, whose information may be stale.
                 Some(_) if !self.cluster.is_following(from) => {}
                 Some(HistoryRangesReport(held)) => {
                     drop(self.raft.send(ToRaft::DurableRanges(held)))
@@ -167,7 +167,7 @@ async fn route_request(
     }
 }
 
-/// A call that another node took.
+/// Handles a call that a follower forwarded.
 async fn handle_forwarded_call(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
     let Ok(forwarded) = serde_json::from_slice::<ForwardedCall>(body) else {
         return refuse(StatusCode::BAD_REQUEST, "the call cannot be read");
@@ -178,7 +178,7 @@ async fn handle_forwarded_call(engine: Arc<Engine>, from: PeerId, body: &[u8]) -
     )
 }
 
-/// The member that passed this call on drains: its answer is due now.
+/// Makes a forwarded call return at once, because the forwarding node is shutting down.
 fn stop_forwarded_call(engine: &Engine, from: PeerId, number: &str) -> PeerResponse {
     match number.parse().is_ok_and(|number| engine.cluster.forwarded.stop(from.raft_id, number)) {
         true => plain_response(StatusCode::OK, Bytes::new()),
@@ -218,7 +218,7 @@ fn login_required() -> RpcError {
     RpcError::new(ErrorCode::LoginRequired, "log in again")
 }
 
-/// The member verified the login against what it had applied; the master has the newest State.
+/// Checks the login again, because the forwarding node may have used an older State.
 fn recheck_login(engine: &Engine, caller: &Caller) -> Result<(), RpcError> {
     if matches!(caller.via, AuthMethod::Unix { uid: 0, .. })
         && !engine.settings.load().unix_socket.remote_root
@@ -254,8 +254,8 @@ async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResp
     }
 }
 
-/// Looks through a snapshot file before it is given away. Another one is taken if it is damaged and
-/// the newest: members would be offered it for as long as little happens.
+/// Verifies a snapshot file before it is sent. If the newest snapshot is corrupt, requests a new
+/// one. An idle cluster would otherwise keep offering the corrupt one.
 async fn is_snapshot_damaged(engine: &Engine, index: u64) -> bool {
     let data = engine.data.clone();
     let checked = tokio::task::spawn_blocking(move || {
@@ -272,13 +272,13 @@ async fn is_snapshot_damaged(engine: &Engine, index: u64) -> bool {
     is_damaged
 }
 
-/// Whether a snapshot may be taken because a member asks for one. What cannot be written is tried
-/// again now and then; with every request it would fill the disk to its last byte.
+/// Whether a peer's request may trigger a snapshot. A failed snapshot is already retried
+/// periodically, and retrying on every request would fill the disk.
 fn may_take_snapshot(missing: &RetryState) -> bool {
     missing.since_failure().is_none()
 }
 
-/// A piece of a snapshot file. The file never changes once it has its name.
+/// Serves a chunk of a snapshot file. The file is immutable once it has its final name.
 async fn serve_snapshot_chunk(engine: &Engine, index: &str, at: &str) -> PeerResponse {
     let (Ok(index), Ok(at)) = (index.parse::<u64>(), at.parse::<u64>()) else {
         return refuse(StatusCode::BAD_REQUEST, "index and offset are numbers");
@@ -307,7 +307,7 @@ async fn serve_snapshot_chunk(engine: &Engine, index: &str, at: &str) -> PeerRes
     }
 }
 
-/// Records of the history that end with `last`, as many as a batch holds.
+/// Serves one batch of history records, ending at `last`.
 async fn serve_history_batch(engine: &Arc<Engine>, first: &str, last: &str) -> PeerResponse {
     let (Ok(first), Ok(last)) = (first.parse::<u64>(), last.parse::<u64>()) else {
         return refuse(StatusCode::BAD_REQUEST, "the range is two numbers");
@@ -320,7 +320,7 @@ async fn serve_history_batch(engine: &Arc<Engine>, first: &str, last: &str) -> P
     }
 }
 
-/// The digests of the outputs that are here.
+/// Lists the digests of the command outputs stored on this node.
 async fn list_blobs(engine: &Engine) -> PeerResponse {
     let blobs = engine.host.blobs().clone();
     match tokio::task::spawn_blocking(move || blobs.list()).await {
@@ -329,7 +329,7 @@ async fn list_blobs(engine: &Engine) -> PeerResponse {
     }
 }
 
-/// A piece of an output. The file never changes once it has its name.
+/// Serves a chunk of a command output. The file is immutable once it has its final name.
 async fn serve_blob_chunk(engine: &Engine, digest: &str, at: &str) -> PeerResponse {
     let Ok(at) = at.parse::<u64>() else {
         return refuse(StatusCode::BAD_REQUEST, "the offset is a number");
@@ -341,7 +341,7 @@ async fn serve_blob_chunk(engine: &Engine, digest: &str, at: &str) -> PeerRespon
     }
 }
 
-/// Keeps a copy of an output that the asking member has; it is fetched from there and verified.
+/// Fetches a command output from the requesting node, verifies it, and stores a copy.
 async fn replicate_blob(
     engine: &Arc<Engine>,
     from: PeerId,
@@ -365,8 +365,9 @@ async fn replicate_blob(
     }
 }
 
-/// Whether there are these jobs: a blob of one that never comes would stay for ever. The member
-/// that asks may have applied more than this node, but nothing that is not committed.
+/// Whether the jobs that reference a blob exist. A blob of a nonexistent job would never be
+/// deleted. The requesting node may have applied more entries than this one, so catch up to the
+/// commit index before refusing.
 async fn are_jobs_known(engine: &Engine, refs: &BlobRefs) -> bool {
     if replicate::are_refs_known(&engine.applied.state(), refs) {
         return true;
@@ -404,7 +405,7 @@ async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
     }
 }
 
-/// A look at devices, for the master alone: only there have the caller's rights been checked.
+/// Probes devices. Only the master may request this, because it has checked the caller's rights.
 async fn run_survey(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     if !engine.cluster.is_following(from.raft_id) {
         return refuse(StatusCode::FORBIDDEN, "only the master asks for surveys");
@@ -416,7 +417,7 @@ async fn run_survey(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse 
     plain_response(StatusCode::OK, serde_json::to_vec(&found).unwrap_or_default())
 }
 
-/// The microseconds in which a request to a device may still be sent.
+/// Responds with the microseconds left until the deadline for sending a request to a device.
 async fn serve_time_left(engine: &Engine, job: &str, key: &str) -> PeerResponse {
     match crate::pipeline::request_deadline::remaining_us(engine, (job.parse().unwrap_or(0), key))
         .await
@@ -426,7 +427,7 @@ async fn serve_time_left(engine: &Engine, job: &str, key: &str) -> PeerResponse 
     }
 }
 
-/// The authority's key, for a voter that does not have it yet.
+/// Serves the CA's private key to a voter that does not have it yet.
 fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
     let state = engine.applied.state();
     let is_voter = state.members.get(&from.node).is_some_and(|member| member.voter);
@@ -437,8 +438,8 @@ fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
     }
 }
 
-/// A cluster key for a member that lacks it. One that was removed has no connection; that this
-/// node may not know it yet is no harm, because then it does not know the key either.
+/// Serves a cluster key to a member that lacks it. A removed node has no connection. If this node
+/// has not yet applied the removal, it does not have the new key either.
 fn serve_cluster_key(engine: &Engine, from: PeerId, number: &str) -> PeerResponse {
     if engine.applied.state().member_by_raft_id(from.raft_id).is_none() {
         return refuse(StatusCode::FORBIDDEN, "only members are given keys");
@@ -449,7 +450,7 @@ fn serve_cluster_key(engine: &Engine, from: PeerId, number: &str) -> PeerRespons
     }
 }
 
-/// A new certificate for a member, with the key that State knows.
+/// Issues a new certificate to a member, for the key that State has on record.
 fn issue_certificate(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     let Ok(request) = serde_json::from_slice(body) else {
         return refuse(StatusCode::BAD_REQUEST, "the request cannot be read");

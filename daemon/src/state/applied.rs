@@ -1,8 +1,8 @@
 //! Publishes the results of the apply thread to the rest of the daemon: the newest State, job
 //! completions and events.
 //!
-//! The apply thread is the only writer. Readers take a pointer to a State that never changes;
-//! waiting is by job, so that a thousand waiters cost nothing while other jobs end.
+//! The apply thread is the only writer. Readers get a pointer to an immutable State. Waiters are
+//! registered per job, so the end of one job does not wake the waiters of others.
 
 use arc_swap::ArcSwap;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -14,17 +14,17 @@ use tiebeam_core::effect::Event;
 use tiebeam_proto::limits::EVENTS_MAX;
 use tokio::sync::{oneshot, watch};
 
-/// The newest State and everything that hangs on it.
+/// The newest applied State, with its waiters, change notifications and recent events.
 pub struct AppliedState {
     state: ArcSwap<State>,
     published_at: Mutex<Instant>,
     applied: watch::Sender<u64>,
     due: watch::Sender<u64>,
-    /// Counts changes of what the cluster is made of.
+    /// Counts changes to the fields that `follow_cluster` watches.
     cluster: watch::Sender<u64>,
-    /// Counts what may concern jobs that run or are in doubt.
+    /// Counts changes that may affect running or in-doubt jobs.
     running: watch::Sender<u64>,
-    /// Whether there were any when that was counted last.
+    /// Whether any job was running or in doubt at the last `notify_due`.
     had_running: AtomicBool,
     listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
     job_waiters: Mutex<HashMap<u64, Vec<oneshot::Sender<()>>>>,
@@ -39,20 +39,20 @@ type CommandWaiters = BTreeMap<(u64, String), Vec<oneshot::Sender<()>>>;
 #[derive(Default)]
 struct EventBuffer {
     list: VecDeque<Event>,
-    /// Up to this cursor events are gone, or were never made here.
+    /// Events up to this cursor were dropped, or were never produced on this node.
     dropped_to: (u64, u32),
 }
 
-/// A piece of the retained events.
+/// A page of the retained events.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EventPage {
-    /// Set if events between the cursor that was asked for and the first one here are gone.
+    /// Set if events between the requested cursor and the first event of this page were dropped.
     pub gap: Option<((u64, u32), (u64, u32))>,
     /// The events, oldest first.
     pub events: Vec<Event>,
 }
 
-/// Sections of the configuration that the daemon itself lives by.
+/// The configuration sections that the daemon itself depends on.
 const SYSTEM_SECTIONS: [&str; 6] = ["cluster", "groups", "nodes", "settings", "ssl", "users"];
 
 /// Whether two States are equal in the fields that [`AppliedState::follow_cluster`] watches.
@@ -76,7 +76,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl AppliedState {
-    /// Publishes this State first.
+    /// Creates the publisher with its initial State.
     pub fn new(state: State) -> AppliedState {
         let applied = state.applied;
         AppliedState {
@@ -100,8 +100,9 @@ impl AppliedState {
         self.state.load_full()
     }
 
-    /// Cluster time in microseconds: State's, and what has passed here since it was applied, which
-    /// the next entry will carry. In an idle cluster no entry carries the time on.
+    /// Cluster time in microseconds: State's clock plus the time elapsed since that State was
+    /// published. The addition is needed because only entries advance State's clock, and an idle
+    /// cluster writes none.
     pub fn clock_us(&self) -> u64 {
         // Read both under one lock, or the elapsed time would count twice or not at all.
         let published_at = lock(&self.published_at);
@@ -109,7 +110,7 @@ impl AppliedState {
         self.state().clock_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
     }
 
-    /// Shows a newer State. The apply thread alone calls this.
+    /// Publishes a newer State. Only the apply thread calls this.
     pub fn publish(&self, state: State) {
         let applied = state.applied;
         let before = {
@@ -135,27 +136,27 @@ impl AppliedState {
         }
     }
 
-    /// Has `listener` called on the apply thread after each batch, once all who wait are answered.
-    /// It must not block. Only the first one is kept.
+    /// Sets a callback that runs on the apply thread after each batch, once the waiters are
+    /// notified. It must not block. Only the first call has an effect.
     pub fn set_listener(&self, listener: Box<dyn Fn() + Send + Sync>) {
         let _ = self.listener.set(listener);
     }
 
-    /// Calls who listens.
+    /// Runs the listener, if one is set.
     pub fn notify_applied(&self) {
         if let Some(listener) = self.listener.get() {
             listener();
         }
     }
 
-    /// Follows what the cluster is made of: members, keys, levels, users' rights and tokens, and
-    /// every section of the configuration that is not the users' own. Ordinary jobs wake nobody
-    /// here.
+    /// Subscribes to changes of the members, keys, feature levels, credentials, revoked tokens and
+    /// system sections of the configuration. Ordinary jobs do not trigger it.
     pub fn follow_cluster(&self) -> watch::Receiver<u64> {
         self.cluster.subscribe()
     }
 
-    /// As [`AppliedState::follow_due`], for who looks after jobs that run, or are in doubt.
+    /// Like `follow_due`, but triggers only while jobs are running or in doubt, and once
+    /// afterwards.
     pub fn follow_running(&self) -> watch::Receiver<u64> {
         self.running.subscribe()
     }
@@ -173,7 +174,7 @@ impl AppliedState {
     /// Waits until the entry at `index` is applied here.
     pub async fn wait_for_index(&self, index: u64) {
         let mut applied = self.applied.subscribe();
-        // The sender lives as long as `self`: this cannot fail while somebody waits on it.
+        // The wait cannot fail, because the sender lives as long as `self`.
         let _ = applied.wait_for(|at| *at >= index).await;
     }
 
@@ -192,9 +193,8 @@ impl AppliedState {
         receiver
     }
 
-    /// Waits until the job has left State: from then on the history has its record, with its place
-    /// in the chain. One that changed the configuration is signalled twice, at its end and when it
-    /// is committed.
+    /// Waits until the job has left State, after which its record is chained in the history. A job
+    /// that changed the configuration is signalled twice: when it ends and when it is committed.
     pub async fn wait_until_archived(&self, sequence: u64) {
         while let Some(receiver) = self.next_notification(sequence) {
             // The sender outlives its waiters. If it were dropped, the loop would check again.
@@ -215,8 +215,8 @@ impl AppliedState {
         Some(receiver)
     }
 
-    /// Wakes who waits for these jobs. Called after the State in which they ended, or were
-    /// committed, is shown.
+    /// Wakes the waiters of these jobs. Call it after publishing the State in which the jobs ended
+    /// or were committed.
     pub fn notify_job_ends(&self, ended: &[u64]) {
         let mut waiters = lock(&self.job_waiters);
         if waiters.is_empty() {
@@ -244,7 +244,7 @@ impl AppliedState {
         receiver
     }
 
-    /// Wakes who waits for these commands, or for any command of jobs that ended.
+    /// Wakes the waiters of the `ended` commands and of all commands of `jobs`.
     pub fn notify_command_ends(&self, ended: &[(u64, String)], jobs: &[u64]) {
         let mut waiters = lock(&self.command_waiters);
         if waiters.is_empty() {
@@ -262,7 +262,7 @@ impl AppliedState {
         }
     }
 
-    /// Keeps events, the newest [`EVENTS_MAX`].
+    /// Appends events, and retains only the newest [`EVENTS_MAX`].
     pub fn push_events(&self, new: Vec<Event>) {
         let Some(newest) = new.last().map(|event| event.cursor) else { return };
         let mut events = lock(&self.events);
@@ -276,7 +276,8 @@ impl AppliedState {
         self.newest_event.send_replace(newest);
     }
 
-    /// Notes that State went on from a snapshot at `applied`: events before it were not made here.
+    /// Clears the events after a snapshot at `applied` was installed. Subscribers with older
+    /// cursors see a gap.
     pub fn reset_events(&self, applied: u64) {
         *lock(&self.events) = EventBuffer { dropped_to: (applied, 0), ..EventBuffer::default() };
         self.newest_event.send_replace((applied, 0));
@@ -292,7 +293,7 @@ impl AppliedState {
         self.newest_event.subscribe()
     }
 
-    /// At most `most` events after `cursor`.
+    /// At most `limit` events after `cursor`.
     pub fn events_after(&self, cursor: (u64, u32), limit: usize) -> EventPage {
         let events = lock(&self.events);
         let at = events.list.partition_point(|event| event.cursor <= cursor);
@@ -402,11 +403,11 @@ mod tests {
         let page = applied.events_after((2, 0), 1);
         assert_eq!((page.gap, page.events.len()), (Some(((2, 0), (5, 0))), 1));
         assert!(applied.events_after((7, 0), 10).events.is_empty());
-        // Of one entry some are gone and some not.
+        // Only some of one entry's events are dropped.
         applied.push_events((0..EVENTS_MAX as u32 - 1).map(|number| event(8, number)).collect());
         assert_eq!(applied.events_after((5, 1), 1).gap, None);
         assert_eq!(applied.events_after((5, 0), 1).gap, Some(((5, 0), (7, 0))));
-        // State jumps: what came before it is no better than what lies between.
+        // Installing a snapshot also drops the events retained before it.
         applied.reset_events(90);
         let page = applied.events_after((8, 3), 10);
         assert_eq!((page.gap, page.events.len()), (Some(((8, 3), (90, 0))), 0));

@@ -1,9 +1,9 @@
-//! The apply thread: owns State, applies committed entries in order, carries effects to where they
-//! belong, and answers who proposed.
+//! The apply thread. It owns State, applies committed entries in order, dispatches their effects,
+//! and responds to the proposers.
 //!
-//! Order of a batch: archived records to the history, then the new State to `AppliedState`, then
-//! events and answers. So a caller can read its own write, and a job that left State is found in
-//! the history.
+//! For each batch, archived records go to the history first. Then the new State is published to
+//! `AppliedState`, and then events and responses are sent. This order lets a caller read its own
+//! write, and ensures that a job that has left State is found in the history.
 
 use super::raft::ToRaft;
 use super::snapshot::Snapshotter;
@@ -30,17 +30,16 @@ use tiebeam_replica::{Entry, EntryKind};
 use tiebeamd_store::history::HistoryHandle;
 use tokio::sync::{oneshot, watch};
 
-/// The parts that apply hands its effects to.
+/// The apply thread's State and the receivers of its effects.
 pub struct Applier {
     /// This node's id.
     pub own: u32,
-    /// State; nobody else changes it.
+    /// The State, which only this thread modifies.
     pub state: State,
     pub applied: Arc<AppliedState>,
     pub history: HistoryHandle,
-    /// Counters.
     pub metrics: Arc<Metrics>,
-    /// The counter of cluster time.
+    /// Tracks the elapsed time that cluster time has not yet counted.
     pub elapsed: Arc<ElapsedCounter>,
     pub snapshotter: Snapshotter,
     /// The current leader, as this node knows it.
@@ -54,12 +53,12 @@ struct BatchEffects {
     ended_jobs: Vec<u64>,
     ended_commands: Vec<(u64, String)>,
     due: bool,
-    /// Changes of membership that were applied, and whether State took them.
+    /// The log indexes of membership changes, and whether State accepted each.
     conf: Vec<(u64, bool)>,
 }
 
 impl Applier {
-    /// Applies what comes until the raft thread has gone.
+    /// Processes the queue until the raft thread exits.
     pub fn run(mut self, queue: &Receiver<ToApply>, raft: &Sender<ToRaft>, applied: &AtomicU64) {
         while let Ok(work) = queue.recv() {
             let term = self.state.term;
@@ -75,11 +74,11 @@ impl Applier {
                 }
             };
             if conf.is_empty() && term == self.state.term {
-                // The raft thread looks there when something else wakes it.
+                // Do not wake the raft thread. It reads this index the next time that it runs.
                 applied.store(self.state.applied, Ordering::Release);
                 continue;
             }
-            // The raft thread has gone only if the node stops; what is left is applied anyway.
+            // The sends fail only during shutdown. The remaining batches are applied anyway.
             for (index, accepted) in conf {
                 let _ = raft.send(ToRaft::ConfApplied { index, accepted });
             }
@@ -87,7 +86,7 @@ impl Applier {
         }
     }
 
-    /// Goes on from a snapshot: State jumps, and what lies between is missing in the history.
+    /// Replaces State with a snapshot. The skipped records become a gap in the history.
     fn install(&mut self, state: State) {
         let head = Head { index: state.chain.index, hash: state.chain.head };
         if let Err(error) = self.history.skip_to(head) {
@@ -96,7 +95,7 @@ impl Applier {
         self.history.set_floor(state.chain.floor_index);
         self.history.set_reads_below(state.chain.reads_below);
         self.history.set_second_chain(state.chain.proof.first, state.chain.proof.begin);
-        // The entries that are passed over have counted the time that has passed.
+        // Discard the elapsed time, which the skipped entries have already counted.
         self.elapsed.take_us();
         let before: Vec<u64> = self.state.jobs.keys().copied().collect();
         let ended: Vec<u64> =
@@ -112,13 +111,13 @@ impl Applier {
         self.snapshotter.prune();
     }
 
-    /// Applies a batch; says what became of changes of membership in it.
+    /// Applies a batch. Returns the index of each membership change and whether it was accepted.
     fn apply(&mut self, batch: ApplyBatch) -> Vec<(u64, bool)> {
         let mut batch_out = BatchEffects::default();
         let mut waiters: VecDeque<ProposalWaiter> = batch.waiters.into();
         for entry in &batch.entries {
             let waiter = take_waiter(&mut waiters, entry, &mut batch_out);
-            // `tiebeamd recover --skip-entry` asks for the number.
+            // Name the index in the error, because `tiebeamd recover --skip-entry` needs it.
             exit_on_panic(
                 || format!("entry {} cannot be applied", entry.index),
                 || self.apply_entry(entry, waiter, &mut batch_out),
@@ -154,7 +153,7 @@ impl Applier {
     ) {
         let decoded;
         let proposal: Option<&Proposal> = match (&waiter, entry.kind) {
-            // Raft empties a change that it does not take after all.
+            // Raft replaces a conf change that it rejects with an empty entry.
             (_, EntryKind::Empty) => None,
             (Some(waiter), _) => Some(&waiter.proposal),
             (None, EntryKind::Normal) => {
@@ -169,7 +168,7 @@ impl Applier {
         };
         batch_out.events.extend(self.new_master_event(entry));
         if proposal.is_some_and(|proposal| proposal.header.proposer != self.own) {
-            // Another master's entry has counted the time that has passed.
+            // Discard the elapsed time, which the other master's entry has already counted.
             self.elapsed.take_us();
         }
         let (answer, effects) = match role_change(entry) {
@@ -202,8 +201,8 @@ impl Applier {
         }
     }
 
-    /// The event of a new master, at the entry with which every term begins. The entry does not say
-    /// who wrote it; a node that reads it in an old log does not know, and tells nothing.
+    /// Returns the new-master event for the empty entry that begins a term. The entry does not name
+    /// its leader, so there is no event when an old term is replayed.
     fn new_master_event(&self, entry: &Entry) -> Option<Event> {
         let role = *self.role.borrow();
         let is_first = entry.kind == EntryKind::Empty && entry.term > self.state.term;
@@ -212,7 +211,8 @@ impl Applier {
         Some(Event { cursor: (entry.index, 0), body: EventBody::Master { node, term: entry.term } })
     }
 
-    /// Counts a job by its record. One that the history had before is replayed after a start.
+    /// Counts a job's outcome. Skips records that the history already has, which are replayed at
+    /// startup.
     fn count_outcome(&self, record: u64, outcome: Option<Outcome>) {
         let is_new = record > self.history.metrics().written.load(Ordering::Relaxed);
         if let Some(outcome) = outcome.filter(|_| is_new) {
@@ -266,7 +266,7 @@ fn role_change(entry: &Entry) -> Option<(u64, MemberRole)> {
     })
 }
 
-/// Notes whom to wake for what the event tells.
+/// Collects the job or command that the event reports as ended, so that its waiters are woken.
 fn collect_ended(event: &Event, batch_out: &mut BatchEffects) {
     match &event.body {
         EventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
@@ -349,7 +349,7 @@ mod tests {
         history.stop().unwrap();
     }
 
-    /// Each start would look like a burst of jobs.
+    /// Otherwise each restart would look like a burst of jobs in the metrics.
     #[test]
     fn jobs_that_are_replayed_are_not_counted_again() {
         let (folder, state) = (ScratchFolder::new(), fixture::state());
@@ -373,7 +373,7 @@ mod tests {
         assert_eq!((counted(), counted()), (3, 0));
     }
 
-    /// The job of this node runs on under another master, and this one is to lead again later.
+    /// A job of this node continues under another master, and this node may lead again later.
     #[test]
     fn install_wakes_waiters_and_resets_elapsed_time() {
         let mut state = fixture::state();

@@ -1,13 +1,14 @@
 //! Decides how many applied entries stay in memory, so that a slightly lagging member needs no
 //! snapshot.
 //!
-//! On disk the log goes back to the older of the last two snapshots, whatever is forgotten here.
+//! Eviction does not affect the log on disk, which reaches back to the older of the last two
+//! snapshots.
 
 use std::collections::VecDeque;
 use tiebeam_replica::Entry;
 use tiebeam_replica::membership::Membership;
 
-/// Applied entries that stay in memory of the only member: nobody else ever needs one.
+/// The number of applied entries retained in a one-node cluster, where no peer needs them.
 const RETAINED_ALONE: u64 = 512;
 /// Applied entries that stay in memory while there are other members.
 const RETAINED_SHARED: u64 = 10_000;
@@ -17,12 +18,12 @@ const BYTES_MAX: u64 = 16 << 20;
 /// still be here, or under load the member would need one snapshot after another.
 const SNAPSHOT_FACTOR: u64 = 8;
 
-/// Whether nobody else is a member: a learner needs entries, too.
+/// Whether this node is the only member. Learners count, because they need entries too.
 pub fn is_alone(members: &Membership, own: u64) -> bool {
     members.is_only_voter(own) && members.learners.is_empty()
 }
 
-/// Counts what is in memory.
+/// Tracks the number and size of the committed entries in memory.
 #[derive(Debug)]
 pub struct EntryCache {
     /// Batches by their last index, with the bytes of their payloads.
@@ -33,7 +34,7 @@ pub struct EntryCache {
 }
 
 impl EntryCache {
-    /// Memory that begins behind `floor`; `alone` for the only member.
+    /// Creates a cache that starts after `floor`. `alone` is true if this node is the only member.
     pub fn new(floor: u64, alone: bool) -> EntryCache {
         let mut memory =
             EntryCache { batches: VecDeque::new(), bytes: 0, floor, keep: RETAINED_ALONE };
@@ -41,12 +42,12 @@ impl EntryCache {
         memory
     }
 
-    /// Whether this node is the only member now.
+    /// Sets the retention limit according to whether this node is the only member.
     pub fn set_alone(&mut self, alone: bool) {
         self.keep = if alone { RETAINED_ALONE } else { RETAINED_SHARED };
     }
 
-    /// These entries are in memory.
+    /// Adds a batch of committed entries to the accounting.
     pub fn add_committed(&mut self, entries: &[Entry]) {
         let Some(last) = entries.last() else { return };
         let bytes = entries.iter().map(|entry| entry.payload.len() as u64).sum();
@@ -54,9 +55,9 @@ impl EntryCache {
         self.batches.push_back((last.index, bytes));
     }
 
-    /// Up to where entries are to be forgotten because a snapshot covers them up to `index`: those
-    /// that were never counted here. All others go by their number and size, however often there is
-    /// a snapshot.
+    /// The index up to which entries can be evicted when a snapshot covers `index`. This applies
+    /// only to entries that the cache does not track. Tracked entries are evicted by count and
+    /// size, regardless of snapshots.
     pub fn evictable_by_snapshot(&self, index: u64) -> u64 {
         index.min(self.floor)
     }
@@ -81,7 +82,7 @@ impl EntryCache {
         })
     }
 
-    /// A snapshot took the place of everything.
+    /// Empties the cache after a snapshot at `index` was installed.
     pub fn reset(&mut self, index: u64) {
         self.batches.clear();
         (self.bytes, self.floor) = (0, index);

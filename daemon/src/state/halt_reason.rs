@@ -1,11 +1,11 @@
-//! Explains why raft has halted this node, and names the way out.
+//! Explains why raft halted this node and how to recover.
 
 use tiebeam_replica::node::Halt;
 
 const JOIN_AGAIN: &str = "remove this member with node_remove and join it anew (\"Use the same \
                           machine again\" in operating.md)";
 
-/// The sentence for the log and for the other members.
+/// The reason for a halt, as it is logged and sent to the other members.
 pub fn halt_message(halt: Halt) -> String {
     match halt {
         Halt::PersistFailed => "its log cannot be written".to_owned(),

@@ -1,6 +1,6 @@
-//! The log writer: owns the raft log. It appends each group with one write and one sync, and tells
-//! the raft thread how far it is. A group that cannot be made durable ends this node's
-//! acknowledgements for good.
+//! The log writer thread, which owns the raft log. It appends each batch with one write and one
+//! sync, and reports its progress to the raft thread. After a failed write, this node acknowledges
+//! no further entries.
 
 use super::raft::ToRaft;
 use crate::local::raft_disk::DataDisk;
@@ -13,22 +13,22 @@ use tiebeam_proto::report;
 use tiebeam_replica::WriteBatch;
 use tiebeam_replica::log::Log;
 
-/// Something for the log writer.
+/// A message to the log writer.
 pub enum ToLog {
-    /// Append this.
+    /// Append this batch.
     Append(WriteBatch),
     /// Drop segments that hold nothing above this index.
     Compact(u64),
 }
 
-/// Quiet time after which a spare segment is worked on: longer than the pause between two calls
-/// of a single client, so that no call waits for it.
+/// Idle time before the writer prepares a spare segment. It exceeds the gap between two calls of a
+/// single client, so that the preparation delays no call.
 const IDLE_DELAY: Duration = Duration::from_millis(20);
 
-/// Entries of one write: a bound on its buffer.
+/// The maximum number of entries merged into one write, which bounds its buffer.
 const MERGED_MAX: usize = 8_192;
 
-/// Appends until the raft thread has gone.
+/// Processes the queue until the raft thread exits.
 pub fn run(
     mut log: Log<DataDisk>,
     queue: &Receiver<ToLog>,
@@ -68,8 +68,8 @@ pub fn run(
     }
 }
 
-/// Groups that queued up while the last one was synced become one: one write, one sync. What does
-/// not follow on is left for the next turn.
+/// Merges the batches that queued up during the last sync, so that they share one write and one
+/// sync. Also returns the first message that could not be merged.
 fn merge_queued(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>) {
     let ToLog::Append(mut group) = first else { return (first, None) };
     while group.entries.len() < MERGED_MAX {
@@ -87,15 +87,15 @@ fn merge_queued(first: ToLog, queue: &Receiver<ToLog>) -> (ToLog, Option<ToLog>)
     (ToLog::Append(group), None)
 }
 
-/// Whether `next` only adds to `group`.
+/// Whether `next` continues `group` without a gap, overwrite or reset.
 fn is_contiguous(group: &WriteBatch, next: &WriteBatch) -> bool {
     let first = next.entries.first().map(|entry| entry.index);
     let last = group.entries.last().map(|entry| entry.index + 1);
     next.reset.is_none() && (first.is_none() || last.is_none() || first == last)
 }
 
-/// One step towards a spare segment, so that going on in a new one is quick; whether there is more
-/// to do.
+/// Does one step of preparing a spare segment, which makes the next rollover fast. Returns whether
+/// work remains.
 fn prepare_spare_segment(log: &mut Log<DataDisk>) -> bool {
     match log.preallocate_step() {
         Ok(more) => more,
@@ -106,7 +106,7 @@ fn prepare_spare_segment(log: &mut Log<DataDisk>) -> bool {
     }
 }
 
-/// False if nothing more can be done.
+/// Handles one message. Returns false if the writer must exit.
 fn handle_message(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -> bool {
     match work {
         ToLog::Append(group) => match log.append(&group) {

@@ -1,6 +1,6 @@
 //! The counters of this node. The health loop renders them for `/metrics`.
 //!
-//! Labels are fixed words (outcomes): nothing that a client sends becomes one.
+//! Label values come from a fixed set, never from client input.
 
 use crate::state::progress::ProgressTracker;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -10,45 +10,44 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A counter by how jobs ended.
+/// The label for counting jobs by outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OutcomeLabel {
-    /// The outcome's word.
     pub outcome: &'static str,
 }
 
-/// Everything that is counted.
+/// All metrics of this node.
 #[derive(Default)]
 pub struct Metrics {
     /// Jobs archived on this node, by outcome.
     pub jobs: Family<OutcomeLabel, Counter>,
     /// Reads that left no record.
     pub volatile_reads: Counter,
-    /// Plans made again because what they read had changed.
+    /// Plans that were recomputed because their inputs had changed.
     pub replans: Counter,
-    /// Edits of the published configuration by hand.
+    /// Manual edits of the published configuration.
     pub hand_edits: Counter,
     /// Syncs of the raft log, counted by the log writer.
     pub log_syncs: AtomicU64,
-    /// Groups written to the raft log.
+    /// Batches written to the raft log.
     pub log_groups: AtomicU64,
     pub log_held_back: CompactionBacklog,
-    /// Since when the disk under the log has not answered.
+    /// The start of the current stall of the log's disk, if any.
     pub log_stalls: ConditionTimer,
-    /// Whether room on the disk is short: then no spare segment of the log is filled.
+    /// Whether disk space is low. No spare log segment is prepared while it is.
     pub low_disk_space: AtomicBool,
-    /// Outputs here that have too few copies and could not be given more.
+    /// The number of local command outputs that remain under-replicated after a repair.
     pub under_replicated: AtomicU64,
     /// Snapshots taken.
     pub snapshots: Counter,
     /// Snapshots that could not be written.
     pub snapshots_failed: Counter,
-    /// Whether the newest one that was tried is missing.
+    /// Tracks whether the last snapshot attempt failed.
     pub snapshot_missing: RetryState,
     pub progress: ProgressTracker,
 }
 
-/// The log entries that only wait for a majority to have their records on disk.
+/// Log entries whose compaction waits until a majority has their history records on disk.
 #[derive(Default)]
 pub struct CompactionBacklog {
     entries: AtomicU64,
@@ -56,18 +55,18 @@ pub struct CompactionBacklog {
 }
 
 impl CompactionBacklog {
-    /// Notes how many entries wait now.
+    /// Sets the number of waiting entries.
     pub fn set(&self, entries: u64) {
         self.entries.store(entries, Ordering::Relaxed);
         self.waits.set_active(entries > 0);
     }
 
-    /// The number of such entries.
+    /// The number of waiting entries.
     pub fn entries(&self) -> u64 {
         self.entries.load(Ordering::Relaxed)
     }
 
-    /// For how long entries have been waiting.
+    /// The time for which entries have been waiting.
     pub fn wait_time(&self) -> Option<Duration> {
         self.waits.active_for()
     }
@@ -78,13 +77,13 @@ impl CompactionBacklog {
 pub struct ConditionTimer(Mutex<Option<Instant>>);
 
 impl ConditionTimer {
-    /// Notes whether it is so.
+    /// Records whether the condition holds.
     pub fn set_active(&self, is_active: bool) {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *since = is_active.then(|| since.unwrap_or_else(Instant::now));
     }
 
-    /// For how long it has been so.
+    /// The time for which the condition has held, or `None` if it does not hold.
     pub fn active_for(&self) -> Option<Duration> {
         let since = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         since.map(|since| since.elapsed())
@@ -96,7 +95,7 @@ impl ConditionTimer {
 pub struct RetryState(Mutex<Option<Instant>>);
 
 impl RetryState {
-    /// Notes how a try ended.
+    /// Records the result of an attempt.
     pub fn record_attempt(&self, has_failed: bool) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = has_failed.then(Instant::now);
     }

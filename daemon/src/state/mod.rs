@@ -1,12 +1,12 @@
 //! Runs the replicated state machine on this node: the threads for raft, the log and apply.
 //!
-//! `raft` owns the replica's node and does no I/O, `log_writer` owns the log, `apply` owns State,
-//! `snapshot` writes what apply hands it. Group commit comes from draining queues at each stage,
-//! without timers; `proposal_queue` holds proposals back while a round of them is under way. The
+//! `raft` owns the raft node and does no I/O, `log_writer` owns the log, `apply` owns State, and
+//! `snapshot` writes snapshots of it. Group commit results from draining the queue at each stage,
+//! without timers. `proposal_queue` buffers proposals while a replication round is in flight. The
 //! rest of the daemon proposes through `proposer` and reads State from `applied`.
 //!
-//! Side: these assert hard. A failure here is the node's failure: it says why and the process
-//! ends, because a half-alive node is worse than none.
+//! These modules assert their invariants. A failure logs its cause and exits the process, because a
+//! partly working node is worse than a stopped one.
 
 pub mod applied;
 pub mod apply;
@@ -36,35 +36,35 @@ use tiebeam_replica::Entry;
 use crate::state::proposer::ProposalResult;
 use tokio::sync::oneshot;
 
-/// Somebody who proposed and waits for apply's answer.
+/// A proposer that waits for the result of applying its entry.
 pub struct ProposalWaiter {
     /// The index the proposal got.
     pub index: u64,
-    /// Its term: another term at that index means that it is lost.
+    /// The proposal's term. An entry with another term at that index means that the proposal was
+    /// lost.
     pub term: u64,
     /// The proposal, so that it need not be decoded.
     pub proposal: Arc<Proposal>,
     pub reply: oneshot::Sender<ProposalResult>,
 }
 
-/// Committed entries on their way to State, with who waits for them, both in order of index.
+/// Committed entries to apply, and their waiters. Both are ordered by index.
 pub struct ApplyBatch {
-    /// The entries.
     pub entries: Vec<Entry>,
     pub waiters: Vec<ProposalWaiter>,
 }
 
-/// Something for the apply thread.
+/// A message to the apply thread.
 pub enum ToApply {
-    /// Apply these.
+    /// Apply these entries.
     Batch(ApplyBatch),
-    /// A snapshot takes State's place.
+    /// Replace State with this snapshot.
     Install(Box<State>),
-    /// Somebody needs a snapshot now.
+    /// Take a snapshot now.
     Snapshot,
 }
 
-/// A panic, in its own words.
+/// The message of a panic, as an error.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Panicked(String);
@@ -77,19 +77,19 @@ impl From<Box<dyn std::any::Any + Send>> for Panicked {
     }
 }
 
-/// Does what this node cannot be without: a panic in it ends the process, and not only a thread
-/// that all others would wait for. `what` says what failed.
+/// Runs `work` and exits the process if it panics. Ending only the thread would leave the others
+/// waiting for it. `what` describes the failure.
 pub fn exit_on_panic<T>(what: impl FnOnce() -> String, work: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|panic| exit_fatally(&what(), &Panicked::from(panic)))
 }
 
-/// Tells the other members why this node ends.
+/// The hook that notifies the other members of a fatal error.
 static FATAL_HOOK: OnceLock<FatalHook> = OnceLock::new();
 type FatalHook = Box<dyn Fn(&str) -> Duration + Send + Sync>;
 
-/// Has `tell` called with the reason before this process ends because it cannot go on.
-/// `tell` returns the time that its words need to leave.
+/// Sets a hook that is called with the reason before the process exits on a fatal error. The hook
+/// returns the time to wait for its messages to be sent.
 pub fn set_fatal_hook(hook: impl Fn(&str) -> Duration + Send + Sync + 'static) {
     // This function is called only once, at the start.
     let _ = FATAL_HOOK.set(Box::new(hook));
@@ -109,7 +109,7 @@ fn report_fatal_cause(why: String) -> &'static (String, Duration) {
 pub fn exit_fatally(what: &str, why: &dyn std::error::Error) -> ! {
     let why = report::chain(why);
     tracing::error!(why, "{what}: this node stops");
-    // `eprintln!` panics where standard error cannot be written, and the process would go on.
+    // Avoid `eprintln!`. It panics if standard error is not writable, which would skip the exit.
     let _ = writeln!(std::io::stderr(), "tiebeamd: {what}: {why}: this node stops");
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {
@@ -124,7 +124,7 @@ pub fn exit_fatally(what: &str, why: &dyn std::error::Error) -> ! {
 mod tests {
     use std::process::Command;
 
-    /// The test calls itself: in the process that it starts a thread of the replica panics.
+    /// The test runs itself in a child process, in which a replica thread panics.
     #[test]
     fn a_panic_ends_the_process_and_not_only_its_thread() {
         const INSIDE: &str = "TIEBEAM_TEST_PANICS";

@@ -1,17 +1,16 @@
 //! The progress of running jobs. It is best effort, and never replicated.
 //!
-//! Owns the last word of each job, for `job_info`, and the newest words of all jobs in the order
-//! in which they were said, for subscribers who are there. `pipeline/world` puts words in;
-//! `methods` takes them out.
+//! Stores the latest update of each job for `job_info`, and the recent updates of all jobs, in
+//! order, for connected subscribers. `pipeline/world` writes the updates, and `methods` reads them.
 
 use serde_json::{Value, json};
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// Jobs whose last word is remembered at once.
+/// The maximum number of jobs whose latest update is stored.
 const JOBS_MAX: usize = 1_000;
-/// Words that subscribers may still be behind.
+/// The number of recent updates retained for subscribers that lag.
 const UPDATES_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +60,7 @@ impl ProgressTracker {
             progress_log.updates.pop_front();
         }
         progress_log.updates.push_back(update);
-        // Under the lock, so that count and words fit.
+        // Increment under the lock, so that the count stays consistent with the updates.
         self.count.send_modify(|count| *count += 1);
     }
 
@@ -75,12 +74,12 @@ impl ProgressTracker {
         *self.count.borrow()
     }
 
-    /// Follows [`ProgressTracker::count`].
+    /// Subscribes to changes of the update count.
     pub fn follow(&self) -> watch::Receiver<u64> {
         self.count.subscribe()
     }
 
-    /// The words after the first `heard`, as far as they are kept, and how many there are now.
+    /// Returns the retained updates that follow the first `consumed`, and the current count.
     pub fn updates_after(&self, consumed: u64) -> (Vec<ProgressUpdate>, u64) {
         let progress_log = self.progress_log();
         let count = self.count();

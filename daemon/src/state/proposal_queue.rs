@@ -4,7 +4,7 @@
 use crate::state::proposer::{PendingProposal, ProposeError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Bytes of proposals that may wait: as many as raft takes before a majority has them.
+/// The maximum size of the queued proposals. It equals raft's limit on uncommitted bytes.
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
@@ -16,7 +16,7 @@ struct QueueState {
     bytes: usize,
     /// Whether the raft thread waits for the next proposal.
     is_awaited: bool,
-    /// Whether there is no raft thread any more.
+    /// Whether the raft thread has exited.
     is_closed: bool,
 }
 
@@ -25,7 +25,7 @@ impl ProposalQueue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a proposal, or refuses it. Whether the raft thread is to be woken for it.
+    /// Enqueues or rejects a proposal. Returns whether the raft thread must be woken.
     pub fn push(&self, proposed: PendingProposal) -> bool {
         let mut waiting = self.lock();
         let bytes = waiting.bytes + proposed.payload.len();
@@ -44,8 +44,8 @@ impl ProposalQueue {
         std::mem::take(&mut waiting.is_awaited)
     }
 
-    /// Moves all that waits into `list`, which must be empty; nothing while a round is under way:
-    /// its end wakes the raft thread.
+    /// Moves all queued proposals into `list`, which must be empty. Moves none during a replication
+    /// round, because the end of the round wakes the raft thread.
     pub fn drain_into(&self, round_is_over: bool, list: &mut Vec<PendingProposal>) {
         let mut waiting = self.lock();
         waiting.is_awaited = round_is_over && waiting.list.is_empty();
@@ -55,7 +55,7 @@ impl ProposalQueue {
         }
     }
 
-    /// The raft thread ends: nothing that waits was proposed.
+    /// Closes the queue when the raft thread exits. Queued proposals fail with `NotMaster`.
     pub fn close(&self) {
         let mut waiting = self.lock();
         waiting.is_closed = true;

@@ -1,8 +1,8 @@
-//! The way into the raft log: propose a body and await the answer that apply gives it; or ask for
+//! The interface to the raft log: proposes a body and awaits the result of applying it, or requests
 //! a read index.
 //!
-//! The answer comes from the log: once proposed, a proposal took effect exactly if its index is
-//! applied here with its term. This module stamps the header with both clocks; it decides nothing.
+//! A proposal took effect if and only if the entry applied at its index has its term. This module
+//! adds the wall clock and the elapsed time to the header, and makes no decisions.
 
 use crate::local::clock;
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeam_replica::membership::Change;
 use tokio::sync::oneshot;
 
-/// Longest wait for the log's answer.
+/// Timeout for the result of a proposal or a read index.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node is not the master; nothing was proposed, or what was is known to be lost.
+    /// This node is not the master. The proposal was never appended, or is known to be lost.
     #[error("this node is not the master")]
     NotMaster,
-    /// The log takes nothing more for now.
+    /// Too many proposals are pending.
     #[error("the log is full for now")]
     TooBusy,
-    /// It is longer than an entry of the log may be.
+    /// The proposal exceeds the maximum size of a log entry.
     #[error("the proposal is longer than an entry of the log may be")]
     TooLong,
     /// The entry was proposed, and this node does not know whether it took effect.
@@ -66,11 +66,11 @@ pub struct PendingProposal {
     /// The decoded proposal, so that this node need not decode it again.
     pub proposal: Arc<Proposal>,
     pub reply: oneshot::Sender<ProposalResult>,
-    /// The change of membership whose context it is, if it is one.
+    /// The membership change, if the proposal is the context of one.
     pub change: Option<Change>,
 }
 
-/// Raft's name of a change of membership.
+/// Converts a membership change to raft's representation.
 pub fn raft_change(change: &MemberChange) -> Change {
     match change.role() {
         (raft_id, MemberRole::Voter) => Change::AddVoter(raft_id),
@@ -79,10 +79,10 @@ pub fn raft_change(change: &MemberChange) -> Change {
     }
 }
 
-/// The last moment that cluster time has counted, in microseconds since the start.
+/// Tracks the elapsed time that has not yet been added to cluster time.
 ///
-/// An entry carries the time since its proposer's last one; time that another master's entries have
-/// counted must not be counted again.
+/// Each entry carries the time since its proposer's previous entry. Time that another master's
+/// entries have counted must not be counted again.
 #[derive(Debug)]
 pub struct ElapsedCounter {
     started: Instant,
@@ -102,35 +102,35 @@ impl Default for ElapsedCounter {
 }
 
 impl ElapsedCounter {
-    /// Everything up to now is counted; how much of it was not before.
+    /// Returns the microseconds that are not yet counted, and marks them as counted.
     pub fn take_us(&self) -> u64 {
         let now_us = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let last = self.last_us.fetch_max(now_us, Ordering::Relaxed);
         now_us.saturating_sub(last) + self.refunded_us.swap(0, Ordering::Relaxed)
     }
 
-    /// There is no entry that carries this time: it is for the next one.
+    /// Returns the time of a rejected proposal to the counter, so that the next entry carries it.
     fn refund(&self, us: u64) {
         self.refunded_us.fetch_add(us, Ordering::Relaxed);
     }
 }
 
 pub enum RaftRequest {
-    /// Propose this.
+    /// Append this proposal.
     Propose(Box<PendingProposal>),
-    /// Confirm leadership; the index up to which reads are then safe.
+    /// Confirm leadership and return the read index.
     Read(oneshot::Sender<Result<u64, ProposeError>>),
-    /// Hand leadership to this member, or to the voter that is furthest.
+    /// Transfer leadership to this member, or to the most up-to-date voter.
     Transfer(Option<u64>),
     /// Take a snapshot now, so that the log before it may be dropped.
     Snapshot,
-    /// Stop.
+    /// Stop the raft thread.
     Stop,
 }
 
-/// The raft thread's queue, seen from outside.
+/// The sending side of the raft thread's queue.
 pub trait RaftRequestSink: Send + Sync {
-    /// Puts a request into the queue; false if the thread has gone.
+    /// Enqueues a request. Returns false if the raft thread has exited.
     fn put(&self, request: RaftRequest) -> bool;
 }
 
@@ -142,7 +142,7 @@ pub struct Proposer {
     in_flight: Arc<AtomicU64>,
 }
 
-/// One proposal under way; counted until this is dropped.
+/// A guard that counts one proposal as in flight until it is dropped.
 struct InFlight<'a>(&'a AtomicU64);
 
 impl Drop for InFlight<'_> {
@@ -152,8 +152,8 @@ impl Drop for InFlight<'_> {
 }
 
 impl Proposer {
-    /// A proposer for this node; `in_flight` counts what is under way, `stamp` what cluster time
-    /// has counted.
+    /// Creates a proposer for this node. `in_flight` counts the pending proposals, and `stamp`
+    /// tracks the elapsed time for their headers.
     pub fn new(
         inbox: Box<dyn RaftRequestSink>,
         node: u32,
@@ -172,7 +172,7 @@ impl Proposer {
         clock::wall_now()
     }
 
-    /// Proposes `body` and awaits what apply answers.
+    /// Proposes `body` and awaits the result of applying it.
     pub async fn propose(&self, body: Body) -> ProposalResult {
         self.propose_entry(body, None).await
     }
@@ -195,7 +195,8 @@ impl Proposer {
         }
         match tokio::time::timeout(RESULT_TIMEOUT, answer).await {
             Ok(Ok(answered)) => {
-                // If another node is the master, its entries advance cluster time.
+                // Do not refund on `NotMaster`, because the other master's entries advance cluster
+                // time.
                 if matches!(answered, Err(ProposeError::TooBusy | ProposeError::TooLong)) {
                     self.stamp.refund(elapsed_us);
                 }
@@ -205,7 +206,7 @@ impl Proposer {
         }
     }
 
-    /// A read index: what is applied up to it may be read as the newest.
+    /// Requests a read index. Reads are linearizable once that index is applied.
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
         let (reply, answer) = oneshot::channel();
         if !self.inbox.put(RaftRequest::Read(reply)) {
@@ -217,12 +218,12 @@ impl Proposer {
         }
     }
 
-    /// Asks for a snapshot now; one that is being taken will do.
+    /// Requests a snapshot now. A snapshot already in progress satisfies the request.
     pub fn take_snapshot(&self) {
         self.inbox.put(RaftRequest::Snapshot);
     }
 
-    /// Hands leadership to this member, or to the voter that is furthest.
+    /// Transfers leadership to this member, or to the most up-to-date voter.
     pub fn transfer_leadership(&self, to: Option<u64>) {
         self.inbox.put(RaftRequest::Transfer(to));
     }
@@ -237,7 +238,7 @@ impl Proposer {
 mod tests {
     use super::*;
 
-    /// The queue of a log that takes nothing.
+    /// An inbox that rejects every proposal as too busy.
     struct FullInbox;
 
     impl RaftRequestSink for FullInbox {

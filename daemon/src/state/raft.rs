@@ -1,9 +1,9 @@
-//! The raft thread: owns the replica's node and does no I/O. It drains its queue, asks the node
-//! once what is to be done, and hands that to the log writer, to apply and to the other members.
+//! The raft thread, which owns the raft node and does no I/O. It drains its queue into the node,
+//! and dispatches the node's outputs to the log writer, the apply thread and the peers.
 //!
-//! A leader's snapshot is fetched before raft sees the offer, as in the simulation. A node that has
-//! accepted one is silent until it is durable, which could leave two of three voters without a
-//! master.
+//! As in the simulation, a leader's snapshot is fetched before raft sees the offer. A node that has
+//! accepted a snapshot is unresponsive until it is durable, which could leave two of three voters
+//! without a master.
 
 #[cfg(test)]
 mod tests;
@@ -31,86 +31,85 @@ use tiebeam_replica::membership::Membership;
 use tiebeam_replica::node::{self as replica, Envelope, Input, Node, Output};
 use tokio::sync::{oneshot, watch};
 
-/// Requests that are drained into one group.
+/// The maximum number of messages drained into one batch.
 const DRAINED_MAX: usize = 4_096;
-/// How long a commit waits for entries that tell of it.
+/// Delay before a new commit index is sent on its own, unless new entries carry it first.
 const COMMIT_SEND_DELAY: Duration = Duration::from_millis(3);
-/// A member that has not fetched its snapshot by then is offered it again.
+/// Timeout for a member to fetch an offered snapshot. The offer is repeated afterwards.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Something for the raft thread.
+/// A message to the raft thread.
 pub enum ToRaft {
     /// A proposal or read of this node.
     Request(RaftRequest),
-    /// The log has this group.
+    /// The write batch with this number is durable.
     Persisted(u64),
-    /// The log takes nothing any more.
+    /// A write to the log failed, and the log writer has stopped.
     PersistFailed,
-    /// State has applied up to here.
+    /// State has applied the entries up to this index.
     Applied(u64),
-    /// State decided on the change of membership at this index; before the `Applied` of it.
+    /// State accepted or rejected a membership change. This precedes the `Applied` for its index.
     ConfApplied {
-        /// Its index.
+        /// The log index of the change.
         index: u64,
-        /// Whether State took it.
+        /// Whether State accepted the change.
         accepted: bool,
     },
-    /// There is a snapshot.
+    /// A local snapshot is durable.
     Snapshotted {
-        /// Its position.
+        /// The snapshot's log position.
         position: LogPosition,
-        /// The members there.
+        /// The membership at that position.
         membership: Membership,
-        /// The newest record of the history there.
+        /// The index of the newest history record at that position.
         record: u64,
     },
-    /// What the members have durably in their histories, by raft id.
+    /// The range of history records that each member has on disk, by raft id.
     DurableRanges(BTreeMap<u64, DurableRange>),
-    /// A message of a member.
+    /// A raft message from a peer.
     Message {
-        /// Its raft id.
+        /// The sender's raft id.
         from: u64,
-        /// The message.
         bytes: Bytes,
     },
     /// A member cannot be reached.
     Unreachable(u64),
-    /// The snapshot that the leader offered is here and durable.
+    /// The snapshot that the leader offered is downloaded and durable.
     Fetched {
-        /// Its position.
+        /// The snapshot's log position.
         position: LogPosition,
-        /// What it holds.
+        /// The State in the snapshot.
         state: Box<State>,
     },
-    /// No member has that snapshot any more: its leader may offer another one.
+    /// The offered snapshot is not available from any member. The leader may offer another one.
     SnapshotMissing(LogPosition),
-    /// Whether this node may lead: one that lacks acknowledged history must not.
+    /// Whether this node may lead. A node that lacks acknowledged history records must not.
     Electable(bool),
-    /// How much this node is wanted as leader, above what every node is.
+    /// This node's election priority, added to the base priority of all nodes.
     Priority(u32),
-    /// Asks for the replica's view of itself.
+    /// Requests the raft node's status.
     Status(oneshot::Sender<replica::Status>),
     /// There are proposals in [`ProposalQueue`].
     ProposalsQueued,
 }
 
-/// The way to the other members, as the raft thread uses it.
+/// The raft thread's interface to the peers.
 pub trait Outbox: Send + Sync {
-    /// Hands a message over; never blocks. False if it is lost.
+    /// Queues a message without blocking. Returns false if the message was dropped.
     fn send(&self, to: u64, message: Vec<u8>) -> bool;
-    /// Announces a message to this member, which other news may leave with.
+    /// Announces that a message to this member follows, so that other frames can be sent with it.
     fn announce(&self, to: u64);
-    /// Asks for the snapshot at `mark` to be fetched; [`ToRaft::Fetched`] or [`ToRaft::SnapshotMissing`]
-    /// follows, unless another one is asked for.
+    /// Starts fetching the snapshot at this position. [`ToRaft::Fetched`] or
+    /// `ToRaft::SnapshotMissing` follows, unless another snapshot is requested first.
     fn fetch_snapshot(&self, mark: LogPosition);
-    /// Whether a member fetches this node's snapshot at `index` now: it needs no other offer.
+    /// Whether a member is downloading this node's snapshot at `index`, and so needs no new offer.
     fn is_serving_snapshot(&self, index: u64) -> bool;
-    /// Whether a caller waits until the members have applied something: then they are told at once
-    /// what is committed.
+    /// Whether a caller waits for the members to apply an entry. If so, the commit index is sent to
+    /// them without delay.
     fn is_commit_awaited(&self) -> bool;
 }
 
-/// A leader's offer of its snapshot, which the node is told of when that is here.
+/// A leader's snapshot message, withheld from the raft node until the snapshot is downloaded.
 struct PendingSnapshotOffer {
     from: u64,
     message: Bytes,
@@ -118,16 +117,16 @@ struct PendingSnapshotOffer {
     position: LogPosition,
 }
 
-/// What the message of an offer begins with: field 1, the kind.
+/// The encoded prefix of a snapshot message: protobuf field 1, the message type.
 const OFFER_PREFIX: [u8; 2] = [1 << 3, MessageType::MsgSnapshot as u8];
 
 impl PendingSnapshotOffer {
-    /// The offer that a member's message is; `None` for any other message.
+    /// Parses a peer's message as a snapshot offer. Returns `None` for any other message.
     fn parse(from: u64, message: &Bytes) -> Option<PendingSnapshotOffer> {
         if !message.starts_with(&OFFER_PREFIX) {
             return None;
         }
-        // One that cannot be read is the node's to refuse.
+        // A malformed message is passed on to the raft node, which rejects it.
         let read = eraftpb::Message::parse_from_bytes(message).ok()?;
         let meta = read.get_snapshot().get_metadata();
         let position = LogPosition { index: meta.index, term: meta.term };
@@ -135,35 +134,34 @@ impl PendingSnapshotOffer {
     }
 }
 
-/// What became of the queue.
+/// The result of draining the queue.
 enum DrainResult {
-    /// It is empty.
+    /// The queue is empty.
     Emptied,
-    /// There was more than is taken at once.
+    /// The batch limit was reached, so messages may remain.
     LimitReached,
     /// The thread is to stop.
     Stop,
 }
 
-/// What the raft thread is made with beside its queues.
+/// The raft thread's initial values and shared state.
 pub struct RaftThreadOptions {
-    /// The tick.
+    /// The interval between raft ticks.
     pub tick: Duration,
     /// Index before the first entry of the log.
     pub floor: u64,
-    /// The snapshot that was there at the start.
+    /// The newest snapshot at startup.
     pub snapshot: SnapshotPosition,
     /// Whether this node is the only member.
     pub alone: bool,
-    /// Counters.
     pub metrics: Arc<Metrics>,
-    /// Where proposals wait.
+    /// The queue of pending proposals.
     pub proposals: Arc<ProposalQueue>,
-    /// What State has applied, if nothing of it is to be told apart.
+    /// The applied index, which the apply thread stores here when no message is needed.
     pub applied: Arc<AtomicU64>,
 }
 
-/// Owns the node.
+/// The state of the raft thread, which owns the raft node.
 pub struct RaftThread {
     node: Node,
     to_log: Sender<ToLog>,
@@ -173,31 +171,33 @@ pub struct RaftThread {
     tickets: u64,
     proposed: HashMap<u64, PendingProposal>,
     reads: HashMap<u64, oneshot::Sender<Result<u64, ProposeError>>>,
-    /// By index and ticket: a node that led before may have had a later index then.
+    /// Keyed by index and ticket, because a re-elected node may still have waiters at the same or a
+    /// later index from an earlier term.
     waiters: BTreeMap<(u64, u64), ProposalWaiter>,
     proposals: Arc<ProposalQueue>,
-    /// Proposals that were taken; kept for its room.
+    /// A buffer for drained proposals, reused to avoid allocations.
     taken: Vec<PendingProposal>,
-    /// What State has applied, and how much of that the node knows.
+    /// State's applied index. `reported_applied` is the last one passed to the raft node.
     applied: Arc<AtomicU64>,
     reported_applied: u64,
-    /// When the members are told of a commit, if no entries have told them by then.
+    /// The deadline for sending the commit index to the members, unless new entries carry it first.
     commit_send_at: Option<Instant>,
     entry_cache: EntryCache,
     compaction: Compaction,
     metrics: Arc<Metrics>,
     /// The offer whose snapshot is being fetched.
     offer: Option<PendingSnapshotOffer>,
-    /// The term in which a leader last asked this node to take over.
+    /// The term for which a leader last transferred leadership to this node.
     transfer_term: Option<u64>,
-    /// What was fetched, while the node is told of the offer.
+    /// The downloaded State, held while the raft node processes the offer.
     fetched: Option<Box<State>>,
-    /// Members that were offered a snapshot, when, and its index; 0 if there is to be another one.
+    /// The time and snapshot index of the last offer to each member. The index is 0 if a new offer
+    /// is pending.
     offered: BTreeMap<u64, (Instant, u64)>,
 }
 
 impl RaftThread {
-    /// A thread around `node`.
+    /// Creates the thread's state for `node`.
     pub fn new(
         node: Node,
         to_log: Sender<ToLog>,
@@ -232,7 +232,7 @@ impl RaftThread {
         }
     }
 
-    /// Works until it is told to stop.
+    /// Runs the event loop until a stop request arrives or the queue closes.
     pub fn run(mut self, inbox: &Receiver<ToRaft>, tick: Duration) {
         let mut next_tick = Instant::now();
         loop {
@@ -243,11 +243,12 @@ impl RaftThread {
                 self.node.receive(Input::Tick);
                 self.expire_offers(now);
                 next_tick = now + tick;
-                // What a tick asks for, heartbeats and votes, goes out now and not with whatever
-                // comes next.
+                // Do not block on the queue, so that the tick's heartbeats and vote requests are
+                // sent at once.
                 wait = Duration::ZERO;
             }
-            // Before the queue: changes of membership that were applied by then are in there.
+            // Read the applied index before draining, so that the queue already holds every
+            // `ConfApplied` up to that index.
             let applied = self.applied.load(Ordering::Acquire);
             let drained = match inbox.recv_timeout(wait) {
                 Ok(first) => self.drain(first, inbox),
@@ -263,7 +264,7 @@ impl RaftThread {
         }
     }
 
-    /// Takes everything that waits, so that it shares one group.
+    /// Handles all queued messages, up to `DRAINED_MAX`, so that they share one write batch.
     fn drain(&mut self, first: ToRaft, inbox: &Receiver<ToRaft>) -> DrainResult {
         let mut next = first;
         for _ in 0..DRAINED_MAX {
@@ -280,7 +281,7 @@ impl RaftThread {
         DrainResult::LimitReached
     }
 
-    /// Hands on what is to be done, until nothing follows from it.
+    /// Dispatches the raft node's outputs until it produces no more.
     fn process_ready(&mut self) {
         loop {
             self.propose_queued();
@@ -305,7 +306,8 @@ impl RaftThread {
         self.taken = taken;
     }
 
-    /// Tells the members what is committed, if it is time; whether something was said.
+    /// Sends the commit index to the members that lack it, if that is due. Returns whether it was
+    /// sent.
     fn send_commit_index(&mut self, now: Instant) -> bool {
         if self.node.peers_lacking_commit().next().is_none() {
             self.commit_send_at = None;
@@ -371,7 +373,7 @@ impl RaftThread {
             ToRaft::Electable(electable) => Input::Electable(electable),
             ToRaft::Priority(priority) => Input::Priority(priority),
             ToRaft::Status(reply) => {
-                // Who asked may have gone.
+                // The requester may have stopped waiting.
                 let _ = reply.send(self.node.status());
                 return;
             }
@@ -399,19 +401,20 @@ impl RaftThread {
         }
     }
 
-    /// Drops what no snapshot and no history needs any more.
+    /// Drops the log prefix that neither a snapshot nor a member's history needs.
     fn compact(&mut self) {
         let voters = self.node.status().membership.voters;
         if let Some(SnapshotPosition { index, .. }) = self.compaction.next_target(&voters) {
             self.node
                 .receive(Input::Compact { index: self.entry_cache.evictable_by_snapshot(index) });
-            // The log writer has gone only if the node stops.
+            // The send fails only when the node is stopping.
             let _ = self.to_log.send(ToLog::Compact(index));
         }
         self.metrics.log_held_back.set(self.compaction.blocked_entries());
     }
 
-    /// Hands a member's message to the node. Of an offer that it needs, the snapshot comes first.
+    /// Passes a peer's message to the raft node. A needed snapshot offer is withheld until the
+    /// snapshot is downloaded.
     fn on_peer_message(&mut self, from: u64, bytes: Bytes) {
         if bytes.starts_with(&[OFFER_PREFIX[0], MessageType::MsgTimeoutNow as u8]) {
             self.transfer_term = Some(self.node.status().role.term + 1);
@@ -421,7 +424,8 @@ impl RaftThread {
         else {
             return self.node.receive(Input::Message { from, bytes });
         };
-        // A leader that offers another one has not heard yet that this one is on its way.
+        // Ignore further offers of the same term. The leader does not know that a download is in
+        // progress.
         if self.offer.as_ref().is_none_or(|other| other.term < offer.term) {
             tracing::info!(index = offer.position.index, "a snapshot is offered: it is fetched");
             self.outbox.fetch_snapshot(offer.position);
@@ -443,8 +447,9 @@ impl RaftThread {
         offer.term >= status.role.term && offer.position.index > status.commit
     }
 
-    /// A snapshot that nobody fetched in time is offered again. Who has gone on from an earlier one
-    /// than it was offered last gets the log: raft would wait until it has the other one.
+    /// Repeats snapshot offers that were not fetched in time. A member that has installed an
+    /// earlier snapshot than the last one offered resumes log replication. Raft would otherwise
+    /// wait for it to install the later one.
     fn expire_offers(&mut self, now: Instant) {
         if self.offered.is_empty() {
             return;
@@ -467,8 +472,8 @@ impl RaftThread {
         }
     }
 
-    /// Lets raft offer a member another snapshot, if it still needs one. What follows behind the
-    /// one that it may be fetching stays meanwhile.
+    /// Lets raft offer a member another snapshot, if it still needs one. The entries after the
+    /// snapshot that the member may be fetching stay in memory meanwhile.
     fn offer_again(&mut self, peer: u64, now: Instant) {
         self.offered.insert(peer, (now, 0));
         self.node.receive(Input::SnapshotSent { peer, delivered: false });
@@ -477,7 +482,7 @@ impl RaftThread {
     fn handle_output(&mut self, output: Output) {
         match output {
             Output::Persist(group) => {
-                // Its leader gets an answer once the log has the entries.
+                // The leader will get an acknowledgement once these entries are durable.
                 if let Some(leader) = self.remote_leader().filter(|_| !group.entries.is_empty()) {
                     self.outbox.announce(leader);
                 }
@@ -529,11 +534,11 @@ impl RaftThread {
                 self.install_snapshot(mark);
             }
             Output::SnapshotWanted { peer, .. } => {
-                // What follows behind it is to stay, however long the member waits and says so:
-                // under load it would be too old at once.
+                // Retain the entries after the snapshot for as long as the member waits. Otherwise
+                // the snapshot would be outdated immediately under load.
                 self.offered.insert(peer, (Instant::now(), 0));
-                // One that cannot be written is tried again now and then. With every heartbeat it
-                // would fill the disk to its last byte.
+                // A failed snapshot is already retried periodically. Retrying on every heartbeat
+                // would fill the disk.
                 if self.metrics.snapshot_missing.since_failure().is_none() {
                     let _ = self.to_apply.send(ToApply::Snapshot);
                 }
@@ -547,8 +552,8 @@ impl RaftThread {
         role.leader.filter(|_| !role.leads)
     }
 
-    /// Tells the node of the offer whose snapshot is here. It may need it no more: it has caught up
-    /// by the log, or follows another leader.
+    /// Passes the withheld offer to the raft node once its snapshot is downloaded. The node may
+    /// ignore it, if it has caught up from the log or follows another leader.
     fn on_snapshot_fetched(&mut self, position: LogPosition, state: Box<State>) {
         let Some(offer) = self.offer.take_if(|offer| offer.position == position) else { return };
         self.fetched = Some(state);
@@ -559,14 +564,14 @@ impl RaftThread {
         self.fetched = None;
     }
 
-    /// Goes on from the snapshot that was fetched; the log begins anew behind it with what the node
-    /// wants written next.
+    /// Installs the downloaded snapshot. The raft node's next write batch resets the log to start
+    /// after it.
     fn install_snapshot(&mut self, position: LogPosition) {
         let Some(state) = self.fetched.take() else {
             let why = std::io::Error::other(format!("{position:?}"));
             exit_fatally("raft took a snapshot that is not here", &why);
         };
-        // Whether these took effect is in the log that this node will never see.
+        // The outcome of these proposals is unknown, because the snapshot replaces their entries.
         let later = self.waiters.split_off(&(position.index + 1, 0));
         let gone = std::mem::replace(&mut self.waiters, later);
         fail_waiters(gone);
@@ -578,8 +583,8 @@ impl RaftThread {
         self.entry_cache.reset(position.index);
     }
 
-    /// Nothing is applied here while the disk under the log hangs. Who waits for a proposal of this
-    /// node, which leads no more, is told that its end is not known here.
+    /// Fails all pending proposals with `Unknown` if the log's disk hangs and this node has lost
+    /// leadership. No entry is applied during the stall, so they cannot complete.
     fn fail_stalled_waiters(&mut self) {
         if self.role.borrow().leads || self.metrics.log_stalls.active_for().is_none() {
             return;
@@ -591,8 +596,8 @@ impl RaftThread {
         for message in messages {
             let to = message.to();
             let sent = self.outbox.send(to, message.encode());
-            // A message that is lost is sent again, but for the offer of a snapshot: raft waits
-            // for what became of it.
+            // Raft resends lost messages, except snapshot offers. For those it waits for a delivery
+            // report.
             if let Some(index) = message.snapshot_index() {
                 match sent {
                     true => drop(self.offered.insert(to, (Instant::now(), index))),
@@ -618,21 +623,22 @@ impl RaftThread {
     }
 }
 
-/// Tells who waits that the end of a proposal is not known here.
+/// Completes each waiter with `ProposeError::Unknown`.
 fn fail_waiters(waiters: BTreeMap<(u64, u64), ProposalWaiter>) {
     for waiter in waiters.into_values() {
         let _ = waiter.reply.send(Err(ProposeError::Unknown));
     }
 }
 
-/// What the replica's refusal means to who proposed. What does not pass by itself must not look as
-/// if it did: it would be proposed again for ever.
+/// Maps raft's refusal to a result for the proposer. A permanent refusal must not map to a
+/// transient error, or the proposer would retry forever.
 fn refusal_result(reason: replica::Refusal) -> ProposalResult {
     use replica::Refusal as R;
     match reason {
         R::TooBusy => Err(ProposeError::TooBusy),
         R::NotLeader { .. } | R::Transferring | R::Halted => Err(ProposeError::NotMaster),
-        // As apply says of it: it was decided for other members, or another leader.
+        // The change was based on an outdated membership or leader. Apply reports that as `Stale`
+        // too.
         R::InvalidChange(_) | R::IsLeader => Ok(ApplyResult::Stale),
         R::InvalidPayload => Err(ProposeError::TooLong),
     }

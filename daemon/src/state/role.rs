@@ -6,11 +6,11 @@ use tiebeam_executor::Leadership;
 pub struct RaftRole {
     /// Whether this node leads.
     pub leads: bool,
-    /// The newest term it knows.
+    /// The newest term that this node knows.
     pub term: u64,
-    /// The leader's raft id, if it knows one.
+    /// The leader's raft id, if known.
     pub leader: Option<u64>,
-    /// Whether the leader before asked this node to take over in this term.
+    /// Whether the previous leader transferred leadership to this node for this term.
     pub was_transferred: bool,
 }
 

@@ -1,9 +1,11 @@
-//! Snapshots: State at an index, so that the log before it may be dropped.
+//! Takes snapshots of State, so that the log before them can be dropped.
 //!
-//! One every 100,000 entries or 64 MiB of log, earlier where it costs little so that a start has
-//! little to replay, and one when the floor of the history has risen, for only then may what lies
-//! below it go. Written by a thread of its own from a pointer copy of State, after the history is
-//! durable up to what State says of it.
+//! A snapshot is taken every 100,000 entries or 64 MiB of log. It is taken earlier if it is cheap,
+//! which shortens the replay at startup. It is also taken when the history's floor rises, because
+//! the records below the floor can be deleted only afterwards.
+//!
+//! A separate thread writes the snapshot from a shallow copy of State, once the history is durable
+//! up to State's chain head.
 
 use super::raft::ToRaft;
 use crate::local::raft_disk::DataDisk;
@@ -22,26 +24,26 @@ use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SNAPSHOTS_KEPT, SnapshotError, SnapshotMeta, snapshot_path};
 use tiebeamd_store::history::HistoryHandle;
 
-/// Entries between two snapshots at most.
+/// The maximum number of entries between two snapshots.
 const EVERY_ENTRIES: u64 = 100_000;
-/// Entries between two snapshots when they are cheap: what is replayed at a start then takes about
-/// 100 ms, at some 40 µs an entry.
+/// The number of entries between two cheap snapshots. At about 40 µs per entry, the replay at
+/// startup then takes about 100 ms.
 const CHEAP_ENTRIES: u64 = 2_500;
 /// The log bytes between two cheap snapshots, for the case of few large entries.
 const CHEAP_BYTES: u64 = 2 << 20;
-/// Snapshots that come earlier may take this part of the time: 1 in 20.
+/// Early snapshots may use at most one twentieth of the time.
 const CHEAP_SHARE: u32 = 20;
-/// Shortest pause between two snapshots that come earlier.
+/// The minimum interval between two early snapshots.
 const CHEAP_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes of log between two snapshots.
 const EVERY_BYTES: u64 = 64 << 20;
 
-/// The turn of the one snapshot that is being taken. It ends with the value, so also with a thread
-/// that was never started.
+/// A guard that allows only one snapshot at a time. It is released on drop, even if the snapshot
+/// thread fails to start.
 struct SnapshotGuard(Arc<AtomicBool>);
 
 impl SnapshotGuard {
-    /// `None` while another one has it.
+    /// Returns `None` while another guard exists.
     fn try_acquire(busy: &Arc<AtomicBool>) -> Option<SnapshotGuard> {
         (!busy.swap(true, Ordering::AcqRel)).then(|| SnapshotGuard(busy.clone()))
     }
@@ -53,7 +55,7 @@ impl Drop for SnapshotGuard {
     }
 }
 
-/// Takes snapshots now and then.
+/// Decides when to take snapshots, and writes them on a background thread.
 pub struct Snapshotter {
     data: PathBuf,
     history: HistoryHandle,
@@ -61,20 +63,22 @@ pub struct Snapshotter {
     raft: Sender<ToRaft>,
     entries: u64,
     bytes: u64,
-    /// The floor of the newest snapshot that was begun.
+    /// The history floor in the most recently started snapshot.
     floor: u64,
     busy: Arc<AtomicBool>,
-    /// Up to here the log is replayed after a start: the first snapshot comes at its end.
+    /// The end of the log replay at startup. The first early snapshot waits until this index is
+    /// applied.
     replay_to: u64,
-    /// When the last one was begun, if one was.
+    /// The start time of the last snapshot, if any.
     last: Option<Instant>,
     /// The duration of the last snapshot, in microseconds.
     took_us: Arc<AtomicU64>,
 }
 
 impl Snapshotter {
-    /// A snapshotter that notifies the raft thread of each snapshot. `chain` is that of the newest
-    /// snapshot, and history that it dropped before a crash is deleted now. The log ends at `last`.
+    /// Creates a snapshotter that notifies the raft thread of each snapshot. `chain` comes from the
+    /// newest snapshot. Records that it marks as dropped are deleted here, in case a crash
+    /// prevented that. `last` is the last log index.
     pub fn new(
         data: PathBuf,
         history: HistoryHandle,
@@ -101,8 +105,8 @@ impl Snapshotter {
         }
     }
 
-    /// Whether an early snapshot is worth taking. After a replay it is, or a node that is killed
-    /// repeatedly would replay more each time.
+    /// Whether an early snapshot is worth taking. The first is taken right after the replay.
+    /// Otherwise a node that is killed repeatedly would replay more each time.
     fn is_early_snapshot_due(&self, applied: u64) -> bool {
         let took = Duration::from_micros(self.took_us.load(Ordering::Relaxed));
         let pause = (took * CHEAP_SHARE).max(CHEAP_PAUSE);
@@ -124,8 +128,9 @@ impl Snapshotter {
         }
     }
 
-    /// A leader's snapshot is here, too: all but the last two go, as after each that is taken here.
-    /// While one follows the other none is, and they would fill the disk.
+    /// Deletes all but the newest two snapshots, after one from the leader was installed. A node
+    /// that installs one snapshot after another takes none itself, so they would otherwise fill the
+    /// disk.
     pub fn prune(&self) {
         // A snapshot in progress prunes when it finishes.
         let Some(_guard) = SnapshotGuard::try_acquire(&self.busy) else { return };
@@ -155,7 +160,7 @@ impl Snapshotter {
                     metrics.snapshot_missing.record_attempt(false);
                     history.drop_below(floor);
                     history.prune_below(reads_below);
-                    // The raft thread has gone only if the node stops.
+                    // The send fails only during shutdown.
                     let _ = raft.send(ToRaft::Snapshotted { position: mark, membership, record });
                 }
                 Err(error) => {
@@ -215,7 +220,7 @@ mod tests {
         let busy = Arc::default();
         let guard = SnapshotGuard::try_acquire(&busy).expect("nobody has it");
         assert!(SnapshotGuard::try_acquire(&busy).is_none());
-        // Larger than any address space: there is no such thread, and what it was given goes.
+        // The stack exceeds any address space, so the spawn fails and drops the closure.
         let thread = std::thread::Builder::new().stack_size(usize::MAX / 4);
         assert!(thread.spawn(move || drop(guard)).is_err());
         assert!(SnapshotGuard::try_acquire(&busy).is_some());

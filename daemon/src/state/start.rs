@@ -33,7 +33,8 @@ use tiebeam_replica::{Entry, EntryKind};
 use tiebeamd_store::history::HistoryHandle;
 use tokio::sync::watch;
 
-/// Batches of entries between the raft thread and apply: a bound, so that apply's lag is felt.
+/// The capacity of the queue from the raft thread to the apply thread. The bound applies
+/// backpressure when apply lags.
 const BATCHES_MAX: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
@@ -41,16 +42,16 @@ pub enum ReplicaError {
     /// Snapshot or log are damaged or cannot be read.
     #[error("snapshot and log cannot be recovered")]
     Recover(#[source] RecoveryError),
-    /// The snapshot's body is no State.
+    /// The snapshot does not decode to a State.
     #[error("the snapshot cannot be read")]
     State(#[source] StateError),
-    /// The cluster has risen above this version.
+    /// The cluster's feature level is higher than this version supports.
     #[error(
         "the cluster has feature level {0}; this version supports levels up to {FEATURE_LEVEL}: \
          install the newer version again"
     )]
     Level(u32),
-    /// The node cannot be made.
+    /// The raft node cannot be created.
     #[error("the replica cannot start")]
     Node(#[source] replica::NodeError),
     /// A thread cannot be started.
@@ -69,23 +70,22 @@ pub struct RecoveredReplica {
 pub struct ReplicaWiring {
     pub applied: Arc<AppliedState>,
     pub history: HistoryHandle,
-    /// Counters.
     pub metrics: Arc<Metrics>,
-    /// The counter of cluster time.
+    /// Tracks the elapsed time that cluster time has not yet counted.
     pub stamp: Arc<ElapsedCounter>,
-    /// The way to the other members.
+    /// Sends raft messages to the peers.
     pub outbox: Arc<dyn Outbox>,
     /// The raft thread's queue, both ends.
     pub queue: (Sender<ToRaft>, Receiver<ToRaft>),
-    /// This node's part, as it changes.
+    /// Publishes this node's raft role.
     pub role: watch::Sender<RaftRole>,
 }
 
 impl RecoveredReplica {
-    /// Loads the newest snapshot and the log behind it.
+    /// Loads the newest snapshot and the log entries after it.
     ///
     /// # Errors
-    /// Damage, or what the disk said.
+    /// The files are corrupt, or an I/O error occurs.
     pub fn load(data: &Path, identity: &Identity) -> Result<RecoveredReplica, ReplicaError> {
         let disk = DataDisk::new(data);
         let recovered = recovery::recover(disk, LogSettings::default(), Box::new(SystemRng))
@@ -110,18 +110,19 @@ impl RecoveredReplica {
         })
     }
 
-    /// State as the snapshot has it.
+    /// The State in the snapshot.
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// The newest term that this node knew when it stopped. Whenever it has led it is another one.
+    /// The newest term that this node knew when it stopped. Any term that it leads after this start
+    /// is higher.
     pub fn term(&self) -> u64 {
         self.start.hard_state.term
     }
 
-    /// Whether this node is certainly the only voter: it was at the snapshot, and the log has no
-    /// change of membership.
+    /// Whether this node is certainly the only voter. That holds if it was at the snapshot, and the
+    /// log has no membership change.
     pub fn is_alone(&self) -> bool {
         let changes = |entry: &Entry| entry.kind == EntryKind::Conf;
         self.start.snapshot.membership.is_only_voter(self.raft_id)
@@ -196,8 +197,8 @@ impl RecoveredReplica {
     }
 }
 
-/// Refuses a log in which the cluster rose to a level that this version does not support. What may
-/// not be committed is left to apply.
+/// Fails if a committed entry raises the feature level beyond this version's. Entries that may be
+/// uncommitted are checked when they are applied.
 fn check_feature_level(start: &NodeStartState) -> Result<(), ReplicaError> {
     let commit = start.hard_state.commit;
     let committed = start.entries.iter().filter(|entry| entry.index <= commit);
@@ -208,7 +209,7 @@ fn check_feature_level(start: &NodeStartState) -> Result<(), ReplicaError> {
     }
 }
 
-/// A thread that the node ends with, should it panic.
+/// Spawns a thread that exits the process if it panics.
 pub(super) fn spawn_critical_thread(
     name: &'static str,
     work: impl FnOnce() + Send + 'static,
@@ -239,12 +240,12 @@ impl RaftRequestSink for RaftInbox {
 }
 
 impl ReplicaThreads {
-    /// The way in.
+    /// A handle for sending requests to the raft thread.
     pub fn inbox(&self) -> impl RaftRequestSink + use<> {
         RaftInbox(self.to_raft.clone(), self.proposals.clone())
     }
 
-    /// This node's part, as it changes.
+    /// Subscribes to this node's raft role.
     pub fn role(&self) -> watch::Receiver<RaftRole> {
         self.role.clone()
     }

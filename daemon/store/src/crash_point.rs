@@ -1,16 +1,17 @@
-//! Named crash points: places at which a test kills the process.
+//! Named crash points, at which a test can kill the process.
 //!
-//! They do nothing unless the crate is built with the feature `crash-points`, so a released daemon
-//! cannot be stopped by its environment. They are wherever the order of a write and an effect
-//! matters.
+//! They do nothing unless the crate is built with the feature `crash-points`, so an environment
+//! variable cannot stop a released daemon. They are placed wherever the order of a write and an
+//! effect matters.
 
-/// Names the point, and the pass if it is not the first: `log.sync.before@17`.
+/// Names the crash point, and optionally the hit at which to crash: `log.sync.before@17`.
 #[cfg(feature = "crash-points")]
 const CRASH_AT: &str = "TIEBEAM_CRASH_AT";
 /// With the value `panic`, the point panics instead of killing the process.
 #[cfg(feature = "crash-points")]
 const CRASH_BY: &str = "TIEBEAM_CRASH_BY";
-/// Names a file that is created when the point is hit. A test has no other view of a shim's end.
+/// Names a file that is created when the point is hit. A test cannot otherwise observe that a shim
+/// crashed.
 #[cfg(feature = "crash-points")]
 const CRASH_MARK: &str = "TIEBEAM_CRASH_MARK";
 
@@ -18,7 +19,7 @@ const CRASH_MARK: &str = "TIEBEAM_CRASH_MARK";
 #[cfg(feature = "crash-points")]
 pub const VARIABLES: [&str; 3] = [CRASH_AT, CRASH_BY, CRASH_MARK];
 
-/// Dies by SIGKILL, as a process does in a crash, if the environment names this point and pass.
+/// Kills the process with SIGKILL if the environment names this point and hit count.
 #[cfg(feature = "crash-points")]
 pub fn crash_point(name: &str) {
     use nix::sys::signal::{Signal, kill};
@@ -27,7 +28,7 @@ pub fn crash_point(name: &str) {
     let Some(at) = std::env::var_os(CRASH_AT) else { return };
     let at = at.to_string_lossy();
     let (point, pass) = at.split_once('@').unwrap_or((&at, "1"));
-    // Only the named point counts, so its passes have one counter.
+    // One counter suffices, because only the named point is counted.
     if point != name || pass.parse() != Ok(PASSES.fetch_add(1, Ordering::Relaxed) + 1) {
         return;
     }

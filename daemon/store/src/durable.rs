@@ -1,9 +1,9 @@
-//! Small files that must survive a power cut: keys, certificates, identity, settings.
+//! Durably writes small files: keys, certificates, identity, settings.
 //!
-//! This module owns one sequence: write a temporary file beside the target, sync it, rename it,
-//! sync the folder. It never follows a half-written file with an acknowledgement, and it knows
-//! nothing of what it writes. The start-up commands and the certificate jobs call it; the raft
-//! log and the history have writers of their own. It reports every failure and never panics.
+//! The sequence is always the same: write a temporary file next to the target, sync it, rename it,
+//! and sync the directory. A partial write is never reported as a success, and the content is
+//! opaque to this module. The setup commands and the certificate jobs use it, while the raft log
+//! and the history have their own writers. It returns every failure as an error and never panics.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -41,11 +41,11 @@ fn io_error<'a>(
 /// Makes a folder with exactly `mode`; an existing one is left as it is.
 ///
 /// # Errors
-/// The folder cannot be made, or something else has its name.
+/// The directory cannot be created, or a file of that name exists.
 pub fn make_folder(path: &Path, mode: u32) -> Result<(), DurableError> {
     match DirBuilder::new().mode(mode).create(path) {
         Ok(()) => {
-            // The umask may have taken bits away; the mode asked for is the one that holds.
+            // Set the mode explicitly, because the umask may have cleared bits.
             fs::set_permissions(path, Permissions::from_mode(mode))
                 .map_err(io_error("set the mode of", path))?;
             sync_folder(path.parent().unwrap_or(Path::new(".")))
@@ -58,7 +58,7 @@ pub fn make_folder(path: &Path, mode: u32) -> Result<(), DurableError> {
 /// Writes a file that must not exist yet.
 ///
 /// # Errors
-/// It exists ([`DurableError::already_exists`]), or a step of the sequence failed.
+/// The file exists (see `DurableError::already_exists`), or a step of the sequence failed.
 pub fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
     if path.symlink_metadata().is_ok() {
         return Err(io_error("make", path)(io::ErrorKind::AlreadyExists.into()));
@@ -75,7 +75,7 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError>
     let written = write_temporary(&temporary, bytes, mode)
         .and_then(|()| fs::rename(&temporary, path).map_err(io_error("replace", path)));
     if let Err(error) = written {
-        // Best effort: the error that counts is the first one.
+        // Clean up on a best-effort basis, and report the original error.
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }
@@ -83,7 +83,7 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError>
 }
 
 fn write_temporary(temporary: &Path, bytes: &[u8], mode: u32) -> Result<(), DurableError> {
-    // A leftover of a crashed process with our pid; nobody else writes this name.
+    // An existing file can only be the leftover of a crashed process with the same pid.
     let _ = fs::remove_file(temporary);
     let mut file = OpenOptions::new()
         .write(true)
@@ -102,7 +102,7 @@ fn temporary_path(path: &Path) -> PathBuf {
     path.with_file_name(format!(".{name}.{}.new", std::process::id()))
 }
 
-/// Makes the names in a folder durable.
+/// Syncs a directory, which makes its entries durable.
 ///
 /// # Errors
 /// The folder cannot be opened or synced.
@@ -110,10 +110,10 @@ pub fn sync_folder(path: &Path) -> Result<(), DurableError> {
     sync_folder_io(path).map_err(io_error("sync", path))
 }
 
-/// As [`sync_folder`], for who has an error of their own.
+/// Like [`sync_folder`], but returns the plain I/O error for callers with their own error type.
 ///
 /// # Errors
-/// What the system said.
+/// The directory cannot be opened or synced.
 pub fn sync_folder_io(path: &Path) -> io::Result<()> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     File::open(path)?.sync_all()
@@ -128,7 +128,7 @@ pub mod scratch {
         sync::atomic::{AtomicU32, Ordering},
     };
 
-    /// A folder (mode 0700) that goes away with the value.
+    /// A temporary directory (mode 0700) that is removed on drop.
     pub struct ScratchFolder(PathBuf);
 
     impl Default for ScratchFolder {
@@ -149,7 +149,7 @@ pub mod scratch {
             ScratchFolder(path)
         }
 
-        /// Its path.
+        /// The directory's path.
         pub fn path(&self) -> &Path {
             &self.0
         }

@@ -1,7 +1,8 @@
-//! The folder `images`: firmware files by their SHA-256, and marks of what was given to BMCs.
+//! The `images` directory: firmware files named by their SHA-256, and marker files that record
+//! transfers to BMCs.
 //!
-//! A transfer marks first and looks for `closed` afterwards. Closing marks first and reads the
-//! other marks afterwards. So one of the two always sees the other, and no lock is needed.
+//! A transfer writes its marker first and then checks for `closed`. Closing writes its marker first
+//! and then reads the others. At least one side therefore sees the other, and no lock is needed.
 
 use crate::blobs::is_digest;
 use crate::durable::sync_folder_io;
@@ -17,36 +18,36 @@ use tiebeam_proto::canonical::hex;
 
 /// An unreferenced file stays this long, which is longer than any import.
 const UNREFERENCED_TTL: Duration = Duration::from_secs(2 * 3600);
-/// Marks are no longer needed after the longest update.
+/// Lifetime of a transfer marker, which outlasts the longest update.
 const MARK_TTL: Duration = Duration::from_secs(2 * 86_400);
 
 #[derive(Clone, Copy, Debug)]
 pub enum TransferMark {
-    /// A byte goes out.
+    /// The transfer has started to send bytes.
     Asked,
-    /// The file's last byte goes out.
+    /// The transfer is sending the file's last byte.
     Whole,
-    /// Nothing more may go out.
+    /// The transfer must send no more bytes.
     Closed,
 }
 
-/// One member's files. Every method blocks.
+/// The firmware images stored on one node. Every method blocks.
 #[derive(Debug)]
 pub struct ImageStore {
     folder: PathBuf,
     /// Inode and time of the last change, for each file whose hash was checked.
     verified: Mutex<BTreeMap<String, (u64, i64, i64)>>,
-    /// Since when nothing names an entry of the folder.
+    /// The time since which each directory entry has been unreferenced.
     unreferenced_since: Mutex<BTreeMap<String, SystemTime>>,
 }
 
-/// A folder for files on their way in. Dropping it removes what is left there.
+/// A temporary directory for incoming files. Dropping it removes the directory and its contents.
 #[derive(Debug)]
 pub struct StagingDir(pub PathBuf);
 
 impl Drop for StagingDir {
     fn drop(&mut self) {
-        // The sweep takes what stays.
+        // The periodic sweep removes any leftovers.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -60,7 +61,8 @@ fn file_digest(path: &Path) -> io::Result<String> {
 }
 
 impl ImageStore {
-    /// The depot below a data folder. Its folder comes with the first file.
+    /// Creates the image store under a data directory. Its own directory is created with the first
+    /// file.
     pub fn new(data: &Path) -> ImageStore {
         ImageStore {
             folder: data.join("images"),
@@ -75,14 +77,15 @@ impl ImageStore {
             .ok_or_else(|| io::Error::other("no digest"))
     }
 
-    /// Makes an inbox.
+    /// Creates a staging directory.
     pub fn staging_dir(&self, name: &str) -> io::Result<StagingDir> {
         let path = self.folder.join(format!("inbox-{name}"));
         fs::create_dir_all(&path)?;
         self.folder.parent().map_or(Ok(()), sync_folder_io).and(Ok(StagingDir(path)))
     }
 
-    /// Takes the file of this name from an inbox, durably, if that name is its digest.
+    /// Durably moves the file named `digest` from a staging directory into the store, after
+    /// verifying its SHA-256.
     pub fn commit_staged(&self, staging: &StagingDir, digest: &str) -> io::Result<()> {
         let (to, from) = (self.path(digest)?, staging.0.join(digest));
         if file_digest(&from)? != digest {
@@ -93,7 +96,8 @@ impl ImageStore {
         fs::rename(from, to).and_then(|()| sync_folder_io(&self.folder))
     }
 
-    /// Whether the file is here and whole. A file is read again only after it has changed.
+    /// Whether the file exists and matches its digest. A file is hashed again only after it has
+    /// changed.
     pub fn has_intact(&self, digest: &str) -> bool {
         let Ok((metadata, path)) =
             self.path(digest).and_then(|path| Ok((fs::metadata(&path)?, path)))
@@ -115,7 +119,7 @@ impl ImageStore {
         std::path::absolute(self.path(digest).ok()?).ok().filter(|_| self.has_intact(digest))
     }
 
-    /// Up to `most` bytes of a file, from `at` on.
+    /// Reads up to `max_bytes` bytes of a file, starting at `offset`.
     pub fn read_chunk(&self, digest: &str, offset: u64, max_bytes: u64) -> io::Result<Vec<u8>> {
         let file = File::open(self.path(digest)?)?;
         let mut piece =
@@ -127,7 +131,7 @@ impl ImageStore {
         self.folder.join("given").join(format!("{attempt}.{mark:?}").to_lowercase())
     }
 
-    /// Notes a mark durably: a restart must not turn "given out" into "nothing".
+    /// Writes a transfer marker durably, so that a restart cannot hide that bytes were sent.
     pub fn write_mark(&self, attempt: &str, mark: TransferMark) -> io::Result<()> {
         let given = self.folder.join("given");
         if !given.exists() {
@@ -136,12 +140,13 @@ impl ImageStore {
         File::create(self.mark_path(attempt, mark)).and_then(|_| sync_folder_io(&given))
     }
 
-    /// Whether a mark is there.
+    /// Whether the marker exists.
     pub fn is_marked(&self, attempt: &str, mark: TransferMark) -> io::Result<bool> {
         self.mark_path(attempt, mark).try_exists()
     }
 
-    /// Removes old marks, and what has not been among `named` for a while.
+    /// Removes expired markers, and entries that have been absent from `referenced` for
+    /// `UNREFERENCED_TTL`.
     pub fn sweep(&self, referenced: &BTreeSet<String>, now: SystemTime) -> io::Result<()> {
         let entries = |folder: &Path| folder.read_dir().into_iter().flatten().flatten();
         let is_expired =

@@ -4,7 +4,8 @@ use super::{AnsibleModel, Variables};
 use crate::builder::{InventoryBuilder, InventoryResult};
 use crate::name;
 
-/// Group and kind of a line such as `[web:vars]`. `[1-4]` is a range of other formats.
+/// Parses a header such as `[web:vars]` into group and kind. Rejects `[1-4]`, which is a range in
+/// other formats.
 fn parse_section(line: &str) -> Option<(&str, &str)> {
     let inside = line.split(['#', ';']).next()?.trim().strip_prefix('[')?.strip_suffix(']')?;
     let (group, kind) = inside.split_once(':').unwrap_or((inside, "hosts"));
@@ -70,7 +71,8 @@ fn read_hosts(
     model.add_hosts(pattern, group, &variables, builder)
 }
 
-/// A value without its quotes. Ansible reads values as Python literals, so some are lists or maps.
+/// Strips the quotes from a value. Returns `None` for a list or map, which Ansible reads as a
+/// Python literal.
 fn parse_scalar(value: &str) -> Option<String> {
     if value.starts_with(['[', '{']) && !value.starts_with("{{") {
         return None;

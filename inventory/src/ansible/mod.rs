@@ -1,5 +1,5 @@
-//! Ansible's inventory. `ini` and `yaml` read its two syntaxes into one [`AnsibleModel`], and the model
-//! gives each host its groups and its variables, in Ansible's order of precedence.
+//! Reads Ansible inventories. `ini` and `yaml` parse the two syntaxes into one `AnsibleModel`,
+//! which resolves each host's groups and variables in Ansible's order of precedence.
 
 mod ini;
 mod pattern;
@@ -12,7 +12,7 @@ use crate::builder::{InventoryBuilder, InventoryResult};
 use crate::columns::DeviceField;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Groups that are nested more deeply than this are taken for a loop.
+/// Nesting deeper than this is treated as a cycle.
 const DEPTH_MAX: usize = 32;
 
 /// The line and the value of each variable. A list or map has no value here.

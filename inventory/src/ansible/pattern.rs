@@ -30,7 +30,7 @@ pub fn expand<'a>(
     Ok((names, port))
 }
 
-/// At least one part, or `None` for a malformed range.
+/// Expands a range into at least one value. Returns `None` for a malformed range.
 fn expand_range(range: &str) -> Option<Vec<String>> {
     let (first, last, step) = match Vec::from_iter(range.split(':'))[..] {
         [first, last] => (first, last, 1),

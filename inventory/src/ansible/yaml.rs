@@ -13,7 +13,8 @@ fn members(node: &Node) -> &Members {
     if let Content::Map(members) = &node.content { members } else { &[] }
 }
 
-/// The top-level groups; `None` if the text is no YAML map. Ansible's own tags are passed over.
+/// Parses the top-level groups, ignoring Ansible's own tags. Returns `None` if the input is not a
+/// YAML map.
 pub(super) fn parse_groups(text: &str) -> InventoryResult<Option<Vec<(Name, Node)>>> {
     let text = text.replace("!vault ", "       ").replace("!unsafe ", "        ");
     match yaml::read(&text).map_err(|error| error.to_string())? {
@@ -22,12 +23,12 @@ pub(super) fn parse_groups(text: &str) -> InventoryResult<Option<Vec<(Name, Node
     }
 }
 
-/// Whether a text that is no valid YAML was meant as YAML.
+/// Whether input that fails to parse was probably meant as YAML.
 pub(super) fn looks_like_yaml(text: &str) -> bool {
     text.lines().any(|line| matches!(line.trim(), "hosts:" | "children:"))
 }
 
-/// Whether a text has Ansible's groups in YAML or JSON.
+/// Whether the input contains Ansible groups in YAML or JSON.
 pub fn has_groups(text: &str) -> bool {
     if !GROUP_KEYS.iter().any(|key| text.contains(key)) {
         return false;
@@ -53,7 +54,7 @@ fn read_group(
     model: &mut AnsibleModel,
     builder: &mut InventoryBuilder,
 ) -> InventoryResult {
-    // `_meta` holds the variables of hosts, and is no group.
+    // `_meta` holds host variables and is not a group.
     let name = if group.text == "_meta" { "all" } else { &group.text };
     model.group(name, group.place.line);
     for (key, node) in members(node) {

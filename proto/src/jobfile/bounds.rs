@@ -1,24 +1,25 @@
-//! Which job files a folder must have. A file that is missing outside these bounds went by rule;
-//! one that is missing within them was removed.
+//! The range of job files that a directory must contain. A file that is missing outside these
+//! bounds was deleted by retention. A file that is missing within them was deleted illegitimately.
 
 use serde::{Deserialize, Serialize};
 
-/// The file at the top of the folder. A released `tiebeam verify` reads every `.yaml` as a job.
+/// The name of the bounds file at the top of the directory. It is JSON because released versions of
+/// `tiebeam verify` read every `.yaml` file as a job.
 pub const NAME: &str = "bounds.json";
 
-/// Numbers of records. The default demands no file.
+/// The record indexes between which job files must exist. The default requires no files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// Files of older jobs may have gone.
+    /// Files of jobs below this index may have been deleted.
     pub files_from: u64,
-    /// Files of newer jobs may not be written yet.
+    /// Files of jobs above this index may not be written yet.
     pub files_to: u64,
-    /// Files of older reads may have gone.
+    /// Files of read jobs below this index may have been deleted.
     pub reads_from: u64,
 }
 
 impl Bounds {
-    /// Whether the job of this record must have its file.
+    /// Whether the job file of record `index` must exist.
     pub fn demand(&self, index: u64, is_read: bool) -> bool {
         (self.files_from..=self.files_to).contains(&index) && !(is_read && index < self.reads_from)
     }

@@ -1,9 +1,9 @@
-//! YAML text for JSON values: a small emitter whose output reads the same everywhere.
+//! A small YAML emitter for JSON values, whose output all YAML parsers read identically.
 //!
-//! It owns style only: block maps, `- ` lists at the key's own indent, short containers on one
-//! line, literal blocks for text of several lines. A string is plain only where YAML 1.1 and 1.2
-//! both take it for a string; else it is quoted, and what is not printable is escaped. Which keys
-//! come first is the caller's, [`super`]. It never fails and never panics.
+//! The emitter decides only the style: block maps, `- ` lists at the key's own indent, short
+//! containers on one line, and literal blocks for multi-line strings. A string is unquoted only if
+//! both YAML 1.1 and 1.2 read it as a string. Unprintable characters are escaped. [`super`] decides
+//! the order of keys. The emitter never fails or panics.
 
 use super::RecordSection;
 use serde_json::{Map, Number, Value};
@@ -17,17 +17,17 @@ const KEY_BYTES_MAX: usize = 1000;
 /// Words that some YAML version reads as a boolean or null.
 const RESERVED_WORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
 
-/// The text so far.
+/// Accumulates YAML output.
 #[derive(Default)]
 pub(super) struct Emitter {
     /// The YAML text.
     pub(super) out: String,
-    /// Columns that a container may fill; with 0 each is written over several lines.
+    /// Maximum line width for a flow-style container. With 0, all containers use block style.
     pub(super) columns: usize,
 }
 
 impl Emitter {
-    /// Writes a whole document that holds this value of the user's.
+    /// Writes a user-supplied value as a complete document.
     pub(super) fn document(&mut self, value: &Value) {
         match value {
             Value::Array(items) if !items.is_empty() => {
@@ -44,8 +44,8 @@ impl Emitter {
         }
     }
 
-    /// Writes `key: value` where a line of a block map with this indent begins. An `open`
-    /// container is written over several lines even if one would do.
+    /// Writes `key: value` at the start of a line in a block map with this indent. If `open` is
+    /// set, a container uses block style even if it would fit on one line.
     pub(super) fn pair(
         &mut self,
         indent: usize,
@@ -80,7 +80,8 @@ impl Emitter {
         self.out.push('\n');
     }
 
-    /// Writes ` value` and ends the line, if the value has a form that begins on this line.
+    /// Writes ` value` and a newline if the value can start on the current line. Returns whether it
+    /// did.
     fn try_write_inline(
         &mut self,
         indent: usize,
@@ -161,7 +162,7 @@ impl Emitter {
         }
     }
 
-    /// Writes the value on one line; `false`, with the rest unwritten, once `out` exceeds `end`.
+    /// Writes the value on one line. Stops and returns `false` once `out` is longer than `end`.
     pub(super) fn flow(&mut self, value: &Value, part: RecordSection, end: usize) -> bool {
         match value {
             Value::Null => self.out.push_str("null"),
@@ -279,7 +280,7 @@ impl Emitter {
         };
         let mut buffer = ryu_js::Buffer::new();
         let text = buffer.format(float);
-        // A point keeps it a float for readers of YAML 1.1, and off the road of big integers.
+        // Add a decimal point, so that YAML 1.1 parsers read a float and not a big integer.
         let (digits, power) = text.find('e').map_or((text, ""), |at| text.split_at(at));
         self.out.push_str(digits);
         if !digits.contains('.') {
@@ -289,7 +290,7 @@ impl Emitter {
     }
 }
 
-/// Whether every YAML reader takes this text, unquoted, for this very string.
+/// Whether every YAML parser reads this string unchanged without quotes.
 fn is_plain_scalar(text: &str) -> bool {
     let bytes = text.as_bytes();
     let starts = bytes.first().is_some_and(|b| b.is_ascii_alphabetic() || b"/_".contains(b));
@@ -321,7 +322,7 @@ fn is_timestamp(text: &str) -> bool {
             .all(|(b, s)| if *s == b'd' { b.is_ascii_digit() } else { b == *s })
 }
 
-/// Whether a literal block gives exactly this text back.
+/// Whether the string round-trips as a literal block.
 fn fits_literal_block(text: &str) -> bool {
     let last = text.trim_end_matches('\n').rsplit('\n').next().unwrap_or_default();
     text.contains('\n')
@@ -330,7 +331,7 @@ fn fits_literal_block(text: &str) -> bool {
         && text.chars().all(|letter| letter == '\n' || letter == '\t' || is_printable(letter))
 }
 
-/// Whether YAML may hold this letter as it is, and nobody takes it for a line break.
+/// Whether YAML allows this character unescaped, and no parser treats it as a line break.
 fn is_printable(letter: char) -> bool {
     matches!(letter,
         ' '..='~' | '\u{a0}'..='\u{2027}' | '\u{202a}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}'

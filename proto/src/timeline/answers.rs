@@ -8,10 +8,10 @@ use crate::record::Change;
 use crate::time::Time;
 use std::collections::BTreeMap;
 
-/// Hand edits that an answer names.
+/// Maximum number of manual edits that a summary lists.
 const LISTED_EDITS_MAX: usize = 3;
 
-/// A node that was killed was last known to be there up to this much before.
+/// Maximum time between a killed node's last sign of life and its death.
 const LAST_ALIVE_SLACK_US: i64 = 6_000_000;
 
 /// Summarises the failures and the activity of a period.
@@ -21,7 +21,7 @@ pub fn in_general(placed: &[Placed], rows: &[Row], names: &Names) -> Vec<String>
     answers
 }
 
-/// Outages that nobody meant, open problems, and hand edits.
+/// Describes unplanned outages, open problems and manual edits.
 pub fn incidents(placed: &[Placed], names: &Names) -> Vec<String> {
     let all = outages(placed);
     let notable = all.iter().filter(|outage| !outage.is_meant || outage.heir.is_some());
@@ -46,7 +46,7 @@ pub fn hand_edits(placed: &[Placed], names: &Names) -> Vec<String> {
     edits.map(text).collect()
 }
 
-/// The time in which no node was there, if there was one.
+/// Describes the period in which all nodes were down, if there was one.
 fn full_outage(outages: &[Outage], names: &Names) -> Option<String> {
     let last =
         |node: &u32| outages.iter().rfind(|outage| outage.node == *node && outage.has_started);
@@ -83,13 +83,13 @@ pub fn counts(rows: &[Row]) -> String {
     Tally::from_iter(rows).sentence().unwrap_or_else(|| quiet.to_owned())
 }
 
-/// The answer about a period without a row.
+/// The summary of a period that has no rows.
 pub const NOTHING: &str = "Nothing happened.";
-/// The answer about a period that has only logins, events and reads.
+/// The summary of a period that has only logins, events and reads.
 pub const NO_CHANGE: &str = "No job changed anything or failed.";
 
-/// Names the author of a path's value, and the previous value. `made` are the jobs that changed it,
-/// newest first, and `now` is the value.
+/// Describes the last change of a path: its author and the previous value. `made` are the jobs that
+/// changed the path, newest first, and `now` is the current value.
 pub fn of_path(path: &str, now: Option<&str>, made: &[&Seen]) -> Vec<String> {
     let value = now.unwrap_or("nothing");
     let Some(last) = made.first() else {
@@ -123,7 +123,8 @@ pub fn touches(change: &Change, path: &str) -> bool {
     within(&change.path, path) || within(path, &change.path)
 }
 
-/// The last outage or problem of a node, and what ran there when that began.
+/// Describes a node's last outage, the jobs that were running there when it began, and the node's
+/// open problems.
 pub fn of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
     let mut answers = incidents_of_node(node, placed, names);
     if answers.is_empty() {
@@ -132,7 +133,7 @@ pub fn of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
     answers
 }
 
-/// As [`of_node`], but empty if nothing went wrong there.
+/// Like [`of_node`], but empty if the node had no incident.
 pub fn incidents_of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
     let own = |outage: &Outage| outage.node == node;
     let mut answers = Vec::new();
@@ -153,7 +154,7 @@ pub fn incidents_of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<Str
     answers
 }
 
-/// Jobs of which a command ran on a node at a moment, and had not ended well by then.
+/// The jobs that had a command running on `node` at time `at`.
 fn jobs_running_at(placed: &[Placed], node: u32, at: Time) -> impl Iterator<Item = String> {
     let was_running = move |one: &&Placed| {
         one.seen.job.is_some()
@@ -171,18 +172,18 @@ pub fn of_user(user: &str, rows: &[Row]) -> Vec<String> {
     vec![Tally::from_iter(rows.iter().filter(|row| row.who == user)).sentence_about(user)]
 }
 
-/// What a job is to be compared with.
+/// The context for explaining a failed job: its last success and the changes since.
 #[derive(Default)]
 pub struct Compared<'a> {
-    /// The last one of its kind that went well.
+    /// The last successful run of the same job.
     pub worked: Option<&'a Seen>,
-    /// Changes since of what it locks, newest first.
+    /// The jobs that have since changed paths that this job locks, newest first.
     pub changed: Vec<&'a Seen>,
-    /// Nodes of it that have another version since.
+    /// Descriptions of the job's nodes whose version has changed since.
     pub upgraded: Vec<String>,
 }
 
-/// The answer about a failed job if nothing differs since it worked.
+/// The summary of a failed job if nothing has changed since its last success.
 pub const UNCHANGED: &str = "Of what it uses nothing was changed since.";
 
 /// Summarises a job's outcome. For a failure it adds the last success, and the changes since.

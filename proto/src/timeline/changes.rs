@@ -1,11 +1,11 @@
-//! Changes of the configuration in words, cut to the part that differs.
+//! Describes configuration changes, reduced to the part that differs.
 
 use super::answers::touches;
 use super::rows::{VALUE_CHARS, ellipsize, format_value, shown};
 use crate::record::{Change, ChangeOp};
 use serde_json::Value;
 
-/// Characters that are kept before the first difference of two long texts.
+/// Characters of context shown before the first difference between two long strings.
 const CONTEXT_CHARS: usize = 12;
 
 /// Narrows a change to `path`. `None` if the value at the path stays the same.
@@ -38,7 +38,7 @@ pub fn narrowed(changes: &[Change], path: &str) -> Vec<Change> {
     changes.iter().filter_map(|change| narrow(change, path)).collect()
 }
 
-/// A value that was added or removed. Of a user, the id and the groups say most.
+/// Formats an added or removed value. A user is summarized by id and groups.
 pub(super) fn format_entry(path: &str, value: &Value) -> String {
     let is_user = path.strip_prefix("users/").is_some_and(|name| !name.contains('/'));
     let Some(group) = value["group"].as_str().filter(|_| is_user) else { return shown(value) };
@@ -47,7 +47,7 @@ pub(super) fn format_entry(path: &str, value: &Value) -> String {
     format!("id {}, in {}", value["id"], groups.join(", "))
 }
 
-/// `old → new`. Of values that are too long for a row, only what differs.
+/// Formats `old → new`. For values that are too long for a row, only the differing part is shown.
 pub(super) fn format_difference(old: &Value, new: &Value) -> String {
     let (old_text, new_text) = (format_value(old), format_value(new));
     if old_text.chars().count().max(new_text.chars().count()) <= VALUE_CHARS {

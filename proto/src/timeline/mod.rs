@@ -1,9 +1,9 @@
 //! Builds a timeline from the records of the history: rows and summary sentences.
 //!
-//! The records come in the order of the chain. [`order`] puts them in the order in which things
-//! happened, `rows` says each in a line, [`outages`] joins what belongs to one failure of a node,
-//! and [`answers`] says first what was asked for. Nothing is guessed: what "followed" something is
-//! bound to it by the records. All of it is pure, so whoever has records can use it.
+//! The input records are in chain order. [`order`] sorts them chronologically, `rows` formats each
+//! as one line, [`outages`] groups the events of one node failure, and [`answers`] writes the
+//! summary that comes first. Events are related only where the records link them, never by
+//! guessing. All of this is pure, so any caller with records can use it.
 
 pub mod answers;
 mod changes;
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 /// The names of nodes by their ids.
 pub type Names = BTreeMap<u32, String>;
 
-/// A node as people call it.
+/// The name of a node, or `node <id>` if the name is unknown.
 pub fn name_of(names: &Names, node: u32) -> String {
     names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
 }

@@ -11,18 +11,18 @@ use std::collections::BTreeSet;
 /// A clock error up to this size is not marked.
 const EXACT_US: i64 = 1_000_000;
 
-/// A record in its place.
+/// A record with its corrected time and its position in the timeline.
 #[derive(Clone, Debug)]
 pub struct Placed {
-    /// Its number in the chain.
+    /// The record's index in the chain.
     pub index: u64,
-    /// What it says.
+    /// The record's fields.
     pub seen: Seen,
-    /// When it happened, corrected.
+    /// The time of the record, corrected for clock errors.
     pub time: Time,
     /// The seconds by which the reporting clock was ahead; 0 if it was right.
     pub off_s: i64,
-    /// The entry of the log that it stands at.
+    /// The raft log index by which the record is ordered.
     pub log: u64,
 }
 
@@ -33,23 +33,24 @@ impl Placed {
         }
     }
 
-    /// Another time of this record's clock, corrected alike.
+    /// Applies this record's clock correction to another time from the same clock.
     pub fn corrected(&self, time: Time) -> Time {
         Time(time.0 + self.time.0 - self.seen.at().0)
     }
 }
 
-/// Puts records, which come in the order of the chain, in the order in which they happened.
-/// `off_us` is by how much the master's clock is ahead now.
+/// Sorts records from chain order into chronological order. `off_us` is the amount by which the
+/// master's clock is currently ahead.
 pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     let (mut logged, mut observed): (Vec<Placed>, Vec<Placed>) = (Vec::new(), Vec::new());
     let (mut newest, mut stops) = (0, BTreeSet::new());
     for (index, seen) in records {
-        // Every member hears a stop reason, so two masters may record it.
+        // Every member receives a node's stop reason, so two masters may record it.
         if seen.is("stopped") && !stops.insert((seen.node, seen.time)) {
             continue;
         }
-        // A record from before feature level 3 has no entry: it stands where the chain has it.
+        // A record from before feature level 3 has no log index, so it keeps its position in the
+        // chain.
         let is_step = seen.clock_step_us().is_some();
         let log = if is_step { seen.after } else { seen.log.last() }.unwrap_or(newest);
         newest = newest.max(log);
@@ -74,8 +75,8 @@ pub fn in_order(records: Vec<(u64, Seen)>, off_us: i64) -> Vec<Placed> {
     placed
 }
 
-/// A master notices a step of its clock a moment late. Moves each step before the records that
-/// have the new time already.
+/// Moves each clock step before the records that already have the new time. This is needed because
+/// a master detects a step slightly late.
 fn advance_steps(logged: &mut [Placed]) {
     for at in 0..logged.len() {
         if logged[at].seen.clock_step_us().is_some() {
@@ -88,8 +89,8 @@ fn advance_steps(logged: &mut [Placed]) {
     }
 }
 
-/// Corrects times by the later steps of the clock. Returns by how much the master's clock was ahead
-/// before each record, and behind the last one.
+/// Corrects times for later clock steps. Returns the offset of the master's clock before each
+/// record and after the last one.
 fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
     let mut offsets = vec![off_us; logged.len() + 1];
     for (at, one) in logged.iter_mut().enumerate().rev() {
@@ -100,11 +101,11 @@ fn correct_times(logged: &mut [Placed], mut off_us: i64) -> Vec<i64> {
     offsets
 }
 
-/// Corrects the time of something that a node saw by itself, and finds the logged record that it
-/// stands before.
+/// Corrects the time of a node's own observation, and finds the logged record before which it
+/// belongs.
 fn place_observation(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (usize, Placed) {
     let after = one.seen.after.unwrap_or_default();
-    // A step is no entry: it came somewhere behind the entry that it names.
+    // A clock step is not a log entry. It happened at some point after the entry that it names.
     let was_known =
         |other: &Placed| other.log > 0 && !(other.log == after && other.seen.after.is_some());
     let applied = logged.partition_point(|other| other.log <= after);
@@ -112,7 +113,8 @@ fn place_observation(logged: &[Placed], offsets: &[i64], mut one: Placed) -> (us
     let end = logged.partition_point(|other| other.log < one.log).max(begin);
     let earliest = begin.checked_sub(1).map_or(i64::MIN, |at| logged[at].time.0 - EXACT_US);
     let latest = logged.get(end).map_or(i64::MAX, |next| next.time.0 + EXACT_US);
-    // A clock may have been set between seeing and telling. The likeliest offset that fits counts.
+    // The clock may have been set between the observation and its report. Use the most likely
+    // offset that fits.
     let likely = match one.seen.clock_offset_us {
         Some(own) => [offsets[end].saturating_add(own), offsets[begin], 0],
         None => [offsets[begin], offsets[end], 0],

@@ -1,5 +1,5 @@
-//! Outages: what belongs to one failure of a node, joined. A node stops or falls silent, another
-//! one leads, the node starts again or is heard again.
+//! Groups the events of one node failure into an outage: the node stops or becomes unresponsive,
+//! another node becomes master, and the node restarts or responds again.
 
 use super::{Names, Placed, name_of};
 use crate::time::Time;
@@ -7,31 +7,31 @@ use crate::time::Time;
 /// The text before the last time at which a restarted node was known to be alive.
 const LAST_ALIVE_PREFIX: &str = ", last there at ";
 
-/// A starting node is heard before it reports its start, but by at most this time.
+/// Maximum time between the first contact with a starting node and its start event.
 const START_LAG_US: i64 = 3_000_000;
 
-/// A time in which a node was not there.
+/// A period in which a node was unavailable.
 #[derive(Clone, Debug, Default)]
 pub struct Outage {
     /// The node.
     pub node: u32,
-    /// Since when; `None` if only its next start is known.
+    /// The start of the outage, or `None` if only the node's restart is known.
     pub from: Option<Time>,
-    /// Until when; `None` if it is not back.
+    /// The end of the outage, or `None` if the node is not back.
     pub to: Option<Time>,
-    /// Why, as far as anybody knows.
+    /// The cause, if known.
     pub why: Option<String>,
-    /// Whether somebody stopped it on purpose.
+    /// Whether the node was stopped on purpose.
     pub is_meant: bool,
-    /// Whether it started anew.
+    /// Whether the node restarted.
     pub has_started: bool,
-    /// Whether it was taken out of the cluster while it was away.
+    /// Whether the node was removed from the cluster during the outage.
     pub is_removed: bool,
     /// The next master and the start of its leadership, if this node was the master.
     pub heir: Option<(u32, Time)>,
 }
 
-/// The outages in what happened, oldest first.
+/// Extracts the outages from a timeline, oldest first.
 pub fn outages(placed: &[Placed]) -> Vec<Outage> {
     let mut all: Vec<Outage> = Vec::new();
     let mut last_election = None;
@@ -101,7 +101,7 @@ fn end_outage(all: &mut [Outage], node: u32, time: Time) {
     }
 }
 
-/// The node's outage that goes on, or a new one.
+/// The node's ongoing outage or a new one, with its start set to `from` at the latest.
 fn begin_outage(all: &mut Vec<Outage>, node: u32, from: Time) -> &mut Outage {
     let outage = ongoing_or_new(all, node);
     outage.from = Some(outage.from.map_or(from, |known| known.min(from)));

@@ -1,4 +1,4 @@
-//! The few members of a record that the timeline needs, of whichever kind the record is.
+//! A view of any kind of record, with only the fields that the timeline needs.
 
 use crate::record::Change;
 use crate::time::Time;
@@ -6,78 +6,78 @@ use crate::{Kind, Outcome};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
-/// Characters that are kept of a line of output.
+/// Maximum characters retained from a line of output.
 const LINE_CHARS: usize = 200;
 
-/// A record as far as the timeline looks at it.
+/// The fields of a record that the timeline uses.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Seen {
-    /// Of a job: its id.
+    /// The job's id, for a job record.
     pub job: Option<String>,
-    /// Its name.
+    /// The job's name.
     pub name: String,
-    /// What it may do.
+    /// The job's kind.
     pub kind: Option<Kind>,
     /// The outcome.
     pub outcome: Option<Outcome>,
     /// The mode of execution.
     pub mode: String,
-    /// Who started it, or whom a fact about access is about.
+    /// The user who started the job, or the subject of an audit record.
     pub user: Option<String>,
     /// A job's reason from its caller, or an event's machine-readable detail.
     pub reason: Option<String>,
-    /// What it was called with.
+    /// The job's parameters.
     pub parameters: Map<String, Value>,
-    /// When it was submitted and ended.
+    /// The job's submission and end times.
     pub stages: SeenStages,
-    /// How its result reads.
+    /// The job's result.
     pub result: SeenResult,
-    /// What it changed.
+    /// The job's configuration changes.
     pub change: Vec<Change>,
-    /// What it ran.
+    /// The job's commands.
     pub commands: Vec<SeenCommand>,
-    /// Which master took it, and what it locked.
+    /// The master that accepted the job, and the job's locks.
     pub scheduling: SeenScheduling,
-    /// The entries of the raft log that hold it.
+    /// The raft log entries that hold the record.
     pub log: Entries,
-    /// Of late evidence: the job.
+    /// The job's id, for an addendum.
     pub addendum: Option<String>,
-    /// Of a fact about access: its word.
+    /// The type of an audit record.
     pub audit: Option<String>,
-    /// How many such facts it stands for.
+    /// The number of occurrences that an audit record aggregates.
     pub count: u64,
-    /// From where.
+    /// The source of the audited request.
     pub source: Option<String>,
     /// The requested method, job or object.
     pub object: Option<String>,
-    /// Of an event: its word.
+    /// The event's name, for an event record.
     pub event: Option<String>,
     /// The node that an event is about.
     pub node: Option<u32>,
-    /// Another node that has to do with it.
+    /// A second node involved in the event.
     pub other: Option<u32>,
-    /// What an event says.
+    /// The event's human-readable description.
     pub text: Option<String>,
-    /// The node that reported it.
+    /// The node that reported the record.
     pub by: Option<u32>,
-    /// What that node had applied by then.
+    /// The last raft index that the reporting node had applied at the time.
     pub after: Option<u64>,
-    /// By how much that node's clock was ahead of the master's.
+    /// The microseconds by which the reporting node's clock was ahead of the master's.
     pub clock_offset_us: Option<i64>,
-    /// Of late evidence: how the command ended.
+    /// The late result of a command, for an addendum.
     pub command: Option<SeenCommand>,
-    /// When, for what is no job.
+    /// The time of a record that is not a job.
     pub time: Time,
 }
 
-/// One entry, or the first and the last.
+/// The raft log indexes of a record: a single one, or the first and the last.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
 pub enum Entries {
-    /// Of a fact or an event.
+    /// The log index of an audit record or an event.
     One(u64),
-    /// Of a job.
+    /// The log indexes of a job.
     Many(Vec<u64>),
 }
 
@@ -88,7 +88,7 @@ impl Default for Entries {
 }
 
 impl Entries {
-    /// The entry with which it was over.
+    /// The index of the record's last log entry.
     pub fn last(&self) -> Option<u64> {
         match self {
             Entries::One(entry) => Some(*entry),
@@ -101,21 +101,21 @@ impl Entries {
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SeenStages {
-    /// When the job had an id.
+    /// The time at which the job was submitted.
     pub submitted: Option<Time>,
-    /// When it ended.
+    /// The time at which the job ended.
     pub finished: Option<Time>,
 }
 
-/// What the timeline shows of a result.
+/// The fields of a result that the timeline shows.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SeenResult {
-    /// The text of every outcome but ok.
+    /// The error message for any outcome other than ok.
     pub result_desc: Option<String>,
-    /// The revision that it made.
+    /// The revision that the job created.
     pub result_revision: Option<u64>,
-    /// The text of the job's row, once [`Seen::condense`] has dropped what it is made from.
+    /// The cached text of the job's row, set when [`Seen::condense`] drops the source fields.
     #[serde(skip)]
     pub(super) row_text: Option<String>,
 }
@@ -124,23 +124,23 @@ pub struct SeenResult {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SeenCommand {
-    /// Its key.
+    /// The command's key.
     pub name: String,
-    /// Where it ran.
+    /// The node that ran the command.
     pub node: u32,
     /// The outcome.
     pub result: String,
-    /// When it began, by that node's clock.
+    /// The start time, by that node's clock.
     pub started: Option<Time>,
-    /// When it ended.
+    /// The end time, by that node's clock.
     pub ended: Option<Time>,
-    /// The last line that it printed.
+    /// The last line of the command's output.
     #[serde(rename = "output", deserialize_with = "last_line")]
     pub last_line: String,
 }
 
 impl SeenCommand {
-    /// Whether the command has ended, and not well.
+    /// Whether the command has ended unsuccessfully.
     pub fn has_failed(&self) -> bool {
         !matches!(self.result.as_str(), "ok" | "open" | "")
     }
@@ -158,16 +158,16 @@ fn last_line<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
 pub struct SeenScheduling {
     /// The locks, as `read path` or `write path`.
     pub locks: Vec<String>,
-    /// The master that took the job.
+    /// The master that accepted the job.
     pub master: u32,
-    /// The revision that it was planned on.
+    /// The revision against which the job was planned.
     pub base_revision: u64,
     /// The time that the job was deferred to.
     pub not_before: Option<Time>,
 }
 
 impl Seen {
-    /// Reads a record; what cannot be read is an empty one.
+    /// Parses a record. Returns an empty one if the input is malformed.
     pub fn read(canonical: &[u8]) -> Seen {
         serde_json::from_slice(canonical).unwrap_or_default()
     }
@@ -177,18 +177,18 @@ impl Seen {
         self.stages.finished.or(self.stages.submitted).unwrap_or(self.time)
     }
 
-    /// Whether it is this event.
+    /// Whether this record is the event with the given name.
     pub fn is(&self, event: &str) -> bool {
         self.event.as_deref() == Some(event)
     }
 
-    /// By how many microseconds the master's clock was set ahead, if this record tells that.
+    /// The microseconds by which the master's clock was set forward, if this is a clock step event.
     pub fn clock_step_us(&self) -> Option<i64> {
         self.reason.as_deref().filter(|_| self.is("clock_step"))?.parse().ok()
     }
 
-    /// The commands that ran on a node. The change of the configuration itself stands among them,
-    /// and ran nowhere.
+    /// The commands that ran on a node. Excludes `config_change`, which is listed as a command but
+    /// runs on no node.
     pub fn commands_on(&self, node: u32) -> impl Iterator<Item = &SeenCommand> {
         let ran = move |one: &&SeenCommand| one.node == node && one.name != "config_change";
         self.commands.iter().filter(ran)
@@ -197,7 +197,7 @@ impl Seen {
     /// Whether this is an act on a device, or a change of that device's entry.
     pub fn is_about_device(&self, device: &str) -> bool {
         let changes = |change: &Change| match change.path.split('/').collect::<Vec<_>>()[..] {
-            // The first devices come with their section.
+            // The first devices are added together with the `devices` section itself.
             ["devices"] => {
                 change.value.iter().chain(&change.old).any(|all| all.get(device).is_some())
             }
@@ -216,8 +216,8 @@ impl Seen {
         rest.split([' ', ';', ':', ',']).next().filter(|_| !rest.starts_with("the job "))
     }
 
-    /// Keeps the text of the job's row, and drops what can be large: parameters, changes, commands
-    /// and locks.
+    /// Caches the text of the job's row, and drops the potentially large fields: parameters,
+    /// changes, commands and locks.
     pub fn condense(&mut self, names: &super::Names) {
         if self.job.is_some() {
             self.result.row_text = Some(super::rows::job_text(self, names));

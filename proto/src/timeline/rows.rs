@@ -8,42 +8,42 @@ use crate::{Kind, Outcome};
 use serde::Serialize;
 use serde_json::Value;
 
-/// Changes that a row names.
+/// Maximum number of changes that a row lists.
 const LISTED_CHANGES_MAX: usize = 3;
-/// Characters of a value.
+/// Maximum characters shown of a value.
 pub(super) const VALUE_CHARS: usize = 60;
 
-/// What kind of thing a row tells.
+/// The category of a timeline row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RowKind {
     /// The configuration was changed.
     Change,
-    /// Something was done on nodes or to the cluster.
+    /// An action on nodes or on the cluster.
     Act,
-    /// A job that did not end well.
+    /// A job that did not succeed.
     Failed,
     /// A login, a failed one, a denial.
     Access,
-    /// What happened without a job.
+    /// An event that happened outside any job.
     Event,
 }
 
 /// A line of the timeline.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// When, corrected.
+    /// The time, corrected for clock errors.
     pub time: Time,
     /// The seconds by which the reporting clock was ahead; 0 if it was right.
     #[serde(skip_serializing_if = "is_zero")]
     pub off_s: i64,
-    /// What kind of thing.
+    /// The row's category.
     pub kind: RowKind,
     /// The user or node.
     pub who: String,
-    /// The job's name, or the event's word.
+    /// The name of the job or event.
     pub what: String,
-    /// What there is to say.
+    /// The row's description.
     pub text: String,
     /// The job's id.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,12 +51,12 @@ pub struct Row {
     /// The caller's reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// How many alike ones this row stands for.
+    /// The number of identical occurrences folded into this row.
     #[serde(skip_serializing_if = "is_one")]
     pub count: u64,
-    /// The entry of the raft log that holds its end; 0 before feature level 3.
+    /// The raft log index of the record's last entry, or 0 before feature level 3.
     pub log: u64,
-    /// The number of its record; 0 before it has one.
+    /// The record's index in the chain, or 0 if it is not archived yet.
     pub record: u64,
 }
 
@@ -68,7 +68,7 @@ fn is_one(number: &u64) -> bool {
     *number == 1
 }
 
-/// The rows of what happened, in its order. Looks that went well are none.
+/// Builds the rows of a timeline, in order. Successful read jobs get no row.
 pub fn rows(placed: &[Placed], names: &Names) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     let mut elections: Vec<(Time, u32)> = Vec::new();
@@ -91,7 +91,7 @@ pub fn folds(last: &Row, row: &Row) -> bool {
         && (&last.who, &last.what, &last.text) == (&row.who, &row.what, &row.text)
 }
 
-/// The masters of a job that had more than one.
+/// A note that lists the masters of a job, if the master changed while it ran.
 fn masters_note(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Option<String> {
     let submitted = job.corrected(job.seen.stages.submitted?);
     let later = elections.iter().filter(|(time, _)| *time > submitted).map(|(_, node)| *node);
@@ -101,7 +101,7 @@ fn masters_note(job: &Placed, elections: &[(Time, u32)], names: &Names) -> Optio
     (all.len() > 1).then(|| format!(" (masters: {})", all.join(", then ")))
 }
 
-/// The row of one record; `None` for a look that went well, and for a dry run.
+/// The row of one record. Returns `None` for a successful read job and for a dry run.
 pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
     let seen = &placed.seen;
     let new = |kind, who: String, what: &str, text: String| Row {
@@ -157,7 +157,7 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
 /// Describes a job's effect or its error.
 pub(super) fn job_text(seen: &Seen, names: &Names) -> String {
     let text = match seen.outcome {
-        // A permit, for one, is no part of the configuration.
+        // Some jobs, such as granting a permit, change no configuration.
         Some(Outcome::Ok) if seen.kind == Some(Kind::Act) || seen.change.is_empty() => {
             describe_action(seen, names)
         }
@@ -170,13 +170,13 @@ pub(super) fn job_text(seen: &Seen, names: &Names) -> String {
     }
 }
 
-/// Says that a job began without its user, and when the user asked for it.
+/// For a deferred job, a note with the time at which it was submitted.
 pub(super) fn deferral_note(seen: &Seen) -> Option<String> {
     let submitted = seen.scheduling.not_before.and(seen.stages.submitted)?;
     Some(format!("deferred, submitted at {submitted}"))
 }
 
-/// `node 12` as people call it.
+/// Replaces a leading `node 12` with that node's name.
 fn with_node_name(text: &str, names: &Names) -> String {
     let mut out = text.to_owned();
     for (node, name) in names.iter().rev() {
@@ -204,7 +204,8 @@ pub(super) fn describe_failure(seen: &Seen, outcome: Option<Outcome>, names: &Na
     let word = outcome.map_or("not over", Outcome::name);
     let why = seen.result.result_desc.as_deref().unwrap_or("no reason was given");
     let why = ellipsize(why.lines().next().unwrap_or_default(), 4 * VALUE_CHARS);
-    // A request to a device prints JSON, from which the job has made its reason.
+    // Skip JSON output of device requests, from which the job has already derived its error
+    // message.
     let adds_something = |line: &&str| !line.starts_with('{') && !why.contains(line);
     match failed().map(|one| one.last_line.as_str()).find(adds_something) {
         Some(line) => format!("{word}{place}: {why}; it printed \"{line}\""),
@@ -252,12 +253,12 @@ pub fn change(change: &Change) -> String {
     }
 }
 
-/// A value in a line.
+/// Formats a value as one line, truncated to `VALUE_CHARS` characters.
 pub fn shown(value: &Value) -> String {
     ellipsize(&format_value(value), VALUE_CHARS)
 }
 
-/// A value in a line of any length.
+/// Formats a value as one line, without truncation.
 pub(super) fn format_value(value: &Value) -> String {
     let is_commitment = |text: &str| text == "withheld" || text.starts_with("sha256:");
     match value {

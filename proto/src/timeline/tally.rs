@@ -1,11 +1,11 @@
-//! Counts of rows by their kind. A period can have far more rows than an answer lists.
+//! Counts rows by kind, because a period can have far more rows than a response lists.
 
 use super::rows::{Row, RowKind};
 use std::collections::BTreeMap;
 
-/// Pairs of user and source whose failed logins an answer names.
+/// Maximum number of user and source pairs whose failed logins a summary lists.
 const LISTED_SOURCES_MAX: usize = 3;
-/// Pairs of user and source that are counted apart.
+/// Maximum number of user and source pairs that are counted separately.
 const SOURCES_MAX: usize = 1000;
 
 /// The number of rows of each kind.
@@ -22,7 +22,7 @@ pub struct Tally {
     failed_logins_by_source: BTreeMap<(String, String), u64>,
 }
 
-/// A count with its noun.
+/// Formats a count with the singular or plural noun.
 pub(super) fn pluralize(count: u64, one: &str, more: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { more })
 }
@@ -52,7 +52,8 @@ impl Tally {
         }
     }
 
-    /// Counts the row of a read. A read that fails has only found nothing.
+    /// Counts the row of a read job. A failed read is not counted as a failure, because it only
+    /// found nothing.
     pub fn add_read(&mut self, row: &Row) {
         self.has_rows = true;
         if row.what == "denied" || row.text.starts_with("declined") {

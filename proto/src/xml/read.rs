@@ -1,8 +1,8 @@
 //! Parses an XML-RPC document into values.
 //!
-//! Owns the walk over the events of the XML parser: which element may stand where, what a scalar's
-//! text means, and the limit on nesting, which is checked before anything recurses. Refuses
-//! DOCTYPE, so there are no entities to expand; passes over comments and processing instructions.
+//! This module consumes the XML parser's events. It validates the element structure, converts
+//! scalars, and checks the nesting limit before recursing. It rejects a DOCTYPE, so there are no
+//! entities to expand, and skips comments and processing instructions.
 
 use super::text::{decode, entity, is_blank, is_xml_char, normal_base64, rfc3339};
 use super::{BASE64_KEY, Call, Fault, ResponseError, XmlError};
@@ -11,7 +11,8 @@ use quick_xml::{Reader, events::BytesRef, events::Event};
 use serde_json::{Map, Number, Value, json};
 use std::borrow::Cow;
 
-/// Levels of a response: what a request may nest, and as much again for what we put around it.
+/// Maximum nesting of a response. It is twice the limit for requests, to allow for the structures
+/// that wrap a request's values.
 const RESPONSE_NESTING_MAX: usize = 2 * NESTING_MAX;
 
 /// Reads a `methodCall`.
@@ -71,7 +72,7 @@ fn parse_fault(value: &Value) -> Option<Fault> {
     Some(Fault { code, message: value.get("faultString")?.as_str()?.to_owned() })
 }
 
-/// What is left of the parser's events.
+/// A parser event, reduced to the cases that XML-RPC needs.
 enum XmlToken<'a> {
     Open(Cow<'a, str>),
     Close,
@@ -104,8 +105,8 @@ impl<'a> XmlRpcParser<'a> {
         XmlError::Scalar { expected, at: self.offset() }
     }
 
-    /// The next event that means anything. The parser's own errors repeat names from the input,
-    /// so only their place is kept.
+    /// The next significant event. The parser's errors echo names from the input, so only their
+    /// offset is reported.
     fn next_token(&mut self) -> Result<XmlToken<'a>, XmlError> {
         loop {
             let first = !std::mem::replace(&mut self.started, true);
@@ -150,7 +151,7 @@ impl<'a> XmlRpcParser<'a> {
         found.map(|c| XmlToken::Text(Cow::Owned(c.to_string())))
     }
 
-    /// The name of the next element, or `None` where the one around it is closed.
+    /// The name of the next element, or `None` at the end tag of the enclosing element.
     fn next_element(&mut self, expected: &'static str) -> Result<Option<Cow<'a, str>>, XmlError> {
         loop {
             match self.next_token()? {
@@ -202,7 +203,7 @@ impl<'a> XmlRpcParser<'a> {
         }
     }
 
-    /// From within `<params>` to its end.
+    /// Parses the content of `<params>`, including the end tag.
     fn parse_params(&mut self) -> Result<Vec<Value>, XmlError> {
         let mut params = Vec::new();
         while let Some(name) = self.next_element("<param> or </params>")? {
@@ -216,7 +217,8 @@ impl<'a> XmlRpcParser<'a> {
         Ok(params)
     }
 
-    /// From within `<value>` to its end; `level` counts the values around it and itself.
+    /// Parses the content of `<value>`, including the end tag. `level` is its nesting depth,
+    /// starting at 1.
     fn parse_value(&mut self, level: usize) -> Result<Value, XmlError> {
         const EXPECTED: &str = "text, or one typed element, in <value>";
         if level > self.depth_max {
@@ -238,7 +240,7 @@ impl<'a> XmlRpcParser<'a> {
         }
     }
 
-    /// From within a typed element to its end.
+    /// Parses the content of a type element such as `<int>`, including the end tag.
     fn parse_typed(&mut self, name: &str, level: usize) -> Result<Value, XmlError> {
         match name {
             "array" => self.parse_array(level),

@@ -1,10 +1,10 @@
-//! The codec against itself, against hostile documents, and against what known clients send.
+//! Tests of the XML-RPC codec: round trips, hostile documents, and the output of known clients.
 
 use super::*;
 use crate::limits::NESTING_MAX;
 use serde_json::{Map, json};
 
-/// A call with one value, as text.
+/// Builds the XML of a call with one value.
 fn call_xml(value: &str) -> String {
     format!(
         "<?xml version='1.0'?>\n<methodCall>\n<methodName>m</methodName>\n<params>\n<param>\n\
@@ -16,7 +16,7 @@ fn read(value: &str) -> Result<Value, XmlError> {
     parse_call(call_xml(value).as_bytes()).map(|call| call.params.into_iter().next().unwrap())
 }
 
-/// A small generator (xorshift64*), so that the crate's tests need no more than its own parts.
+/// A small random generator (xorshift64*), so that the tests need no extra dependency.
 struct XorShiftRng(u64);
 
 impl XorShiftRng {

@@ -1,17 +1,17 @@
 //! Decodes the bytes of a document, and validates XML-RPC's characters and scalars.
 //!
-//! Owns the encodings, the alphabet of XML 1.0 and the texts of scalars. Called by the reader and
-//! the writer of this folder only.
+//! This module handles encodings, the character set of XML 1.0 and the string forms of scalars.
+//! Only the XML-RPC reader and writer use it.
 
 use super::XmlError;
 use crate::time::Time;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use std::borrow::Cow;
 
-/// An XML declaration is short; one that is longer than this is not looked at.
+/// Maximum length of an XML declaration. A longer one is ignored.
 const DECLARATION_BYTES_MAX: usize = 256;
 
-/// The document's characters, without byte order mark and blanks in front.
+/// Decodes a document, dropping a byte order mark and leading whitespace.
 ///
 /// UTF-8, or ISO-8859-1 if the declaration says so (clients in PHP and Perl do).
 pub fn decode(body: &[u8]) -> Result<Cow<'_, str>, XmlError> {
@@ -74,7 +74,7 @@ pub fn entity(name: &str) -> Option<char> {
     }
 }
 
-/// Base64 without its white space, in the one spelling that its bytes have.
+/// Normalizes base64 by removing whitespace and re-encoding it. Returns `None` if it is invalid.
 pub fn normal_base64(text: &str) -> Option<String> {
     let dense: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
     STANDARD.decode(dense).ok().map(|bytes| STANDARD.encode(bytes))

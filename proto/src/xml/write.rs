@@ -1,7 +1,7 @@
 //! Serializes values as an XML-RPC document.
 //!
-//! Owns the form of what we send: one line, every value typed, nothing that XML 1.0 does not have.
-//! Its recursion is as deep as the value, which the parsers of this crate bound.
+//! The output is one line, gives every value a type, and contains only characters that XML 1.0
+//! allows. The writer recurses as deep as the value, and this crate's parsers limit that depth.
 
 use super::BASE64_KEY;
 use super::text::{is_base64, is_xml_char};
@@ -24,14 +24,14 @@ pub fn write_fault(code: i32, message: &str) -> Vec<u8> {
     fault_document(&json!({"faultCode": code, "faultString": message}))
 }
 
-/// A `methodResponse` with an error of ours; see [`fault_value`].
+/// A `methodResponse` with the fault for an `RpcError`. See [`fault_value`].
 pub fn write_error(error: &RpcError) -> Vec<u8> {
     fault_document(&fault_value(error))
 }
 
-/// The struct of a fault, as it also stands in the results of `system.multicall`.
+/// The struct of a fault, which also appears in the results of `system.multicall`.
 ///
-/// A fault has room for a code and a text only, so the text carries the field and the hint, too:
+/// A fault has only a code and a string, so the string also carries the field and the hint:
 /// `message (field: …; hint: …)`.
 pub fn fault_value(error: &RpcError) -> Value {
     let notes: Vec<String> = [("field", &error.field), ("hint", &error.hint)]
@@ -88,7 +88,7 @@ fn write_value(value: &Value, out: &mut String) {
     out.push_str("</value>");
 }
 
-/// The base64 text of an object that stands for bytes.
+/// The base64 string of an object that represents binary data.
 fn as_base64(members: &Map<String, Value>) -> Option<&str> {
     let text = members.get(BASE64_KEY).filter(|_| members.len() == 1)?.as_str()?;
     is_base64(text).then_some(text)

@@ -11,7 +11,7 @@ pub(super) fn guess_cause(text: &str, line: usize) -> Option<&'static str> {
     lines.filter_map(line_hint).next()
 }
 
-/// Whether `//` or `/*` follows a comma, a bracket or a quoted text, as in JSON with comments.
+/// Whether `//` or `/*` follows a comma, a bracket or a quoted string, as in JSON with comments.
 fn has_trailing_comment(line: &str) -> bool {
     let comments = line.match_indices("//").chain(line.match_indices("/*"));
     comments.map(|(at, _)| &line[..at]).any(|before| {

@@ -1,7 +1,7 @@
 //! Parses JSON with source positions, and keeps numbers as they were typed.
 //!
-//! `serde_json` finds the values; each is looked at as the text that it is, so that no digit is
-//! lost before it is looked at.
+//! `serde_json` delimits the values. Each is then converted from its raw source, so that no digits
+//! are lost before they are checked.
 
 use super::{Content, Name, Node, Place, YamlError, plain};
 use crate::limits::NESTING_MAX;
@@ -15,13 +15,12 @@ pub(super) fn is_json(text: &str) -> bool {
     text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
-/// Reads JSON.
 pub(super) fn read(text: &str) -> Result<Node, YamlError> {
     let value: &RawValue = serde_json::from_str(text).map_err(|error| syntax_error(&error))?;
     RawMembersVisitor { text, offset: 0, place: Place { line: 1, column: 1 } }.read_node(value, 0)
 }
 
-/// An error of the whole text has its own place.
+/// Converts an error from parsing the entire input, whose line and column are already correct.
 fn syntax_error(error: &Error) -> YamlError {
     let text = error.to_string();
     let reason = text.split(" at line ").next().unwrap_or_default().to_owned();
@@ -30,13 +29,13 @@ fn syntax_error(error: &Error) -> YamlError {
 
 struct RawMembersVisitor<'a> {
     text: &'a str,
-    /// The byte at which the last value began. Counting on from there keeps reading linear.
+    /// The byte offset of the previous value. Counting lines from there keeps parsing linear.
     offset: usize,
     place: Place,
 }
 
 impl<'a> RawMembersVisitor<'a> {
-    /// The place of a part of the text. Parts come in the order of the text.
+    /// The position of `part`, a slice of the input. Calls must be in source order.
     fn position_of(&mut self, part: &str) -> Place {
         let offset = (part.as_ptr() as usize).saturating_sub(self.text.as_ptr() as usize);
         let passed = Place::after(self.text.get(self.offset..offset).unwrap_or_default());
@@ -106,7 +105,7 @@ fn parse_literal(text: &str) -> Result<Value, String> {
     }
 }
 
-/// An object's members in their order, those of equal names too.
+/// An object's members in source order, including duplicate keys.
 struct RawMembers<'a>(Vec<(String, &'a RawValue)>);
 
 impl<'de: 'a, 'a> Deserialize<'de> for RawMembers<'a> {

@@ -1,14 +1,14 @@
 //! Resolves an unquoted YAML scalar to null, a boolean, a number or a string.
 //!
-//! As Python's reader has it, with these differences: `12:30` and a MAC address stay texts, `0o17`
-//! is 15, and a date is a text.
+//! The rules are those of Python's parser, except that `12:30`, MAC addresses and dates are
+//! strings, and `0o17` is 15.
 
 use serde_json::{Number, Value};
 
 /// Resolves a plain scalar.
 ///
 /// # Errors
-/// It is a number that cannot be kept: the reason, with the way out.
+/// Fails with a reason and a hint if the scalar is a number that cannot be represented.
 pub fn plain(text: &str) -> Result<Value, String> {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Value::Null),
@@ -42,13 +42,13 @@ pub(super) fn overflow_error(text: &str) -> String {
     format!("the whole number {shown} does not fit into 64 bits: in quotes it is kept as a text")
 }
 
-/// A float's value.
+/// Parses a float, rejecting one that is not finite.
 pub(super) fn parse_float(text: &str) -> Result<Value, String> {
     let number = text.replace('_', "").parse().ok().and_then(Number::from_f64);
     number.map(Value::Number).ok_or_else(|| format!("the number {text} is too large: quote it"))
 }
 
-/// Sign, digits and their base, if it is a whole number.
+/// Splits an integer into sign, digits and base. Returns `None` if the scalar is not an integer.
 fn split_integer(text: &str) -> Option<(&str, String, u32)> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let sign = if text.starts_with('-') { "-" } else { "" };
@@ -64,13 +64,14 @@ fn split_integer(text: &str) -> Option<(&str, String, u32)> {
     let digits = digits.replace('_', "");
     match (all, digits.is_empty()) {
         (true, false) => Some((sign, digits, base)),
-        // `0_` is 0; `0x` is a text.
+        // `0_` is the number 0, whereas `0x` is a string.
         (true, true) if base == 8 && !unsigned.starts_with("0o") => Some((sign, "0".into(), 8)),
         _ => None,
     }
 }
 
-/// `1.5`, `.5`, `1.`, `1.5e+3`; without a dot, or a sign in its exponent, it is a text.
+/// Whether the scalar is a float such as `1.5`, `.5`, `1.` or `1.5e+3`. A float needs a dot, and a
+/// sign in any exponent.
 fn is_float(text: &str) -> bool {
     let (begin, exponent) = match text.split_once(['e', 'E']) {
         Some((begin, exponent)) => (begin, Some(exponent)),

@@ -1,7 +1,7 @@
-//! From the parser's events to nodes.
+//! Builds nodes from the events of the YAML parser.
 //!
-//! Owns what the parser leaves open: one document, names of members, anchors and merges (`<<`),
-//! tags, and the limit on what an alias may unfold to.
+//! This module handles the rules that the parser leaves to its caller: a single document, map keys,
+//! anchors and merges (`<<`), tags, and the limit on alias expansion.
 
 use super::{Content, Name, Node, Place, YamlError, hints, plain};
 use crate::limits::{NESTING_MAX, VALUES_MAX};
@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Reads one document; `None` if there is nothing in it.
 pub(super) fn read(text: &str) -> Result<Option<Node>, YamlError> {
     let events = Parser::new_from_str(text);
-    // A call's text has at most 1 MiB. A larger one is the caller's own file, such as all devices.
+    // Request bodies are at most 1 MiB. Larger input is the caller's own file, such as a list of
+    // all devices, and gets a higher limit.
     let left = VALUES_MAX.max(text.len() / 8);
     let mut reader = YamlNodeReader { text, events, anchors: BTreeMap::new(), budget: left };
     loop {
@@ -29,7 +30,7 @@ pub(super) fn read(text: &str) -> Result<Option<Node>, YamlError> {
     }
 }
 
-/// Comments alone are no null.
+/// Whether the input has only whitespace and comments, as opposed to an explicit null.
 fn is_empty_document(node: &Node, text: &str) -> bool {
     let is_blank = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
     matches!(node.content, Content::Scalar { value: Ok(Value::Null), .. })
@@ -47,7 +48,7 @@ struct YamlNodeReader<'a> {
     text: &'a str,
     events: Parser<'a, StrInput<'a>>,
     anchors: BTreeMap<usize, Node>,
-    /// Values that may still come, those that aliases stand for counted each time.
+    /// The number of values still allowed. Each use of an alias counts its values again.
     budget: usize,
 }
 
@@ -128,7 +129,7 @@ impl<'a> YamlNodeReader<'a> {
             match self.next_event()? {
                 (Event::SequenceEnd, _) => return Ok(Content::List(items)),
                 (event, span) => {
-                    // A comment that JSON does not have runs on into the next line.
+                    // YAML reads a JSON-style comment as a scalar that continues on the next line.
                     if span.start.line() != span.end.line() {
                         reject_json_comment(&event, span_start(&span), true)?;
                     }
@@ -210,8 +211,8 @@ fn parse_key(key: Event<'_>, place: Place) -> Result<Name, YamlError> {
     Ok(Name { place, text: text.into_owned() })
 }
 
-/// Refuses a comment of JSON with comments, which YAML takes for a text: at the `start` of a key,
-/// or somewhere in a value.
+/// Rejects a JSON-style comment, which YAML would read as a string. If `start` is set, only the
+/// start of the scalar is checked.
 fn reject_json_comment(event: &Event<'_>, place: Place, start: bool) -> Result<(), YamlError> {
     let Some((text, ScalarStyle::Plain)) = event.scalar() else { return Ok(()) };
     let begins = text.starts_with("//") || text.starts_with("/*");
@@ -255,7 +256,7 @@ fn resolve_scalar(
     Ok(Content::Scalar { value, text: text.to_owned() })
 }
 
-/// A scalar with one of YAML's own tags.
+/// Resolves a scalar that has one of YAML's core tags.
 fn resolve_tagged(text: &str, tag: &Tag, place: Place) -> Result<Value, YamlError> {
     if tag.original() == "!" {
         return Ok(text.into());

@@ -1,13 +1,13 @@
-//! Words whose type is in doubt: numbers where a string is wanted, and strings that other readers
-//! take for numbers.
+//! Handles scalars of ambiguous type: numbers where a string is expected, and strings that other
+//! parsers read as numbers.
 
 use super::{Content, Node, Place};
 use granit_parser::{Event, Parser, ScalarStyle};
 use serde_json::Value;
 
 impl Node {
-    /// Makes strings, as they were typed, of all numbers and booleans at and below these JSON
-    /// pointers. The label `010` then stays `"010"` and does not become 8.
+    /// Converts all numbers and booleans at and below these JSON pointers to strings with their
+    /// original spelling. The label `010` then stays `"010"` and does not become 8.
     pub fn keep_strings(&mut self, pointers: &[impl AsRef<str>]) {
         for pointer in pointers {
             let mut names = pointer.as_ref().split('/').skip(1);
@@ -31,9 +31,9 @@ impl Node {
         }
     }
 
-    /// A warning for each unquoted word such as `1e5`, which is a string here and a number in
-    /// YAML 1.2. `source` is the text that this node was read from. Words at and below the JSON
-    /// pointers `strings` are wanted as strings, and get no warning.
+    /// Returns a warning for each unquoted scalar such as `1e5`, which is a string here but a
+    /// number in YAML 1.2. `source` is the input from which this node was parsed. Scalars at and
+    /// below the JSON pointers `strings` are expected to be strings and get no warning.
     pub fn ambiguous_numbers(&self, source: &str, strings: &[impl AsRef<str>]) -> Vec<String> {
         let strings: Vec<&str> = strings.iter().map(AsRef::as_ref).collect();
         let mut found = Vec::new();

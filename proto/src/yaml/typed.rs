@@ -16,7 +16,7 @@ pub(super) fn from_node<T: DeserializeOwned>(node: &Node) -> Result<T, YamlError
 }
 
 impl YamlError {
-    /// The error with this place, unless it has one.
+    /// Sets the error's position, unless it already has one.
     fn or_at(self, place: Place) -> YamlError {
         if self.line == 0 { place.error(self.reason) } else { self }
     }

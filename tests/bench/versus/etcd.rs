@@ -13,25 +13,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_rustls::TlsConnector;
 
-/// Puts of key and value.
+/// The gRPC method that puts a key and value.
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// Moves HTTP to a port of its own. On a shared port, gRPC goes through Go's slower HTTP/2 server.
 const HTTP_URLS_FLAG: &str = "--listen-client-http-urls";
-/// How long anything may take to come up.
+/// Timeout for the cluster to start and elect a leader.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Debian's package. Its unit is masked first: a service would take time from what is measured.
+/// Installs Debian's package. Its systemd unit is masked first, because a running service would
+/// disturb the measurement.
 const INSTALL: &str = "mkdir -p /etc/systemd/system && \
     { test -e /etc/systemd/system/etcd.service || \
       ln -s /dev/null /etc/systemd/system/etcd.service; } && \
     apt-get update -q && apt-get install -q -y --no-install-recommends etcd-server";
 
-/// Installs etcd if it is missing, for who may: root where there is apt-get.
+/// Installs etcd if it is missing. This needs root and apt-get.
 ///
 /// # Panics
-/// There is no etcd after it.
+/// If etcd is still missing afterwards.
 fn install() {
     let is_there = || Command::new("etcd").arg("--version").output().is_ok();
     if is_there() {
@@ -39,7 +40,7 @@ fn install() {
     }
     if nix::unistd::Uid::effective().is_root() {
         println!("there is no etcd: it is installed");
-        // How it went is seen by what is there then.
+        // The exit status is ignored, because the assertion below checks the result.
         let _ = Command::new("sh")
             .args(["-c", INSTALL])
             .env("DEBIAN_FRONTEND", "noninteractive")
@@ -70,7 +71,7 @@ impl EtcdProgram {
         let text = output_of("--version");
         let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
         let version = version.expect("etcd --version prints a version").to_owned();
-        // Patch releases added the flag, so the minor version does not tell.
+        // Patch releases added the flag, so the minor version does not show whether it exists.
         let has_http_urls_flag = output_of("--help").contains(HTTP_URLS_FLAG);
         EtcdProgram { path, version, has_http_urls_flag }
     }
@@ -89,7 +90,7 @@ impl EtcdProgram {
     }
 }
 
-/// The members, by place 0 to 2.
+/// An etcd cluster of three members, indexed 0 to 2.
 pub struct Etcd {
     program: EtcdProgram,
     folder: PathBuf,
@@ -97,12 +98,12 @@ pub struct Etcd {
     tls: TlsConnector,
 }
 
-/// Where a member takes clients.
+/// The client address of member `nth`.
 pub fn address(nth: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 79, 11 + nth as u8], 2379))
 }
 
-/// The message of a put.
+/// Encodes a put request.
 pub fn put_request(client: usize, number: usize) -> Vec<u8> {
     let mut message = grpc::encode_field(1, format!("bench/c{client}").as_bytes());
     message.extend(grpc::encode_field(2, format!("{number:0128}").as_bytes()));
@@ -149,17 +150,17 @@ impl Etcd {
         Process::start(&mut command, &self.folder.join(format!("e{nth}.log")))
     }
 
-    /// A connection to one.
+    /// Connects to member `nth`.
     pub async fn connect(&self, nth: usize) -> std::io::Result<Connection> {
         Connection::open(&self.tls, address(nth)).await
     }
 
-    /// What connects.
+    /// The TLS connector for clients.
     pub fn tls(&self) -> TlsConnector {
         self.tls.clone()
     }
 
-    /// The leader's place.
+    /// Waits for a leader and returns its index.
     pub async fn leader(&self) -> usize {
         let begin = Instant::now();
         loop {
@@ -181,17 +182,17 @@ impl Etcd {
         }
     }
 
-    /// kill -9 of one.
+    /// Kills member `nth` with SIGKILL.
     pub fn kill(&mut self, nth: usize) {
         self.processes[nth].kill();
     }
 
-    /// Starts one that was killed.
+    /// Restarts a killed member.
     pub fn restart(&mut self, nth: usize) {
         self.processes[nth] = self.spawn(nth);
     }
 
-    /// CPU time of all of them so far, in milliseconds.
+    /// Total CPU time of all members so far, in milliseconds.
     fn cpu_ms(&self) -> u64 {
         self.processes.iter().map(Process::cpu_ms).sum()
     }
@@ -214,14 +215,14 @@ impl Etcd {
     }
 }
 
-/// One CA and one certificate for members and clients.
+/// Writes a CA and one certificate that members and clients share. Returns a connector for them.
 fn create_certificates(folder: &Path) -> TlsConnector {
     let ca_key = KeyPair::generate().expect("a key");
     let mut ca = CertificateParams::new(Vec::new()).expect("no names");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca_certificate = ca.self_signed(&ca_key).expect("a CA");
     let issuer = Issuer::new(ca, ca_key);
-    // A member checks the address that a peer comes from, which is the machine's first one.
+    // A member verifies a peer's source address, which is 127.0.0.1 on loopback.
     let mut names: Vec<String> = (0..3).map(|nth| address(nth).ip().to_string()).collect();
     names.push("127.0.0.1".to_owned());
     let key = KeyPair::generate().expect("a key");

@@ -1,6 +1,6 @@
-//! How long nobody is served after kill -9 of the leader: the longest time between two
-//! successful writes of eight clients that go to whoever answers. One loop kills, for ours and for
-//! etcd; what differs is how a member is written to.
+//! Measures the outage after kill -9 of the leader. The outage is the longest time between two
+//! successful writes of eight clients that use any responding member. Tiebeam and etcd share the
+//! kill loop and differ only in how a client writes.
 
 use crate::client::{Connection, Connector};
 use crate::etcd::{self, Etcd};
@@ -15,34 +15,34 @@ use std::time::{Duration, Instant};
 /// dead leader and leaves it unanswered, so the gap is rounded up to the shortest timeout. The
 /// long ones let writes succeed on a slow disk.
 const TIMEOUTS_MS: [u64; 8] = [50, 50, 100, 100, 200, 400, 800, 1_500];
-/// Before the kill, and after the restart of what was killed.
+/// Wait before the kill, and again after the killed member restarts.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// After the kill.
+/// Time for which writes are observed after the kill.
 const OBSERVE_TIME: Duration = Duration::from_secs(6);
-/// Pause of a client that found nobody.
+/// Delay before a client tries the next member after a failure.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Members of which the leader can be killed.
+/// A cluster whose leader can be killed and restarted.
 pub trait FailoverCluster {
-    /// How they are written to.
+    /// The type through which clients write to the cluster.
     type Endpoint: Endpoint;
-    /// The way in, for one client.
+    /// Returns the endpoint for one client.
     fn endpoint(&self) -> Self::Endpoint;
-    /// The leader's place.
+    /// Returns the leader's index.
     async fn leader(&self) -> usize;
-    /// kill -9.
+    /// Kills member `nth` with SIGKILL.
     fn kill(&mut self, nth: usize);
-    /// Starts it again.
+    /// Restarts a killed member.
     fn restart(&mut self, nth: usize);
 }
 
-/// How one client writes.
+/// A client's means of connecting and writing to the members.
 pub trait Endpoint: Send + 'static {
     /// An open connection to one member.
     type Connection: Send;
-    /// Connects to a member, any of them; nothing if it is not there.
+    /// Connects to member `nth`, modulo the cluster size. Returns `None` if it is down.
     fn connect(&self, nth: usize) -> impl Future<Output = Option<Self::Connection>> + Send;
-    /// Writes once; whether it was acknowledged.
+    /// Writes once and returns whether the write was acknowledged.
     fn write(
         connection: &mut Self::Connection,
         client: usize,
@@ -50,12 +50,12 @@ pub trait Endpoint: Send + 'static {
     ) -> impl Future<Output = bool> + Send;
 }
 
-/// When writes succeeded.
+/// The times of successful writes.
 type Successes = Arc<Mutex<Vec<Instant>>>;
 
 /// The longest time without a success, from the last one before `killed` until `end`.
 fn longest_gap(mut times: Vec<Instant>, killed: Instant, end: Instant) -> Duration {
-    // An outage that still lasts has no success behind it.
+    // Add `end` so that an ongoing outage counts too.
     times.push(end);
     times.sort();
     let before = times.partition_point(|at| *at < killed).saturating_sub(1);
@@ -63,7 +63,7 @@ fn longest_gap(mut times: Vec<Instant>, killed: Instant, end: Instant) -> Durati
     pairs.max().unwrap_or(end - killed)
 }
 
-/// Prints median and worst.
+/// Prints the median and the longest gap.
 pub fn print(system: &str, mut gaps: Vec<Duration>) {
     gaps.sort();
     let ms = |gap: Duration| gap.as_millis();
@@ -75,7 +75,7 @@ pub fn print(system: &str, mut gaps: Vec<Duration>) {
     );
 }
 
-/// The gaps of `kills` kills of the leader.
+/// Kills the leader `kills` times and returns the gap after each kill.
 pub async fn measure(members: &mut impl FailoverCluster, kills: usize) -> Vec<Duration> {
     let mut gaps = Vec::new();
     for _ in 0..kills {
@@ -103,7 +103,7 @@ pub async fn measure(members: &mut impl FailoverCluster, kills: usize) -> Vec<Du
     gaps
 }
 
-/// One client: writes on a connection until that fails, then goes on to the next member.
+/// Runs one client, which writes until its connection fails and then tries the next member.
 async fn write<D: Endpoint>(
     endpoint: D,
     client: usize,

@@ -1,5 +1,5 @@
-//! The leanest gRPC client: one HTTP/2 connection over TLS, one call at a time, with etcd's few
-//! messages written out, so that what is measured is the subject.
+//! A minimal gRPC client with one call at a time on an HTTP/2 connection over TLS. It encodes
+//! etcd's few messages directly, so that the benchmark measures the server.
 
 use crate::window::Client;
 use bytes::Bytes;
@@ -12,14 +12,14 @@ use std::net::SocketAddr;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// A connection.
+/// An HTTP/2 connection for gRPC calls.
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     authority: String,
 }
 
 impl Connection {
-    /// Connects.
+    /// Connects and performs the TLS and HTTP/2 handshakes.
     pub async fn open(tls: &TlsConnector, address: SocketAddr) -> std::io::Result<Connection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -28,13 +28,13 @@ impl Connection {
         let begun = handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
         let (sender, connection) = begun.map_err(std::io::Error::other)?;
         tokio::spawn(async move {
-            // Its end is seen by the next call.
+            // The next call reports a closed connection.
             let _ = connection.await;
         });
         Ok(Connection { sender, authority: address.to_string() })
     }
 
-    /// One unary call; the answer's message.
+    /// Makes a unary call and returns the response message.
     pub async fn call(&mut self, path: &str, message: &[u8]) -> Result<Bytes, String> {
         let mut body = Vec::with_capacity(5 + message.len());
         body.push(0);
@@ -82,7 +82,7 @@ fn check_status(headers: &HeaderMap) -> Result<(), String> {
     }
 }
 
-/// A field of bytes.
+/// Encodes a length-delimited protobuf field.
 pub fn encode_field(number: u8, value: &[u8]) -> Vec<u8> {
     let mut out = vec![number << 3 | 2];
     let mut length = value.len();
@@ -95,7 +95,7 @@ pub fn encode_field(number: u8, value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The numbers and the messages at the top of a message, by field.
+/// Decodes the top-level fields of a protobuf message as (field number, varint, bytes).
 pub fn decode_fields(mut bytes: &[u8]) -> Vec<(u64, u64, Vec<u8>)> {
     let mut found = Vec::new();
     while let Some(tag) = varint(&mut bytes) {

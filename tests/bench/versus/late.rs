@@ -1,5 +1,5 @@
-//! A node that was away for many jobs: how long it takes to catch up by snapshot and history
-//! ranges, and what the clients of the others notice meanwhile.
+//! Measures how long a node that missed many jobs takes to catch up by snapshot and history
+//! backfill, and the effect on client latency.
 
 use crate::nodes::BenchCluster;
 use crate::window::{Errors, Measurement};
@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 32;
-/// How long one look at the clients' times is.
+/// Length of one latency measurement.
 const SAMPLE_LENGTH: Duration = Duration::from_secs(3);
-/// How long the node may take.
+/// Timeout for the node to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Takes a follower away for `jobs` jobs and prints what its return costs.
+/// Stops a follower for `jobs` jobs, restarts it, and prints the cost of its catch-up.
 pub async fn run(nodes: &mut BenchCluster, jobs: u64) {
     let leader = nodes.leader().await.0;
     let away = (leader + 1) % 3;
@@ -56,7 +56,7 @@ async fn load(nodes: &BenchCluster) -> Measurement {
     nodes.run("start", CLIENTS, Duration::ZERO, SAMPLE_LENGTH).await
 }
 
-/// The median of the looks' 99th percentiles.
+/// The median of the samples' 99th percentiles.
 fn median_p99(samples: &[Measurement]) -> f64 {
     let mut all: Vec<f64> = samples.iter().map(|sample| sample.p99_ms).collect();
     all.sort_by(f64::total_cmp);
@@ -73,7 +73,7 @@ async fn revision(nodes: &BenchCluster) -> u64 {
     info(nodes).await["revision"].as_u64().unwrap_or(0)
 }
 
-/// Whether a node says of itself that it is ready: caught up, and its history has no gap.
+/// Whether a node reports that it is ready, meaning caught up and without history gaps.
 async fn is_ready(nodes: &BenchCluster, nth: usize) -> bool {
     match nodes.connectors()[nth].try_connect().await {
         Ok(mut connection) => connection.try_get("/health/ready").await.is_ok(),

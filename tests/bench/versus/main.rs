@@ -1,10 +1,10 @@
-//! Three nodes of Tiebeam beside three members of etcd, on the same disk and the same machine, by
-//! hand: `cargo run -p tiebeam-tests --release --bin versus-etcd`.
+//! Compares three Tiebeam nodes with three etcd members on the same machine and disk. Run it
+//! manually: `cargo run -p tiebeam-tests --release --bin versus-etcd`.
 //!
-//! One process drives both, in alternation: as many connections as clients, all to the leader, TLS
-//! for clients and for peers of both, 128-byte values. It prints puts beside modify jobs and
-//! linearizable gets beside volatile reads, then how long nobody is served after kill -9 of the
-//! leader.
+//! One process drives both systems in alternation. Each client has its own connection to the
+//! leader, clients and peers use TLS, and values have 128 bytes. The output compares puts with
+//! modify jobs and linearizable gets with volatile reads, then shows the outage after kill -9 of
+//! the leader.
 //!
 //! Rate, p50, p99 and the CPU time of the three processes come from one window, which opens when
 //! all clients are connected and warmed up. Only successes count. Tiebeam writes most job files
@@ -125,7 +125,8 @@ async fn run_workloads(
     theirs: Option<&etcd::Etcd>,
 ) {
     let length = Duration::from_secs(arguments.seconds);
-    // Also pays for the followers' first password check, which would count as job files.
+    // This also triggers the followers' first password check, whose CPU time would otherwise be
+    // attributed to job files.
     ours.wait_for_job_files().await;
     println!(
         "row      clients |  ours/s    p50    p99  err |  etcd/s    p50    p99  err | ratio   p50 \

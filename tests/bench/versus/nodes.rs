@@ -11,10 +11,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const PASSWORD: &str = "bench-password";
-/// How long anything may take to come up.
+/// Timeout for the cluster to start and elect a master.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The nodes, by place 0 to 2.
+/// A Tiebeam cluster of three nodes, indexed 0 to 2.
 pub struct BenchCluster {
     program: PathBuf,
     folder: PathBuf,
@@ -27,7 +27,7 @@ fn address(nth: usize) -> SocketAddr {
 }
 
 impl BenchCluster {
-    /// Makes and starts them.
+    /// Initializes and starts the three nodes.
     pub async fn start(folder: &Path) -> BenchCluster {
         let program = std::env::current_exe().expect("a path").with_file_name("tiebeamd");
         let password = folder.join("password");
@@ -102,7 +102,7 @@ impl BenchCluster {
         }
     }
 
-    /// The master's place, and a connection to it.
+    /// Returns the master's index and a connection to it.
     pub async fn leader(&self) -> (usize, Connection) {
         let begin = Instant::now();
         loop {
@@ -118,17 +118,17 @@ impl BenchCluster {
         }
     }
 
-    /// Connections to all of them, by place.
+    /// The connectors of all nodes, in index order.
     pub fn connectors(&self) -> Vec<Connector> {
         self.connectors.clone()
     }
 
-    /// kill -9 of one.
+    /// Kills node `nth` with SIGKILL.
     pub fn kill(&mut self, nth: usize) {
         self.processes[nth].kill();
     }
 
-    /// Starts one that was killed.
+    /// Restarts a killed node.
     pub fn restart(&mut self, nth: usize) {
         self.processes[nth] = self.spawn(nth);
     }
@@ -149,21 +149,21 @@ impl BenchCluster {
         connection.send(body("exec", 0, 0)).await.expect("the master accepts a change");
     }
 
-    /// Resident memory of each, in MB.
+    /// Resident memory of each node, in MB.
     pub fn rss_mb(&self) -> Vec<f64> {
         self.processes.iter().map(|one| (one.rss_mb() * 10.0).round() / 10.0).collect()
     }
 
-    /// CPU of each over ten quiet seconds, in percent of one core.
+    /// CPU use of each node over ten idle seconds, in percent of one core.
     pub async fn idle_cpu(&self) -> Vec<f64> {
         let before: Vec<u64> = self.processes.iter().map(Process::cpu_ticks).collect();
         tokio::time::sleep(Duration::from_secs(10)).await;
         let after = self.processes.iter().map(Process::cpu_ticks);
-        // 100 ticks a second: ticks over ten seconds are tenths of a percent.
+        // At 100 ticks per second, each tick in ten seconds is a tenth of a percent.
         after.zip(before).map(|(after, before)| (after - before) as f64 / 10.0).collect()
     }
 
-    /// CPU time of all of them so far, in milliseconds.
+    /// Total CPU time of all nodes so far, in milliseconds.
     fn cpu_ms(&self) -> u64 {
         self.processes.iter().map(Process::cpu_ms).sum()
     }

@@ -1,4 +1,4 @@
-//! A process that is measured: stopped by its own handle when dropped.
+//! A child process under measurement, which is killed on drop.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -16,7 +16,7 @@ impl Process {
         Process(child.unwrap_or_else(|error| panic!("{command:?} does not start: {error}")))
     }
 
-    /// kill -9.
+    /// Kills the process with SIGKILL and waits for it.
     pub fn kill(&mut self) {
         self.0.kill().expect("a child can be killed");
         self.0.wait().expect("a child can be waited for");
@@ -47,7 +47,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself; what it has not written is not needed any more.
+        // The process may have exited already. Its unwritten data is not needed.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

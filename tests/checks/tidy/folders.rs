@@ -1,13 +1,13 @@
-//! Which folder of a crate may import which.
+//! Checks the layering of imports between a crate's modules.
 //!
-//! Only top-level modules count, which lie directly in a crate's `src`: a folder, or a file. Test
-//! code is exempt: it may put anything together.
+//! Only top-level modules count, meaning directories and files directly in a crate's `src`. Test
+//! code is exempt and may import anything.
 
 use super::rust;
 use super::workspace::{self, SourceFile};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The daemon's folders, lowest first: each imports its own files and lower folders.
+/// The daemon's modules, lowest layer first. Each may import only itself and lower layers.
 const DAEMON_LAYERS: [&str; 10] = [
     "local",
     "auth",
@@ -20,16 +20,16 @@ const DAEMON_LAYERS: [&str; 10] = [
     "service",
     "program",
 ];
-/// The command line's folders, in the same way.
+/// The CLI's modules, lowest layer first.
 const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
-/// Two of them that do not see each other.
+/// Two daemon modules that must not import each other.
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
-/// What of the jobs' crate every group may import; a group imports no other group.
+/// Modules of the jobs crate that every job group may import. Groups must not import each other.
 const SHARED_BY_JOBS: [&str; 7] = ["batch", "error", "job", "reserved", "run", "select", "world"];
 /// These groups may import `devices`.
 const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];
-/// What imports all groups.
+/// The module that may import all groups.
 const LIST_OF_JOBS: &str = "catalogue";
 
 /// Imports from module to module, each with the files that have it.
@@ -39,7 +39,7 @@ fn is_test(path: &str) -> bool {
     path.contains("/tests/") || path.ends_with("/tests.rs") || path.ends_with("/fixture.rs")
 }
 
-/// The imports among the modules of a crate, whose files begin with `src`.
+/// Collects the imports between the top-level modules under the path `src`.
 fn imports(src: &str, files: &[SourceFile]) -> Imports {
     let mut found = Imports::new();
     for file in files.iter().filter(|file| !is_test(&file.path)) {
@@ -57,7 +57,7 @@ fn imports(src: &str, files: &[SourceFile]) -> Imports {
         }
     }
     let known: BTreeSet<String> = modules(src, files);
-    // A name at the root that is no module is a re-exported item.
+    // A root-level name that is not a module is a re-exported item.
     found.retain(|(_, to), _| known.contains(to));
     found
 }
@@ -68,7 +68,7 @@ fn modules(src: &str, files: &[SourceFile]) -> BTreeSet<String> {
     names.filter(|name| !["lib", "main", "tests"].contains(name)).map(str::to_owned).collect()
 }
 
-/// The names at the crate's root that a module names, which lies `depth` below it.
+/// The root-level names used by a module that is `depth` levels below the crate root.
 fn used_root_names(masked: &str, depth: usize) -> BTreeSet<String> {
     let up = "super::".repeat(depth);
     let mut found = BTreeSet::new();
@@ -88,13 +88,13 @@ fn used_root_names(masked: &str, depth: usize) -> BTreeSet<String> {
     found
 }
 
-/// The first word of a path.
+/// The first segment of a path.
 fn first_segment(path: &str) -> Option<String> {
     let word: String = path.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
     (!word.is_empty()).then_some(word)
 }
 
-/// The first word of each path in `a::b, c::{d, e}}`, up to the brace that closes the group.
+/// The first segment of each path in `a::b, c::{d, e}}`, up to the group's closing brace.
 fn first_segments(group: &str) -> Vec<String> {
     let (mut depth, mut begins, mut found) = (0, true, Vec::new());
     for (at, c) in group.char_indices() {
@@ -126,7 +126,7 @@ fn jobs_can_import(from: &str, to: &str) -> bool {
         || (SHARED_BY_JOBS.contains(&to) && to != LIST_OF_JOBS)
 }
 
-/// Modules from which an import leads back to them.
+/// The modules that are part of an import cycle.
 fn modules_in_cycles(imports: &Imports) -> BTreeSet<String> {
     let reaches = |from: &str| {
         let (mut seen, mut waiting) = (BTreeSet::new(), vec![from.to_owned()]);
@@ -140,7 +140,7 @@ fn modules_in_cycles(imports: &Imports) -> BTreeSet<String> {
     modules.into_iter().filter(|module| reaches(module).contains(*module)).cloned().collect()
 }
 
-/// The imports of a crate that its order forbids; prints what the crate looks like.
+/// Returns the imports that violate a crate's layering, and prints import statistics.
 fn layer_violations(
     src: &str,
     files: &[SourceFile],

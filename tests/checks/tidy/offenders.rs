@@ -1,9 +1,9 @@
-//! The ratchet: known offenders, whose sizes may only go down.
+//! A ratchet for known size limit violations, whose sizes may only decrease.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Something over a size limit.
+/// A function or file that exceeds a size limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offender {
     /// `path:function`, or `path` for a whole file.
@@ -28,7 +28,7 @@ impl fmt::Display for Offender {
     }
 }
 
-/// What does not agree between the list and what was found; empty if all is well.
+/// Returns the differences between the list of known offenders and those that were found.
 pub fn compare(list: &str, found: &[Offender]) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut listed = BTreeMap::new();

@@ -1,6 +1,6 @@
-//! A reader of Python that knows just enough: comments, texts, and where a function ends.
+//! A minimal Python scanner that recognizes comments, strings and the ends of functions.
 
-/// The source with comments blanked and texts filled with quotes, line by line as it was.
+/// Replaces comments with spaces and strings with quote characters, preserving line breaks.
 fn mask(source: &str) -> String {
     let mut out = String::with_capacity(source.len());
     let mut rest = source;
@@ -17,7 +17,7 @@ fn mask(source: &str) -> String {
     out
 }
 
-/// The bytes of the text that starts here, quotes included.
+/// The length in bytes of the string literal at the start of `rest`, including its quotes.
 fn string_length(rest: &str, quote: char) -> usize {
     let triple = quote.to_string().repeat(3);
     let end = if rest.starts_with(&triple) { triple } else { quote.to_string() };
@@ -32,12 +32,12 @@ fn string_length(rest: &str, quote: char) -> usize {
     rest.len()
 }
 
-/// Lines that hold code.
+/// Counts the lines that contain code.
 pub fn code_lines(source: &str) -> usize {
     mask(source).lines().filter(|line| !line.trim_matches(['"', ' ']).is_empty()).count()
 }
 
-/// Every function: its name (a second one of the same name gets `(2)`) and its lines.
+/// Returns each function's name and line count. A repeated name gets a suffix such as `(2)`.
 pub fn functions(source: &str) -> Vec<(String, usize)> {
     let masked = mask(source);
     let lines: Vec<&str> = masked.lines().collect();
@@ -53,9 +53,9 @@ pub fn functions(source: &str) -> Vec<(String, usize)> {
     found
 }
 
-/// Lines of the function that starts with the first of these: all that are indented deeper, and
-/// its signature, whose closing bracket may stand as far left as `def`. The inside of a long text
-/// may stand anywhere.
+/// Counts the lines of the function that starts at `lines[0]`. These are the lines indented deeper
+/// and the signature, whose closing bracket may align with `def`. The contents of a multi-line
+/// string may have any indentation.
 fn function_lines(lines: &[&str]) -> usize {
     let indent = |line: &str| line.len() - line.trim_start().len();
     let own = indent(lines[0]);

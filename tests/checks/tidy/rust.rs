@@ -1,7 +1,7 @@
-//! A reader of Rust that knows just enough: comments, texts, braces, functions, inline tests.
+//! A minimal Rust scanner that recognizes comments, strings, braces, functions and inline tests.
 
-/// The source with comments blanked and the inside of texts filled with quotes, line by line as it
-/// was; so a brace that is found is a brace.
+/// Replaces comments with spaces and literals with quote characters, preserving line breaks. Any
+/// brace in the result is therefore part of the code.
 pub fn mask(source: &str) -> String {
     let chars: Vec<char> = source.chars().collect();
     let mut out = String::with_capacity(source.len());
@@ -15,7 +15,7 @@ pub fn mask(source: &str) -> String {
     out
 }
 
-/// How long the piece that starts here is, and what hides it.
+/// Returns the length of the token at `at`, and the character that masks it, if any.
 fn scan_token(chars: &[char], at: usize) -> (usize, Option<char>) {
     let next = chars.get(at + 1).copied();
     match chars[at] {
@@ -33,7 +33,7 @@ fn scan_token(chars: &[char], at: usize) -> (usize, Option<char>) {
     }
 }
 
-/// Whether this `r` ends a name; `br` and `cr` are prefixes like `r` itself.
+/// Whether this `r` continues an identifier. `br` and `cr` count as raw string prefixes, like `r`.
 fn follows_a_word(chars: &[char], at: usize) -> bool {
     let word = |c: &char| c.is_alphanumeric() || *c == '_';
     match at.checked_sub(1).map(|before| chars[before]) {
@@ -43,7 +43,7 @@ fn follows_a_word(chars: &[char], at: usize) -> bool {
     }
 }
 
-/// Characters up to and without `end`, or to the end of the source.
+/// Counts the characters before `end`, or up to the end of the source.
 fn length_until(chars: &[char], at: usize, end: &str) -> usize {
     let end: Vec<char> = end.chars().collect();
     (at..chars.len()).find(|&from| chars[from..].starts_with(&end)).unwrap_or(chars.len()) - at
@@ -83,7 +83,8 @@ fn raw_string_length(chars: &[char], at: usize) -> Option<usize> {
     Some((open + 1 + length + end.len()).min(chars.len()) - at)
 }
 
-/// Every function with a body: its name (a second one of the same name gets `(2)`) and its lines.
+/// Returns the name and line count of each function with a body. A repeated name gets a suffix such
+/// as `(2)`.
 pub fn functions(source: &str) -> Vec<(String, usize)> {
     let masked: Vec<char> = mask(source).chars().collect();
     let mut found: Vec<(String, usize)> = Vec::new();
@@ -99,7 +100,8 @@ pub fn functions(source: &str) -> Vec<(String, usize)> {
     found
 }
 
-/// The name, if the keyword `fn` of a declaration stands here (and not the type `fn(…)`).
+/// The function's name, if a declaration's `fn` keyword is at `at`. The type `fn(…)` does not
+/// match.
 fn function_name(chars: &[char], at: usize) -> Option<String> {
     let word = |c: &char| c.is_alphanumeric() || *c == '_' || *c == '#';
     let free = at == 0 || !word(&chars[at - 1]);
@@ -110,7 +112,7 @@ fn function_name(chars: &[char], at: usize) -> Option<String> {
     (!name.is_empty()).then_some(name)
 }
 
-/// Where the body ends that belongs to the declaration here; `None` if it has none.
+/// The end of the body of the function declared at `at`, or `None` if it has no body.
 fn body_end(chars: &[char], at: usize) -> Option<usize> {
     let mut nested = 0_i32;
     for (offset, c) in chars[at..].iter().enumerate() {
@@ -125,7 +127,7 @@ fn body_end(chars: &[char], at: usize) -> Option<usize> {
     None
 }
 
-/// The place behind the brace that closes the one here.
+/// The position after the brace that closes the block opened at `at`.
 fn block_end(chars: &[char], at: usize) -> Option<usize> {
     let mut depth = 0_usize;
     for (offset, c) in chars[at..].iter().enumerate() {
@@ -139,7 +141,7 @@ fn block_end(chars: &[char], at: usize) -> Option<usize> {
     None
 }
 
-/// The masked source without inline modules of tests.
+/// The masked source without inline test modules.
 pub fn without_tests(source: &str) -> String {
     let mut masked = mask(source);
     while let Some(range) = test_module(&masked) {
@@ -148,12 +150,12 @@ pub fn without_tests(source: &str) -> String {
     masked
 }
 
-/// Lines that hold code, without the inline module of tests.
+/// Counts the lines that contain code, excluding inline test modules.
 pub fn code_lines(source: &str) -> usize {
     without_tests(source).lines().filter(|line| !line.trim().is_empty()).count()
 }
 
-/// Where an inline `#[cfg(test)] mod … { … }` stands.
+/// The byte range of the first inline `#[cfg(test)] mod … { … }`.
 fn test_module(masked: &str) -> Option<std::ops::Range<usize>> {
     const MARK: &str = "#[cfg(test)]";
     masked.match_indices(MARK).find_map(|(start, _)| {

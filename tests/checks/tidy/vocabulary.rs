@@ -1,4 +1,5 @@
-//! Holds the project to the field's terms, and to one fact a line.
+//! Checks that names use standard terms, and limits dense forms that pack several facts into a
+//! line.
 
 use super::workspace::{self, SourceFile};
 use super::{assert_none, rust};
@@ -16,10 +17,10 @@ const PRIVATE_WORDS: [(&str, &str); 9] = [
     ("conductor", "scheduler"),
 ];
 
-/// `let (a, b) = (x, y)` in all Rust sources. The number may only fall.
+/// Maximum number of `let (a, b) = (x, y)` statements in all Rust sources. It may only decrease.
 const TUPLE_LETS_MAX: usize = 730;
 
-/// The jobs on devices and firmware have none of the dense forms.
+/// Directories that must not contain any of the dense forms.
 const STRICT_FOLDERS: [&str; 2] = ["daemon/jobs/src/devices/", "daemon/jobs/src/firmware/"];
 
 /// Each Rust source with its code, in which comments and literals are blank.

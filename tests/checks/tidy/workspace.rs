@@ -1,28 +1,27 @@
-//! What the workspace consists of: its source files, its manifests, its module trees.
+//! Lists the workspace's source files, manifests and module trees.
 
 use super::rust;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Folders that hold nothing of ours.
+/// Directories that contain no project sources.
 const SKIPPED: [&str; 5] = ["target", "__pycache__", "node_modules", "dist", "venv"];
 
 /// A source file, Rust or Python.
 pub struct SourceFile {
-    /// From the workspace's root, with `/`.
+    /// The path relative to the workspace root, separated by `/`.
     pub path: String,
-    /// What is in it.
+    /// The file's contents.
     pub text: String,
 }
 
 impl SourceFile {
-    /// Whether it is Python.
     pub fn is_python(&self) -> bool {
         self.path.ends_with(".py")
     }
 
-    /// The name without folder and ending.
+    /// The file name without directory and extension.
     pub fn stem(&self) -> &str {
         let name = self.path.rsplit('/').next().unwrap_or(&self.path);
         name.split('.').next().unwrap_or(name)
@@ -33,7 +32,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent").to_owned()
 }
 
-/// The text of a file, by its path from the root.
+/// Reads a file relative to the workspace root.
 pub fn read(path: &str) -> String {
     let full_path = root().join(path);
     fs::read_to_string(&full_path)
@@ -68,27 +67,27 @@ fn from_root(path: &Path) -> String {
 
 /// A crate of the workspace.
 pub struct Manifest {
-    /// Its name.
+    /// The package name.
     pub name: String,
-    /// Its folder, from the root.
+    /// The crate's directory, relative to the workspace root.
     pub folder: String,
-    /// What it depends on to run and to be built.
+    /// Normal and build dependencies.
     pub dependencies: Vec<String>,
-    /// What only its tests depend on.
+    /// Dependencies of the tests only.
     pub dev_dependencies: Vec<String>,
-    /// `path = "…"` of its targets.
+    /// The `path` values of the crate's targets.
     targets: Vec<String>,
 }
 
 impl Manifest {
-    /// Where the dependencies of a section of the manifest belong: `dependencies`,
-    /// `build-dependencies`, `target.'…'.dependencies`, or one of them with `dev-`.
+    /// Returns the dependency list for a manifest section: `dependencies`, `build-dependencies`,
+    /// `target.'…'.dependencies`, or a `dev-` form of these.
     fn dependency_list(&mut self, section: &str) -> &mut Vec<String> {
         let kind = section.rsplit('.').next().unwrap_or(section);
         if kind == "dev-dependencies" { &mut self.dev_dependencies } else { &mut self.dependencies }
     }
 
-    /// The files that rustc is given: named targets, and those that Cargo finds by itself.
+    /// The crate root files of both declared and auto-discovered targets.
     pub fn roots(&self) -> Vec<String> {
         let fixed = ["src/lib.rs", "src/main.rs", "tests/main.rs", "build.rs"].map(str::to_owned);
         let found = ["src/bin", "examples", "benches"].into_iter().flat_map(|folder| {
@@ -148,7 +147,7 @@ fn parse_manifest(folder: &str, text: &str) -> Manifest {
     found
 }
 
-/// `a/b/../c` as `a/c`: how the list of all files names it.
+/// Normalizes `a/b/../c` to `a/c`, the form that the list of source files uses.
 fn normalize_path(path: &str) -> String {
     let mut names: Vec<&str> = Vec::new();
     for name in path.split('/') {

@@ -1,5 +1,5 @@
-//! A node with a higher affinity is the master whenever it can be, and a hand-over by name is done
-//! all the same.
+//! Tests that the node with the highest affinity is master whenever possible, and that an explicit
+//! leadership transfer still works.
 
 use serde_json::json;
 use tiebeam_tests::Options;
@@ -23,7 +23,7 @@ fn leadership_returns_to_the_node_with_the_highest_affinity() {
     cluster.nodes[wanted].run();
     cluster.wait_for("it is the master again", |cluster| cluster.master() == wanted);
     set(&cluster, 2);
-    // By name it goes to one that is wanted less, and comes back by itself.
+    // An explicit transfer to a node with lower affinity succeeds, and leadership then returns.
     let other = 11 + (wanted + 1) % 3;
     let changed = cluster.output("master_change", json!({"nids": [other]}));
     assert_eq!(changed, json!({"master": other, "was": id}));

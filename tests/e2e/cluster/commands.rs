@@ -1,4 +1,5 @@
-//! Commands on three nodes while daemons die: each ends once, and its result is there.
+//! Tests of commands on three nodes while daemons are killed. Each command must run once and
+//! deliver its result.
 
 use super::follower;
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use tiebeam_tests::Options;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::os_user::command_user;
 
-/// Three nodes that run `/bin/sh` for whoever asks.
+/// Starts three nodes that allow commands to run `/bin/sh`.
 pub(super) fn start() -> TestCluster {
     let options = Options::default()
         .set("exec.enabled", "true")
@@ -19,7 +20,7 @@ pub(super) fn start() -> TestCluster {
     TestCluster::start(3, &options)
 }
 
-/// A file to which every command adds its process id.
+/// Creates the file to which every command appends its process id.
 pub(super) fn create_pid_file(cluster: &TestCluster) -> PathBuf {
     let file = cluster.nodes[0].folder.join("marks");
     std::fs::write(&file, "").expect("a new file");
@@ -34,7 +35,7 @@ pub(super) fn read_pids(file: &Path) -> Vec<String> {
     lines
 }
 
-/// Starts a command that leaves its mark, says it, lives for some seconds and says `done`.
+/// Starts a command that records and prints its process id, sleeps for `seconds` and prints `done`.
 fn start_command(cluster: &TestCluster, marks: &Path, seconds: u32, nodes: Value) -> String {
     let text = format!("echo $$ >> {}; echo $$; sleep {seconds}; echo done", marks.display());
     let params = json!({"argv": ["/bin/sh", "-c", text], "nodes": nodes});
@@ -47,7 +48,8 @@ fn wait_for_pids(file: &Path, count: usize) {
     eventually("the commands run", || (read_pids(file).len() >= count).then_some(()));
 }
 
-/// Each node's command ended well and is one of those that left a mark, which are no more.
+/// Asserts that each node's command succeeded, and that exactly these commands recorded a process
+/// id.
 #[track_caller]
 fn assert_each_ran_once(result: &Value, marks: &Path, nodes: &[usize]) {
     assert_eq!(result["result_code"], 0, "{result}");
@@ -160,7 +162,7 @@ fn subscribers_receive_job_progress_events() {
         serde_json::from_str(&wire.read_text_frame().expect("a frame")).expect("JSON in a frame")
     };
     assert!(frame()["result"].is_number(), "the subscription's id");
-    // The second node's turn comes when the first one's has ended.
+    // The second node starts only after the first one has finished.
     let gate = cluster.nodes[0].folder.join("gate");
     let text = format!("until test -e {}; do sleep 0.1; done", gate.display());
     let params = json!({"argv": ["/bin/sh", "-c", text], "nodes": [12, 13], "batch": "1"});
@@ -231,17 +233,17 @@ fn a_restarted_node_does_not_start_an_abandoned_command() {
     assert_eq!(read_pids(&marks), ran, "it was given up long before");
 }
 
-/// Lines of an output that no record holds whole.
+/// Line count of an output that is too long to fit in a record.
 const LONG_LINES: u64 = 20_000;
 
-/// Their SHA-256.
+/// The SHA-256 of the long output.
 const LONG_DIGEST: &str = "131d30ef6802d970a1ba9b337f8533b4993b41b2407bfc6992a4842bb0bfe649";
 
 fn long_output() -> String {
     (1..=LONG_LINES).map(|line| format!("line {line}\n")).collect()
 }
 
-/// Runs a command with a long output on a node; gives the job's id and who holds the output.
+/// Runs a command with a long output. Returns the job id and the nodes that store the output.
 fn run_long_command(cluster: &TestCluster, at: usize) -> (String, Value) {
     let text = format!("i=0; while [ $i -lt {LONG_LINES} ]; do i=$((i+1)); echo line $i; done");
     let params = json!({"argv": ["/bin/sh", "-c", text], "nodes": [11 + at]});
@@ -264,7 +266,7 @@ fn failed_blob_replication_is_retried() {
     let cluster = start();
     let at = follower(&cluster);
     let other = &cluster.nodes[(at + 1) % 3];
-    // Something has the name that the copy is to get.
+    // Block the copy with a directory at the blob's path.
     let taken = other.data.join("blobs").join(LONG_DIGEST);
     std::fs::create_dir_all(taken.join("in-the-way")).expect("the folder is there");
     let (id, holders) = run_long_command(&cluster, at);
@@ -293,7 +295,7 @@ fn a_long_output_outlives_the_disk_of_its_node() {
     cluster.nodes[at].kill9();
     std::fs::remove_dir_all(&cluster.nodes[at].data).expect("it is stopped");
     assert_eq!(fetch_output(&cluster), long_output());
-    // A corrupt copy is passed over, and one that is gone is made again on whoever joins.
+    // A corrupt copy is skipped, and a lost copy is recreated on the node that joins.
     let master = cluster.master();
     let corrupt = cluster.nodes[master].data.join("blobs").join(digest);
     std::fs::write(&corrupt, "line 1\n").expect("its folder is there");

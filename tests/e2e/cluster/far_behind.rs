@@ -1,5 +1,5 @@
-//! A node that was away for so long that the others' logs do not reach back: it gets a snapshot,
-//! and the history from its peers.
+//! Tests a node that is behind its peers' compacted logs. It must receive a snapshot and backfill
+//! its history from them.
 
 use super::follower;
 use serde_json::{Value, json};
@@ -9,10 +9,10 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::{Options, TestNode};
 
-/// Changes that the node misses: a snapshot is taken every 5,000 entries at least, and the log is
-/// kept up to the one before the last.
+/// The number of changes that the node misses. A snapshot is taken at least every 5,000 entries,
+/// and the log is retained back to the second newest snapshot.
 const CHANGES: usize = 30_000;
-/// Connections that make them, and changes of one request.
+/// The number of writing connections. Each request carries `BATCH` changes.
 const WRITERS: usize = 4;
 const BATCH: usize = 100;
 
@@ -38,7 +38,7 @@ fn write_changes(node: &TestNode, number: usize) {
 
 #[test]
 fn a_node_far_behind_catches_up_by_snapshot_and_backfills_its_history() {
-    // Three times the default: the load on a busy machine is to make no election.
+    // Use three times the default, so that load on a busy machine causes no election.
     let options = Options::default().set("raft.election_ticks", "60");
     let mut cluster = TestCluster::start(3, &options);
     let (master, away) = (cluster.master(), follower(&cluster));

@@ -58,7 +58,7 @@ fn every_forwarded_call_is_answered_while_the_master_is_killed() {
             eventually("the call is done", || {
                 let reply = wire.request("POST", "/", &login, &[], call.as_bytes());
                 let reply = reply.expect("a request that was read is answered");
-                // An election may take longer than the node looks for a master.
+                // An election may take longer than the node waits for a master.
                 assert!(matches!(reply.status, 200 | 503), "{}", reply.text());
                 (reply.status == 200 && reply.json()["result"].is_object()).then_some(())
             });
@@ -88,7 +88,7 @@ fn a_draining_node_answers_forwarded_calls_like_local_ones() {
     let (at, master, admin) = (follower(&cluster), cluster.master(), cluster.admin());
     let follow = json!([{"kinds": ["master"]}]);
     let subscription = cluster.nodes[at].call(&admin, "subscribe", follow).expect("an id");
-    // Longer than the node waits for an answer that may still come.
+    // Sleep for longer than a draining node waits for outstanding responses.
     let sleep = json!({"argv": ["/bin/sleep", "20"], "nodes": 11 + master});
     let send = |method: &str, params: Value| {
         let mut wire = cluster.nodes[at].connect();

@@ -1,15 +1,15 @@
-//! A node that is stopped says so: nobody waits for it, and the records name it as one that is
-//! away.
+//! Tests that a node announces its shutdown, so that changes do not wait for it and records list it
+//! as offline.
 //!
-//! Silence alone makes a node `offline` here only after 50 seconds, and changes wait two seconds
-//! for one that lags: `offline` in a record can come from nothing but the node's own word.
+//! In this test a silent node becomes `offline` only after 50 seconds, and changes wait two seconds
+//! for a lagging node. So `offline` in a record can only come from the node's announcement.
 
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::Options;
 use tiebeam_tests::cluster::TestCluster;
 
-/// A change and what its record says of the members.
+/// Makes a change and returns its result and the `nodes` field of its record.
 #[track_caller]
 fn make_change(cluster: &TestCluster, value: &str) -> (Value, Value) {
     let result = cluster.exec("config_set", json!({"path": "app/step", "value": value}));

@@ -1,4 +1,4 @@
-//! Jobs by which an operator takes a node out and puts it back, and looks into all of them.
+//! Tests of the jobs that take a node out of service, bring it back, and collect diagnostics.
 
 use super::{commands, follower};
 use nix::sys::signal::Signal;
@@ -8,7 +8,7 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::Login;
 use tiebeam_tests::cluster::TestCluster;
 
-/// The nodes on which a command for all of them ran.
+/// Runs a command on all nodes and returns the nodes on which it ran.
 #[track_caller]
 fn run_on_all(cluster: &TestCluster) -> Vec<String> {
     let params = json!({"argv": ["/bin/sh", "-c", "echo here"], "nodes": "all"});
@@ -16,7 +16,8 @@ fn run_on_all(cluster: &TestCluster) -> Vec<String> {
     output.as_object().expect("an output by node").keys().cloned().collect()
 }
 
-/// What is in an archive of `debug_collect`, by the headers of the tar file: `n11/health.json`.
+/// Lists the file names in a `debug_collect` archive, such as `n11/health.json`, from its tar
+/// headers.
 fn archive_entries(file: &Value) -> BTreeSet<String> {
     let file = std::fs::File::open(file.as_str().expect("a path")).expect("the archive is there");
     let tar = zstd::decode_all(file).expect("it is whole");
@@ -74,7 +75,7 @@ fn an_offline_node_is_reported_and_its_locks_can_be_released_manually() {
         id.expect("a job").as_str().expect("an id is text").to_owned()
     };
     cluster.nodes[at].signal(Signal::SIGSTOP);
-    // Nobody has missed the node yet: so nobody knows whether it begins there.
+    // The node is not yet known to be offline, so it is unknown whether the command starts there.
     let id = restart();
     let result = cluster.result(&id);
     assert_eq!(result["result_name"], "INDETERMINATE", "{result}");
@@ -100,7 +101,7 @@ fn an_offline_node_is_reported_and_its_locks_can_be_released_manually() {
     assert_eq!(released, json!({"job": id, "locks": locks}));
     assert_eq!(locks, json!([format!("write services/tiebeam-test-none.service/{node}")]));
     assert_eq!(doubt(&held()), None);
-    // Now the node is known to be away: nothing begins there, and nothing is in doubt.
+    // The node is known to be offline, so the command is not started and no lock is in doubt.
     let late = cluster.result(&restart());
     assert_eq!((&late["result_name"], held()), (&json!("TIMEOUT"), json!([])), "{late}");
 

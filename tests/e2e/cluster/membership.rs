@@ -1,4 +1,5 @@
-//! Members come and go: growth, shrinking, a swap, and a node that was removed.
+//! Tests of membership changes: growing, shrinking, replacing a node, and a removed node's
+//! behaviour.
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -33,13 +34,13 @@ fn a_cluster_grows_to_five_and_shrinks_to_three() {
         cluster.output("node_promote", json!({"nid": node}));
     }
     assert_eq!(cluster.voters().len(), 5);
-    // Two of five may be away.
+    // The cluster tolerates the loss of two of its five voters.
     let master = cluster.master();
     let away: Vec<usize> = (0..5).filter(|at| *at != master).take(2).collect();
     away.iter().for_each(|at| cluster.nodes[*at].kill9());
     set_config(&cluster, "two away");
     away.iter().for_each(|at| cluster.nodes[*at].run());
-    // The master may be one of those that go: it goes last, and hands over first.
+    // If the master is among the removed nodes, it transfers leadership and is removed last.
     let removed = cluster.exec("node_remove", json!({"nid": [11, 12]}));
     assert_eq!(removed["result_code"], 0, "{removed}");
     assert!(removed.get("result_revision").is_none(), "its parts make the revisions: {removed}");
@@ -83,8 +84,8 @@ fn a_member_is_replaced_and_the_old_node_reports_its_removal() {
     assert_eq!(compared.findings, Vec::<String>::new());
 }
 
-/// The master ends while the removal of two nodes goes on: whatever the log has of it by then, the
-/// next one goes on with it, and each node is removed by one job.
+/// Kills the master during the removal of two nodes. The next master must resume from whichever
+/// state the log has reached, and remove each node with exactly one job.
 #[test]
 fn node_removal_resumes_on_the_next_master() {
     let options = Options::default();
@@ -99,8 +100,8 @@ fn node_removal_resumes_on_the_next_master() {
         let kwargs = json!({"params": {"nid": gone}});
         let started = cluster.call(&cluster.admin(), "job_start", json!(["node_remove", kwargs]));
         let parent = started.expect("a job").as_str().expect("an id").to_owned();
-        // So many of its parts have begun when everybody but the master stands still.
-        // A pause between polls could miss that moment.
+        // Wait until `round` child jobs have started, then pause all nodes but the master. The loop
+        // spins because a sleep between polls could miss that moment.
         let begun = Instant::now();
         while child_jobs(&cluster, &parent).len() < round && !has_ended(&cluster, &parent) {
             assert!(begun.elapsed() < PATIENCE, "{round} child jobs: not within {PATIENCE:?}");
@@ -112,7 +113,8 @@ fn node_removal_resumes_on_the_next_master() {
         let removed = cluster.result(&parent);
         assert_eq!(removed["result_code"], 0, "{removed}");
         let children: Vec<Value> = gone.iter().map(|node| removal_job(&removed, *node)).collect();
-        // A record is found when all members have applied it, or were waited for.
+        // A record becomes visible once all members have applied it or the wait for them has
+        // expired.
         cluster.wait_for("both parts are found", |cluster| child_jobs(cluster, &parent).len() > 1);
         let made = child_jobs(&cluster, &parent);
         assert_eq!(made.len(), 2, "{removed}: {made:?}");
@@ -130,8 +132,8 @@ fn node_removal_resumes_on_the_next_master() {
     assert_eq!(compared.findings, Vec::<String>::new());
 }
 
-/// A node that is to vote is seated by the master itself once it has caught up; who promotes it at
-/// that moment finds it done.
+/// The master promotes a node with the voter role once it has caught up. A `node_promote` job that
+/// races with this promotion must still finish.
 #[test]
 fn node_promote_finishes_when_it_races_with_automatic_promotion() {
     let options = Options::default();
@@ -153,11 +155,11 @@ fn node_promote_finishes_when_it_races_with_automatic_promotion() {
         println!("{promoted}");
         cluster.wait_for("it votes", |cluster| cluster.voters().contains(&u64::from(id)));
     }
-    // Nothing of it holds the others up.
+    // The promotions must not block later jobs.
     cluster.output("node_label", json!({"nid": 14, "set": {"rack": "a"}}));
 }
 
-/// The job that removed this node, which must have gone well.
+/// Returns the id of the child job that removed `node`, and asserts that it succeeded.
 #[track_caller]
 fn removal_job(removed: &Value, node: u64) -> Value {
     let child = &removed["result_output"][node.to_string()];
@@ -165,7 +167,7 @@ fn removal_job(removed: &Value, node: u64) -> Value {
     child["job"].clone()
 }
 
-/// The master, which is made one of the three that are not removed.
+/// Ensures that the master is one of the three remaining nodes, and returns its index.
 #[track_caller]
 fn ensure_master_remains(cluster: &TestCluster) -> usize {
     if cluster.master() > 2 {
@@ -179,7 +181,7 @@ fn has_ended(cluster: &TestCluster, job: &str) -> bool {
     cluster.call(&cluster.admin(), "job_finished", json!([job])) == Ok(json!(true))
 }
 
-/// The ids of all jobs that are a part of this one.
+/// The ids of all child jobs of `parent`.
 #[track_caller]
 fn child_jobs(cluster: &TestCluster, parent: &str) -> Vec<Value> {
     let filter = json!({"name": "node_remove", "limit": 100});
@@ -189,7 +191,7 @@ fn child_jobs(cluster: &TestCluster, parent: &str) -> Vec<Value> {
     records.filter(|one| one["reason"] == reason.as_str()).map(|one| one["job"].clone()).collect()
 }
 
-/// Two voters more, with numbers that no removed node had.
+/// Adds two voters, with ids that no removed node had.
 #[track_caller]
 fn add_two_voters(cluster: &mut TestCluster, first: u32, options: &Options) {
     for id in [first, first + 1] {
@@ -198,7 +200,7 @@ fn add_two_voters(cluster: &mut TestCluster, first: u32, options: &Options) {
     }
 }
 
-/// The node serves nobody and says why.
+/// Asserts that the node refuses calls and reports that it was removed.
 #[track_caller]
 fn assert_removed(node: &TestNode) {
     let problems = eventually("it says that it is no member", || {

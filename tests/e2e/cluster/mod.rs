@@ -1,5 +1,6 @@
-//! Three nodes as processes: what clients see of a cluster, and that it keeps its promises while
-//! nodes are killed, paused, added and removed. `tiebeam-tests failover` does it in many rounds.
+//! Tests of a cluster of three node processes: the behaviour that clients see, and the guarantees
+//! while nodes are killed, paused, added and removed. `tiebeam-tests failover` does this in many
+//! rounds.
 
 mod affinity;
 mod commands;
@@ -20,7 +21,7 @@ use serde_json::{Value, json};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Login, Reply, TestNode};
 
-/// A POST on a connection of its own.
+/// Sends a POST on a new connection.
 #[track_caller]
 fn post(node: &TestNode, login: &Login, path: &str, body: &Value) -> Reply {
     let reply = node.connect().request("POST", path, login, &[], body.to_string().as_bytes());
@@ -32,7 +33,7 @@ fn request(method: &str, params: Value) -> Value {
     json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
 }
 
-/// The place of a node that is not the master.
+/// The index of a node that is not the master.
 fn follower(cluster: &TestCluster) -> usize {
     (cluster.master() + 1) % cluster.nodes.len()
 }

@@ -1,5 +1,5 @@
-//! Commands for nodes that are down: nothing begins there later, and nobody waits longer for them
-//! than for a command that runs.
+//! Tests of commands for offline nodes. Such a command must not start later, and the job must wait
+//! no longer than for a running command.
 
 use super::commands::{create_pid_file, read_pids, start};
 use super::follower;
@@ -9,7 +9,8 @@ use std::time::Instant;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 
-/// A command on all nodes that leaves a mark and lives for so long, with five seconds to spare.
+/// Runs a command on all nodes that records its process id and sleeps for `seconds`. Its timeout is
+/// five seconds longer.
 fn run_on_all(cluster: &TestCluster, marks: &Path, seconds: u32) -> Value {
     let text = format!("echo $$ >> {}; sleep {seconds}; echo done", marks.display());
     let params = json!({"argv": ["/bin/sh", "-c", text], "timeout_s": seconds + 5});
@@ -46,7 +47,7 @@ fn a_crashed_node_does_not_block_the_command_on_other_nodes() {
     let mut cluster = start();
     let (marks, at) = (create_pid_file(&cluster), follower(&cluster));
     cluster.nodes[at].kill9();
-    // Nobody has missed it yet.
+    // The node is not yet known to be offline.
     let result = run_on_all(&cluster, &marks, 2);
     assert!(["INDETERMINATE", "FAILED"].iter().any(|name| result["result_name"] == *name));
     let output = &result["result_output"];

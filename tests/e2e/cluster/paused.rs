@@ -1,4 +1,4 @@
-//! A node that stands still holds nobody up: it is named, and catches up.
+//! Tests that a paused node does not block changes, is listed as pending, and catches up.
 
 use super::{follower, post, request};
 use nix::sys::signal::Signal;
@@ -13,22 +13,25 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::{Options, TestNode};
 
-/// How long the node stands still.
+/// Duration of the node's pause.
 const PAUSE: Duration = Duration::from_secs(10);
 /// The setting `commit_wait_ms`.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);
-/// What else a call may take while the machine is busy: a node that was waited for takes ten.
+/// Extra latency allowed on a busy machine. A call that waited for the paused node would take ten
+/// seconds.
 const SLACK: Duration = Duration::from_secs(3);
-/// Clients that write meanwhile.
+/// The number of clients that write during the test.
 const WRITERS: usize = 8;
-/// How long they write before the node is paused: what their calls take then is what is normal.
+/// Time for which the clients write before the pause, to measure the baseline latency.
 const BASELINE_TIME: Duration = Duration::from_secs(2);
-/// The setting `raft.election_ticks`: 3 s, so that the load on a busy machine makes no election.
+/// The setting `raft.election_ticks`. It equals 3 s, so that load on a busy machine causes no
+/// election.
 const ELECTION_TICKS: &str = "60";
-/// From so long after its last word on the node is offline for certain: one election timeout, and
-/// more for a busy machine.
+/// Time after its last message when the node is certain to be offline. This is one election timeout
+/// plus a margin for a busy machine.
 const OFFLINE_AFTER: Duration = Duration::from_secs(5);
-/// What was answered so long before the node woke has its record without it.
+/// A call that returned at least this long before the node resumed has a record that was finalized
+/// without the node.
 const RECORD_MARGIN: Duration = Duration::from_secs(1);
 
 /// A call that was answered.
@@ -44,7 +47,7 @@ impl TimedCall {
     }
 }
 
-/// The calls of that time, and what half of them took at most.
+/// Returns the number of calls between `from` and `to`, and their median latency.
 fn median(answered: &[TimedCall], from: Instant, to: Instant) -> (usize, Duration) {
     let then = answered.iter().filter(|one| one.is_within(from, to));
     let mut times: Vec<Duration> = then.map(|one| one.took).collect();
@@ -98,7 +101,8 @@ fn changes_do_not_wait_for_a_paused_node_and_records_list_it() {
     let (_, before) = median(&answered, begun, paused);
     let (count, during) = median(&answered, paused + OFFLINE_AFTER, woken);
     println!("median {before:?}, {during:?} of {count} without the node; at most {longest:?}");
-    // Others use the machine, too; but who waits for the node waits for all of that time.
+    // The bound is loose because the machine is shared. A call that waits for the node takes all of
+    // `COMMIT_WAIT`.
     assert!(during < COMMIT_WAIT / 2, "half of them took {during:?}, {before:?} before");
     for one in answered.iter().filter(|one| one.is_within(paused + OFFLINE_AFTER, woken)) {
         assert!(contains_node(&one.result["result_nodes_pending"], node_id), "{}", one.result);
@@ -113,12 +117,13 @@ fn changes_do_not_wait_for_a_paused_node_and_records_list_it() {
     assert_eq!(compared.findings, Vec::<String>::new());
 }
 
-/// Whether the node is among them; on a busy machine another one may lag, too.
+/// Whether `nodes` contains `node`. On a busy machine, other nodes may lag too.
 fn contains_node(nodes: &Value, node: u64) -> bool {
     nodes.as_array().is_some_and(|nodes| nodes.contains(&json!(node)))
 }
 
-/// What was waited for long enough is committed for whoever asks next.
+/// Asserts that a job reported as committed after the commit wait has the same result on a later
+/// query.
 fn assert_result_is_stable(master: &TestNode) {
     let (mut wire, login) = (master.connect(), master.admin());
     let change = json!(["config_set", {"params": {"path": "app/stays", "value": 1}}]);
@@ -127,7 +132,7 @@ fn assert_result_is_stable(master: &TestNode) {
     assert_eq!((&first["result_code"], &again), (&json!(0), &first));
 }
 
-/// The records of jobs, in their order.
+/// Fetches the records of the jobs, in the order of `ids`.
 fn records(node: &TestNode, ids: &[&Value]) -> Vec<Value> {
     let ask = |ids: &[&Value]| -> Vec<Value> {
         let calls: Value = ids.iter().map(|id| request("job_info", json!([id]))).collect();
@@ -139,8 +144,8 @@ fn records(node: &TestNode, ids: &[&Value]) -> Vec<Value> {
     records
 }
 
-/// Every record of that time names the node: as one that lags until it was silent for an election
-/// timeout, then as one that is offline.
+/// Asserts that the records from `time` list the node as lagging until it has been silent for an
+/// election timeout, and as offline afterwards.
 #[track_caller]
 fn assert_records_list_node(
     master: &TestNode,
@@ -157,7 +162,7 @@ fn assert_records_list_node(
     };
     let reason = |record: &Value| record["nodes"]["reasons"][node.to_string()].clone();
     for record in records_for(&early) {
-        // What was on its way as the node was paused may have reached it.
+        // Entries that were in flight when the node was paused may have reached it.
         let reason = reason(&record);
         assert!(reason.is_null() || reason == "lagging" || reason == "offline", "{record}");
     }

@@ -1,4 +1,4 @@
-//! Where calls go: redirected, forwarded, or answered by who is certainly the master.
+//! Tests of call routing. A call is redirected, forwarded, or answered by the confirmed master.
 
 use super::{follower, post, request};
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ fn a_follower_redirects_to_the_master_and_serves_stateless_calls() {
         };
         let to = format!("{}{path}", master.url);
         assert_redirect(&post(follower, &admin, path, &body), &to);
-        // Who it is, is the master's to verify; that somebody says who, is not.
+        // The master verifies the credentials. The follower checks only that some are present.
         assert_redirect(&post(follower, &Login::basic("admin", "wrong"), path, &body), &to);
         let nobody = post(follower, &Login::None, path, &body);
         assert_eq!((nobody.status, nobody.header("location")), (401, None), "{path}");

@@ -1,4 +1,4 @@
-//! Node certificates renew themselves, also when they have expired meanwhile.
+//! Tests that node certificates are renewed automatically, even after they have expired.
 
 use serde_json::json;
 use std::fs::read_to_string;
@@ -18,7 +18,7 @@ fn certificate(node: &TestNode) -> CertSummary {
     summaries_from_pem(&pem).expect("a certificate").remove(0)
 }
 
-/// Gives a stopped node the certificate that it would have had if it had been issued days ago.
+/// Gives a stopped node a certificate that was issued `days` days ago.
 fn backdate(cluster: &TestCluster, at: usize, days: i64) -> CertSummary {
     let node = &cluster.nodes[at];
     let secret = |node: &TestNode, name: &str| {
@@ -42,7 +42,7 @@ fn certificates_are_renewed_at_two_thirds_of_their_life_and_after_it() {
     for node in &mut cluster.nodes {
         assert_eq!(node.terminate(), 0);
     }
-    // Due, expired, and one that is good for long.
+    // One certificate is due for renewal, one has expired, and one is far from due.
     let old: Vec<CertSummary> =
         [(0, 300), (1, 400), (2, 100)].map(|(at, d)| backdate(&cluster, at, d)).into();
     assert!(old[1].not_after < now(), "{}", old[1].not_after);
@@ -56,7 +56,7 @@ fn certificates_are_renewed_at_two_thirds_of_their_life_and_after_it() {
         assert_eq!((&new.key_hash, &new.sans), (&old.key_hash, &old.sans));
         let days = (new.not_after.0 - now().0) / DAY_US;
         assert!((363..=365).contains(&days), "{days} days");
-        // Clients see it without a restart.
+        // Clients get the new certificate without a restart of the node.
         eventually("it is served", || {
             let facts = cluster.output("node_info", json!({"nid": 11 + at}));
             facts.to_string().contains(&new.fingerprint).then_some(())
@@ -75,8 +75,8 @@ fn assert_changes_apply(cluster: &TestCluster) {
     assert!(result["result_warnings"].is_null(), "all three have applied it: {result}");
 }
 
-/// The key of the authority comes from whoever has it, for the master may not: here it led before
-/// it was given the key, and the others' certificates end.
+/// A master may lack the CA key and must then fetch it from a node that has it. Here the master is
+/// elected without the key while another node's certificate is due.
 #[test]
 fn a_master_without_the_ca_key_fetches_it_from_a_follower() {
     let mut cluster = TestCluster::start(3, &Options::default());

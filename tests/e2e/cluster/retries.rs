@@ -1,4 +1,5 @@
-//! A call that is sent again: with a `request_id` it is the first call, on whichever master.
+//! Tests of retried calls. A retry with the same `request_id` returns the original job on any
+//! master.
 
 use serde_json::{Value, json};
 use tiebeam_testkit::eventually;
@@ -39,7 +40,7 @@ fn graceful_shutdown_transfers_leadership_and_answers_waiting_calls() {
     let (master, admin) = (cluster.master(), cluster.admin());
     let node = &cluster.nodes[master];
     let mut wire = node.connect();
-    // A revision that does not come keeps the job under way.
+    // Waiting for an unreachable revision keeps the job running.
     let params = json!({"timeout_s": 50, "nodes": [11], "revision": 1_000_000});
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
                       "params": ["config_wait", {"params": params, "request_id": "waits"}]});

@@ -1,4 +1,4 @@
-//! A new cluster key after a node was removed.
+//! Tests that the cluster key is rotated after a node is removed.
 
 use super::{post, request};
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ fn set_secret(cluster: &TestCluster, name: &str) {
     assert_eq!(result["result_code"], 0, "{result}");
 }
 
-/// The number of the key that seals `app/NAME` in a stopped node's State, and what it opens to.
+/// Decrypts `app/s/NAME` from a stopped node's State. Returns the key number and the plaintext.
 fn decrypt_secret(data: &Path, name: &str) -> (u32, String) {
     let state = OfflineState::read(data).expect("a folder").replay_all().expect("a State").state;
     let at = At::parse("app/s").expect("a path").child(name);
@@ -55,7 +55,7 @@ fn removing_a_node_rotates_the_cluster_key() {
     let (old_login, master) = (log_in(&cluster), cluster.master());
     assert_eq!(status(&cluster.nodes[master], &old_login), 200);
     let join: Value = cluster.output("node_token", json!({}));
-    // The learner is away while it happens; one of the voters goes.
+    // Stop the learner so that it misses the rotation, then remove a voter.
     assert_eq!(cluster.nodes[3].terminate(), 0);
     let gone = (0..3).find(|at| *at != cluster.master()).expect("a follower");
     cluster.output("node_remove", json!({"nid": 11 + gone}));
@@ -77,7 +77,7 @@ fn removing_a_node_rotates_the_cluster_key() {
     eventually("who was away has fetched it", || {
         (newest_key(&cluster.nodes[2]) == 2).then_some(())
     });
-    // Its token was derived from the key that the removed node has.
+    // The join token was derived from the key that the removed node has, so it must be refused.
     let text = join["token"].as_str().expect("a text").to_owned();
     let new_node = TestNode::init(Options::default());
     let mut join = tiebeamd_command();

@@ -13,7 +13,7 @@ use tiebeam_tests::{Options, TestNode, run};
 
 /// The level of the version under test.
 const OLD: u64 = FEATURE_LEVEL as u64;
-/// The level of the build that stands for the next version.
+/// The feature level of the build that simulates the next version.
 const NEXT: u64 = OLD + 1;
 
 fn level(cluster: &TestCluster) -> u64 {
@@ -27,14 +27,14 @@ fn lists_the_new_job(node: &TestNode) -> bool {
     jobs.as_array().expect("names").iter().any(|job| job == "level_probe")
 }
 
-/// `app/_N`: a name that only the next level refuses.
+/// Sets `app/_N`, a name that only the next level refuses, and returns the result code.
 fn set_old_name(cluster: &TestCluster, number: usize) -> i64 {
     let path = format!("app/_{number}");
     let result = cluster.exec("config_set", json!({"path": path, "value": number}));
     result["result_code"].as_i64().expect("a code")
 }
 
-/// What a stopped node held at an index.
+/// The digest of a stopped node's State at a log index.
 fn digest(program: &Path, node: &TestNode, index: u64) -> String {
     let mut check = daemon_command_for(program);
     check.arg("check").arg("--data").arg(&node.data);
@@ -63,7 +63,7 @@ fn the_level_rises_when_the_last_member_is_upgraded() {
         assert_eq!(cluster.nodes[at].terminate(), 0);
         cluster.nodes[at].set_program(&next);
         if at == 2 {
-            // The last one is away: it has not said yet what it supports.
+            // The last node is stopped and has not yet announced the level that it supports.
             std::thread::sleep(Duration::from_secs(3));
         }
         assert_old_level(&cluster, 2 * at + 1);
@@ -89,7 +89,7 @@ fn the_level_rises_when_the_last_member_is_upgraded() {
             cluster.nodes.iter().map(|node| digest(&next, node, index)).collect();
         assert!(all.iter().all(|one| *one == all[0]), "at {index}: {all:?}");
     }
-    // There is no way back.
+    // A downgrade is refused.
     let old = tiebeam_tests::program::tiebeamd_program();
     let mut start = daemon_command_for(&old);
     let ended = run(start.arg("run").arg("--data").arg(&cluster.nodes[0].data), "");

@@ -1,12 +1,11 @@
-//! What a command prints comes back as it was printed, and what it was given arrives as it was
-//! meant.
+//! Tests that a command's output is returned unchanged and its inputs arrive as intended.
 
 use super::{script, sh, start};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use tiebeam_tests::TestNode;
 
-/// The bytes of an output, piece by piece.
+/// Fetches a command's complete output in chunks.
 fn fetch_output(node: &TestNode, job: &Value) -> Vec<u8> {
     use base64::Engine;
     let (mut all, mut from) = (Vec::new(), json!(0));

@@ -1,37 +1,38 @@
-//! A program with a family that is hard to get rid of, and the look at who of it still lives.
+//! A script whose process tree is hard to kill, and a way to find its surviving processes.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use tiebeam_testkit::eventually;
 
-/// Says `ready` and waits, with children that left its session: one that takes no notice of
-/// SIGTERM, and one whose parent has gone. Six processes.
+/// A script that prints `ready` and waits, with six processes in total. Two descendants leave its
+/// session: one ignores SIGTERM, and the other is orphaned.
 pub const TREE_SCRIPT: &str = "setsid sh -c 'trap \"\" TERM; sleep 600; sleep 600' & \
     (setsid sh -c 'sleep 600; sleep 600' &); echo ready; sleep 600; sleep 600";
-/// The processes of [`TREE_SCRIPT`].
+/// The number of processes that `TREE_SCRIPT` runs.
 pub const TREE_SIZE: usize = 6;
 
-/// The variable by which the processes of one command are known: children inherit it.
+/// The environment variable that identifies a command's processes. Children inherit it.
 const MARK: &str = "TIEBEAM_TEST_MARK";
 
-/// Counts the marks of this process.
+/// Counter that makes tags unique within this process.
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
-/// A mark that no other command has.
+/// A unique environment value that identifies the processes of one command.
 pub struct ProcessTag(String);
 
 impl ProcessTag {
-    /// A new one.
+    /// Creates a unique tag.
     pub fn new() -> ProcessTag {
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         ProcessTag(format!("{}-{count}", std::process::id()))
     }
 
-    /// The `env` of `command_run`.
+    /// The `env` parameter of `command_run` that applies this tag.
     pub fn env(&self) -> serde_json::Value {
         serde_json::json!({MARK: self.0})
     }
 
-    /// The living processes that have it, in containers too. A zombie has no environment left.
+    /// The live processes with this tag, including those in containers. Zombies are excluded
+    /// because they have no environment.
     pub fn processes(&self) -> Vec<u32> {
         let wanted = format!("{MARK}={}", self.0);
         let has_it = |pid: &u32| {
@@ -43,7 +44,7 @@ impl ProcessTag {
         pids.filter(has_it).collect()
     }
 
-    /// Waits until as many processes have it.
+    /// Waits until exactly `count` processes have this tag.
     #[track_caller]
     pub fn await_processes(&self, count: usize) {
         eventually(&format!("{count} processes run"), || {

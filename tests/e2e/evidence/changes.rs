@@ -1,4 +1,4 @@
-//! What can be done to a copy of a folder `jobs`.
+//! Harmless and malicious modifications to a copy of a `jobs` directory.
 
 use crate::full::incidents::IncidentRng;
 use serde_json::{Map, Value, json};
@@ -10,7 +10,7 @@ use tiebeam_proto::{canonical, chain, proof};
 const CHAIN: &str = "chain.jsonl";
 const PROOF: &str = "proof.jsonl";
 
-/// What is done, whether it is harmless, and how it is done.
+/// A modification's description, whether it is harmless, and the function that applies it.
 type Change = (&'static str, bool, fn(&mut JobsDirCopy, &mut IncidentRng));
 
 pub const CHANGES: [Change; 28] = [
@@ -158,7 +158,7 @@ fn erase(part: &mut Value, names: [&str; 3]) {
     part.insert("erasable".to_owned(), json!(seal));
 }
 
-/// Changes one value somewhere in this one.
+/// Modifies one randomly chosen leaf of `value`.
 fn corrupt(value: &mut Value, seed: &mut IncidentRng) {
     match value {
         Value::Object(map) if !map.is_empty() => {
@@ -174,12 +174,12 @@ fn corrupt(value: &mut Value, seed: &mut IncidentRng) {
     }
 }
 
-/// The texts of all files, by their paths below `jobs`.
+/// The contents of all files, keyed by path relative to `jobs`.
 #[derive(Clone, PartialEq)]
 pub struct JobsDirCopy(BTreeMap<PathBuf, String>);
 
 impl JobsDirCopy {
-    /// Leaves out files that go meanwhile.
+    /// Reads a `jobs` directory, skipping files that are deleted meanwhile.
     pub fn read(jobs: &Path) -> JobsDirCopy {
         let (mut files, mut paths) = (BTreeMap::new(), vec![jobs.to_owned()]);
         while let Some(path) = paths.pop() {
@@ -201,14 +201,14 @@ impl JobsDirCopy {
         to.to_owned()
     }
 
-    /// The job files that have this text.
+    /// The job files that contain `part`.
     pub fn files_with(&self, part: &str) -> Vec<PathBuf> {
         let paths = self.0.iter().filter(|(_, text)| text.contains(part)).map(|(path, _)| path);
         paths.filter(|path| path.extension().is_some_and(|end| end == "yaml")).cloned().collect()
     }
 
-    /// Changes a record, gives it the right hash in the first chain, and deletes the file of the
-    /// next record, which would not fit any more.
+    /// Changes a record and recomputes its hash in the first chain. Deletes the next record's file,
+    /// whose link would not match.
     pub fn forge(&mut self, path: &Path, change: impl FnOnce(&mut Value)) {
         self.edit(path, |file| change(&mut file.record));
         let JobFile { record, link, .. } = self.parsed(path);
@@ -221,7 +221,7 @@ impl JobsDirCopy {
         self.set_bound("files_from", link.index + 2);
     }
 
-    /// Whether the bounds demand every job file that is there.
+    /// Whether the bounds file covers every existing job file.
     pub fn has_current_bounds(&self) -> bool {
         let newest = self.files_with("").iter().map(|path| self.index(path)).max();
         self.bounds()["files_to"].as_u64() >= newest
@@ -282,7 +282,7 @@ impl JobsDirCopy {
         }
     }
 
-    /// Changes the longest file of one chain at a line between two others; gives the file's name.
+    /// Edits the longest file of a random chain at an inner line, and returns the file's name.
     fn edit_lines(
         &mut self,
         seed: &mut IncidentRng,

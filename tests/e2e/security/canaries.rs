@@ -1,6 +1,6 @@
-//! Secrets are planted wherever a client can put one, and looked for wherever the daemon can leave
-//! one: every file of the data folder (as it is, decompressed, as hex and as base64), its own log,
-//! `/metrics`, events, every answer, and the processes' arguments and environment.
+//! Plants canary secrets in every client input and searches for leaks in every output: the data
+//! directory's files (raw, decompressed, as hex and as base64), the daemon's log, `/metrics`,
+//! events, responses, and the arguments and environment of processes.
 
 mod plant;
 pub(crate) mod search;
@@ -10,7 +10,7 @@ use search::Haystack;
 use serde_json::{Value, json};
 use tiebeam_tests::{Login, Options, TestNode, Wire};
 
-/// A text of the reason of a job: kept in the record by contract, and nowhere else.
+/// Canary for a job's reason, which must appear in the job's record and nowhere else.
 const REASON: &str = "canary-reason-6d1e77";
 
 fn start_node() -> TestNode {
@@ -36,7 +36,7 @@ fn events(wire: &mut Wire, login: &Login) -> Vec<u8> {
     }
 }
 
-/// Everything that the API tells of every job, to `admin`.
+/// Returns the history pages and every job's record and job file, as `admin` sees them.
 fn records(wire: &mut Wire, login: &Login) -> Vec<(String, Vec<u8>)> {
     let (mut found, mut cursor) = (Vec::new(), Value::Null);
     loop {
@@ -90,13 +90,14 @@ fn no_secret_is_left_anywhere() {
         hay.add(job, node.exec(job, params).to_string().into_bytes());
     }
     drop(wire);
-    // It is in the data folder; what tells of the node is made for strangers to read.
+    // The debug archive is meant for outsiders. It is written to the data directory, so the search
+    // below covers it.
     node.output("debug_collect", json!({}));
     hay.add_folder(&node.data);
     hay.assert_absent(&planted.secrets);
     assert!(hay.contains("n11/health.json"), "the archive is unfolded");
 
-    // Again after a clean end, when everything is on disk, and after the offline check.
+    // Search again after a clean shutdown, which flushes everything, and after the offline check.
     assert_eq!(node.terminate(), 0);
     let checked = node.check();
     assert_eq!(checked.code, 0, "{}{}", checked.out, checked.err);
@@ -123,7 +124,7 @@ fn secrets_are_in_no_arguments_and_no_environment() {
     for process in &processes {
         let arguments = &process.arguments;
         assert!(!arguments.contains("canary"), "{arguments}");
-        // `env` is the environment of the program, and of nobody else.
+        // Only the command itself may have `env` in its environment.
         let is_program = arguments.starts_with("/bin/sleep");
         assert!(is_program || !process.environment.contains("canary"), "{arguments}");
         assert!(!is_program || !process.environment.contains("CARGO_"), "a clean environment");

@@ -1,4 +1,4 @@
-//! The security table of HTTP: every door × every person.
+//! Access matrix for HTTP: every endpoint against every principal.
 
 use super::principals::{AccessLevel, PrincipalFixture};
 use serde_json::json;
@@ -7,14 +7,14 @@ use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode};
 
-/// A door of HTTP, and the status for somebody in and somebody out.
+/// An HTTP endpoint and the status that it returns to each kind of caller.
 struct HttpEndpoint {
     method: &'static str,
     path: &'static str,
     status: fn(AccessLevel) -> u16,
 }
 
-/// Only with a good login; 200 then.
+/// Expected status of an endpoint that needs only a valid login.
 fn login_status(rank: AccessLevel) -> u16 {
     match rank {
         AccessLevel::NoLogin | AccessLevel::BadLogin => 401,
@@ -23,7 +23,7 @@ fn login_status(rank: AccessLevel) -> u16 {
     }
 }
 
-/// As [`login_status`], but what is asked for is a WebSocket.
+/// Like `login_status`, but for a plain request to the WebSocket endpoint.
 fn no_upgrade(rank: AccessLevel) -> u16 {
     match login_status(rank) {
         200 => 400,
@@ -31,7 +31,7 @@ fn no_upgrade(rank: AccessLevel) -> u16 {
     }
 }
 
-/// For administrators and monitors.
+/// Expected status of an endpoint that is restricted to administrators and monitors.
 fn monitor_status(rank: AccessLevel) -> u16 {
     match rank {
         AccessLevel::Plain | AccessLevel::Auditor => 403,
@@ -39,17 +39,17 @@ fn monitor_status(rank: AccessLevel) -> u16 {
     }
 }
 
-/// Whoever is let through learns that there is no such device or job.
+/// Turns 200 into 404, because an authorized caller learns that the device or job does not exist.
 const fn or_not_found(status: u16) -> u16 {
     if status == 200 { 404 } else { status }
 }
 
-/// An act on a device that does not exist.
+/// Expected status of an act on a device that does not exist.
 fn act_status(rank: AccessLevel) -> u16 {
     if rank == AccessLevel::Monitor { 403 } else { probe_status(rank) }
 }
 
-/// A look at a device that does not exist.
+/// Expected status of a probe of a device that does not exist.
 fn probe_status(rank: AccessLevel) -> u16 {
     or_not_found(monitor_status(rank))
 }
@@ -89,7 +89,7 @@ const ENDPOINTS: [HttpEndpoint; 34] = [
     HttpEndpoint { method: "GET", path: "/is_master", status: |_| 200 },
     HttpEndpoint { method: "GET", path: "/health/live", status: |_| 200 },
     HttpEndpoint { method: "GET", path: "/health/ready", status: |_| 200 },
-    // Open to everybody: what opens it is a token in the body, and a call is none.
+    // `/join` needs no login, but a join token in the body. The RPC call sent here is not one.
     HttpEndpoint { method: "POST", path: "/join", status: |_| 400 },
     HttpEndpoint { method: "GET", path: "/join", status: |_| 405 },
     HttpEndpoint { method: "GET", path: "/ws", status: no_upgrade },
@@ -132,8 +132,8 @@ fn http_endpoints_enforce_access_for_every_principal() {
     assert_peers_only(&crowd.node);
 }
 
-/// The protocol of the members is for members: without a certificate, and with a user's, the
-/// connection ends before anything is answered.
+/// Asserts that the peer protocol closes the connection without a response if the client has no
+/// certificate or a user's certificate.
 fn assert_peers_only(node: &TestNode) {
     let (chain, key) = super::principals::user_certificate(node, "u_exausers");
     for own in [None, Some(Certificate { chain: &chain, key: &key })] {

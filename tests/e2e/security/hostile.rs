@@ -1,6 +1,6 @@
-//! What no client should send: too much, too deep, too slow, from the wrong place, with control
-//! characters where names belong. Each gets a clear answer or a closed connection; the node stays
-//! up, its memory comes back and no line of its log is forged.
+//! Malicious input: too large, too deeply nested, too slow, from a foreign origin, or with control
+//! characters in names. Each request must get a clear error or a closed connection. The node must
+//! stay up, release its memory and write no forged log line.
 
 mod memory;
 mod parameters;
@@ -11,10 +11,10 @@ use std::io::{Read, Write};
 use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::{Login, Options, Reply, TestNode};
 
-/// What stands at the start of a line if a client could begin one in the log.
+/// Marker that starts a log line if log injection succeeds.
 const FORGED: &str = "FORGED";
 
-/// Texts where a name, a path or a line belongs.
+/// Injection payloads for inputs that expect a name, a path or a line.
 const PAYLOADS: [&str; 12] = [
     "../../../../etc/shadow",
     "a\0b",
@@ -38,7 +38,7 @@ fn endpoint(node: &TestNode) -> RawEndpoint {
     RawEndpoint::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
 }
 
-/// The node is the same process and answers; every line of its log is one that it wrote.
+/// Asserts that the node still runs and responds, and that its log has no forged line.
 fn assert_healthy(node: &mut TestNode) {
     assert_eq!(node.exit_code(), None, "the node is up");
     let state = node.call(&node.admin(), "user_state", json!([])).expect("it answers");
@@ -60,7 +60,7 @@ fn assert_healthy(node: &mut TestNode) {
     }
 }
 
-/// A body, as `admin`, on a connection of its own.
+/// Posts a body as `admin` on a new connection.
 fn post(node: &TestNode, path: &str, body: &[u8]) -> Reply {
     let mut wire = node.connect();
     wire.request("POST", path, &node.admin(), &[], body).expect("an answer")
@@ -144,7 +144,7 @@ fn oversized_body_gets_413_or_401_if_unauthenticated() {
     for size in [(1 << 20) + 1, 3 << 20, 16 << 20] {
         let mut wire = node.connect();
         let answered = wire.request("POST", "/", &node.admin(), &[], &vec![b' '; size]);
-        // Beyond what is drained the connection may end before the body was sent.
+        // If the body exceeds the drain limit, the connection may close before it is fully sent.
         if let Ok(reply) = answered {
             assert_eq!(reply.status, 413, "{size}");
         } else {
@@ -157,7 +157,7 @@ fn oversized_body_gets_413_or_401_if_unauthenticated() {
         body
     };
     assert_eq!(post(&node, "/", &padded(1 << 20)).status, 200, "exactly the limit");
-    // Before the login 4 KiB are read, and nothing of it is parsed.
+    // Without a login, the server reads at most 4 KiB and parses none of these bodies.
     for body in [padded(5000), vec![b'['; 100_000], b"<!DOCTYPE a>".to_vec()] {
         let mut wire = node.connect();
         let reply = wire.request("POST", "/", &Login::None, &[], &body).expect("an answer");
@@ -205,7 +205,7 @@ fn plain_http_foreign_origins_and_foreign_hosts_are_rejected() {
         let reply = reply.expect("an answer");
         assert_eq!(reply.status, status, "{headers:?}: {}", reply.text());
     }
-    // Neither a socket nor a probe is open to pages.
+    // Foreign web pages can reach neither the WebSocket nor the monitoring endpoints.
     for path in ["/ws", "/metrics", "/master", "/health/live"] {
         let headers = [("Origin", "https://evil.example")];
         let mut wire = node.connect();
@@ -238,7 +238,7 @@ fn malformed_headers_and_credentials_are_rejected() {
     for head in heads {
         let mut wire = node.connect();
         wire.send_raw(head).expect("the connection is open");
-        // 401 where the head is sound and only the body is not: nobody was logged in.
+        // If only the body is malformed, the status is 401, because the request has no credentials.
         match wire.read_reply() {
             Ok(reply) => assert!([400, 401, 405].contains(&reply.status), "{}", reply.status),
             Err(_) => continue,

@@ -1,4 +1,4 @@
-//! Passwords, first passwords and tokens: how they are slowed, how they live and how they die.
+//! Throttling of failed logins, initial passwords, and the expiry and revocation of tokens.
 
 use super::canaries::search::audit_records;
 use super::principals::{new_network, token};
@@ -10,17 +10,17 @@ use tiebeam_proto::time::Time;
 use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::{Login, Options, TestNode};
 
-/// An answer to a failed login comes no later than this; the machine may be busy, so what is
-/// asserted is four times as long.
+/// Time limit for the response to a failed login. It is four times the server's maximum delay, to
+/// allow for a busy machine.
 const REFUSED_WITHIN: Duration = Duration::from_secs(8);
-/// The slow-down of the fourth failure in a row, less what a clock may differ.
+/// Delay of the fourth consecutive failure, minus a tolerance for clock differences.
 const THROTTLE_DELAY_MIN: Duration = Duration::from_millis(1700);
 
 fn endpoint(node: &TestNode) -> RawEndpoint {
     RawEndpoint::new(node.address, &node.ca_file, "http/1.1", None).expect("a door")
 }
 
-/// The status of a call with this login from this address, and how long it took.
+/// Makes a call with this login from `source`. Returns the HTTP status and the duration.
 fn try_login(endpoint: &RawEndpoint, source: Ipv4Addr, login: &Login) -> (u16, Duration) {
     let mut wire = endpoint.with_source(source).open().expect("a connection");
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "user_state"}).to_string();
@@ -29,8 +29,8 @@ fn try_login(endpoint: &RawEndpoint, source: Ipv4Addr, login: &Login) -> (u16, D
     (reply.status, began.elapsed())
 }
 
-/// As [`try_login`], from networks that were not used before, and again while too many logins wait to
-/// be verified: that is 503 and says nothing about this one.
+/// Like `try_login`, but from a fresh network. Retries on 503, which only means that the password
+/// verification queue is full.
 fn try_login_with_retry(endpoint: &RawEndpoint, login: &Login) -> (u16, Duration) {
     let began = Instant::now();
     loop {
@@ -45,7 +45,7 @@ fn can_log_in(node: &TestNode, login: &Login) -> bool {
     try_login(&endpoint(node), new_network(), login).0 == 200
 }
 
-/// The audit records that `admin` is shown: their words and users.
+/// Returns the kind and user of each audit record that `admin` can see.
 pub(super) fn list_audit_records(node: &TestNode) -> Vec<(String, String)> {
     let (mut found, mut cursor) = (Vec::new(), Value::Null);
     loop {
@@ -64,8 +64,8 @@ pub(super) fn list_audit_records(node: &TestNode) -> Vec<(String, String)> {
     }
 }
 
-/// Failed logins of a user from one address, as the history of the stopped node has them: there
-/// are few records, 10 s apart, and nobody is left out.
+/// Asserts that the stopped node's history aggregates a user's failed logins from one address into
+/// a few records, 10 s apart, whose counts add up to `failures`.
 fn assert_failures_aggregated(node: &TestNode, user: &str, source: Ipv4Addr, failures: u64) {
     let source = source.to_string();
     let records: Vec<Value> = audit_records(&node.data)
@@ -80,7 +80,7 @@ fn assert_failures_aggregated(node: &TestNode, user: &str, source: Ipv4Addr, fai
         .map(|record| serde_json::from_value::<Time>(record["time"].clone()).expect("a time").0)
         .collect();
     assert_eq!(times.len(), records.len(), "{records:#?}");
-    // The first is told at once, and what follows is counted.
+    // The first failure is recorded at once, and later ones are aggregated.
     let gaps = times.iter().zip(times.iter().skip(2)).map(|(one, next)| next - one);
     for gap in gaps {
         assert!(gap >= 9_900_000, "two records in 10 s: {records:#?}");
@@ -110,7 +110,7 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
             })
             .collect();
         std::thread::sleep(Duration::from_millis(100));
-        // From elsewhere the right password is right, at once and all the time.
+        // The correct password from another network keeps working during the burst.
         for _ in 0..3 {
             let (status, took) = try_login_with_retry(&endpoint, &node.admin());
             assert_eq!(status, 200);
@@ -119,11 +119,11 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
         for one in burst {
             let (status, _) = one.join().expect("an answer");
             assert!([401, 503].contains(&status), "{status}");
-            // Who found no room was not verified, so nothing failed.
+            // A request rejected with 503 was never verified, so it does not count as a failure.
             failures += u64::from(status == 401);
         }
     });
-    // And from the guesser's own network, once it is quiet there.
+    // After the burst, the correct password also works from the attacker's network.
     assert_eq!(try_login(&endpoint, guesser, &node.admin()).0, 200);
     assert_eq!(node.terminate(), 0);
     assert_failures_aggregated(&node, "admin", guesser, failures);
@@ -181,7 +181,7 @@ fn the_first_password_is_set_once_with_the_secret() {
     assert!(can_log_in(&node, &login));
     assert_eq!(init(&secret, "another-one-of-dora"), json!(401), "it is used up");
     assert!(can_log_in(&node, &login));
-    // A password that is set ends a secret that was not used.
+    // Setting a password invalidates an unused one-time secret.
     let params = json!({"username": "emil", "userid": 3002, "group": "exausers"});
     let made = node.output("user_create", params);
     let secret = made["one_time_secret"].as_str().expect("a secret").to_owned();
@@ -235,7 +235,7 @@ fn token_is_invalidated_by_expiry_logout_or_a_change_of_its_user() {
             short = fresh();
         }
     }
-    // Enabled again, the old token stays dead; so it does when the user is made again.
+    // An old token stays invalid after the user is re-enabled or re-created.
     node.output("user_modify", json!({"username": "frida", "login_enabled": true}));
     assert!(!can_log_in(&node, &short));
     let last = fresh();
@@ -257,7 +257,7 @@ fn revoking_a_login_ends_its_websocket_and_long_poll() {
         let poll = scope.spawn(|| {
             let call = json!({"jsonrpc": "2.0", "id": 1, "method": "events",
                               "params": [subscription, 60]});
-            // One that comes only after the change is refused at once, which is as good an end.
+            // If the poll arrives after the user is disabled, it gets 401, which is acceptable too.
             node.connect().request("POST", "/", &login, &[], call.to_string().as_bytes())
         });
         std::thread::sleep(Duration::from_millis(300));
@@ -269,7 +269,7 @@ fn revoking_a_login_ends_its_websocket_and_long_poll() {
         assert!([200, 401].contains(&answer.status), "{}", answer.status);
         assert!(began.elapsed() < Duration::from_secs(30), "the poll ends with the login");
     });
-    // A token that its owner ends takes its sockets along, though nothing else happens then.
+    // Logging out closes the token's WebSockets, even if the node is otherwise idle.
     node.output("user_modify", json!({"username": "gina", "login_enabled": true}));
     let text = token(&node, "gina", 600);
     let login = Login::Bearer(text.clone());

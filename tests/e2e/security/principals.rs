@@ -1,4 +1,4 @@
-//! Everybody who may stand before the door: who they say they are, how they come, what they are.
+//! The callers that the security tests use, with their credentials, transports and access levels.
 
 use super::protocols::RpcTestSession;
 use serde_json::{Value, json};
@@ -20,17 +20,17 @@ use tiebeamd::local::ca::{self, CertificateAuthority};
 use tiebeamd::local::identity::Identity;
 use tiebeamd::local::keys::{self, NodeKeys};
 
-/// An operating system user who is no user of the cluster: `nobody`.
+/// The uid of `nobody`, an operating system user that is not a cluster user.
 const NOBODY_UID: u32 = 65534;
 
-/// What a person is to the cluster, which decides everything.
+/// A caller's access level, which determines every expected response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AccessLevel {
-    /// Shows nothing.
+    /// Presents no credentials.
     NoLogin,
-    /// Shows something that is not or no longer good.
+    /// Presents wrong, expired or revoked credentials.
     BadLogin,
-    /// A process at the unix socket whose user is nobody here.
+    /// A process on the unix socket whose uid belongs to no cluster user.
     Stranger,
     /// The user `root`.
     Root,
@@ -61,19 +61,20 @@ impl AccessLevel {
 enum CallerTransport {
     Tls(RawEndpoint),
     Unix(PathBuf),
-    /// A process of another user that passes bytes on to the socket.
+    /// Through a process of another user that relays bytes to the unix socket.
     Relay(SocketAddr),
 }
 
-/// One of them.
+/// A caller with its credentials and transport.
 pub(super) struct TestPrincipal {
-    /// For the table.
+    /// Column heading in the printed table.
     pub(super) title: &'static str,
-    /// The user, if there is one.
+    /// The user name, or empty if the caller is not a user.
     pub(super) user: &'static str,
     pub(super) rank: AccessLevel,
     pub(super) login: Login,
-    /// Failed logins are slowed per source: who fails comes from a new network each time.
+    /// Whether each connection comes from a new network. This avoids the per-source throttling of
+    /// failed logins.
     rotates_source: bool,
     transport: CallerTransport,
 }
@@ -87,7 +88,7 @@ pub(super) fn new_network() -> Ipv4Addr {
 }
 
 impl TestPrincipal {
-    /// A connection of this person.
+    /// Opens a connection as this principal.
     pub(super) fn connect(&self) -> io::Result<Wire> {
         match &self.transport {
             CallerTransport::Tls(endpoint) if self.rotates_source => {
@@ -99,7 +100,8 @@ impl TestPrincipal {
         }
     }
 
-    /// What to make calls with: one set of connections, or for who moves a new one each time.
+    /// Returns a session that calls as this principal. A principal that rotates its source needs a
+    /// new session for each call.
     pub(super) fn session(&self) -> RpcTestSession<'_> {
         RpcTestSession::new(&self.login, || self.connect())
     }
@@ -109,16 +111,16 @@ impl TestPrincipal {
     }
 }
 
-/// A node with everybody.
+/// A running node and all test principals.
 pub(super) struct PrincipalFixture {
     pub(super) node: TestNode,
     pub(super) people: Vec<TestPrincipal>,
     _relay: Option<Relay>,
-    /// Before which they stand, if it is not the node itself.
+    /// The follower that the principals connect to, if they do not connect to `node`.
     _follower: Option<TestNode>,
 }
 
-/// The titles of the users of the default groups, in the order of [`BUILT_IN_GROUPS`].
+/// Group name, test user and access level of each group, in the order of [`BUILT_IN_GROUPS`].
 const GROUPS: [(&str, &str, AccessLevel); 8] = [
     ("root", "root", AccessLevel::Root),
     ("exausers", "u_exausers", AccessLevel::Plain),
@@ -131,13 +133,13 @@ const GROUPS: [(&str, &str, AccessLevel); 8] = [
 ];
 
 impl PrincipalFixture {
-    /// Makes everybody, before the doors of this node.
+    /// Creates all principals, which connect directly to this node.
     pub(super) fn new(node: TestNode) -> PrincipalFixture {
         let (people, relay) = create_principals(&node, &node);
         PrincipalFixture { node, people, _relay: relay, _follower: None }
     }
 
-    /// Makes everybody, before the doors of a member that is not the master and passes calls on.
+    /// Creates all principals, which connect to a follower that forwards calls to the master.
     pub(super) fn via_follower() -> PrincipalFixture {
         let options = Options::default().set("rpc.on_follower", "forward");
         let mut cluster = TestCluster::start(2, &options);
@@ -148,7 +150,7 @@ impl PrincipalFixture {
     }
 }
 
-/// Makes everybody on `node`, the master; they come to `front`.
+/// Creates all principals on `node`, the master. They connect to `front`.
 fn create_principals(node: &TestNode, front: &TestNode) -> (Vec<TestPrincipal>, Option<Relay>) {
     let endpoint =
         RawEndpoint::new(front.address, &front.ca_file, "http/1.1", None).expect("a door");
@@ -212,14 +214,14 @@ fn set_root_password(node: &TestNode) {
     assert_eq!(result.expect("a job")["result_code"], 0);
 }
 
-/// A token of a user made by [`TestNode::user`].
+/// Returns a bearer token for a user created by [`TestNode::user`].
 pub(super) fn token(node: &TestNode, user: &str, ttl_s: u64) -> String {
     let params = json!([user, format!("{user}-has-a-password"), ttl_s]);
     let made = node.call(&Login::None, "user_login", params).expect("a token");
     made["token"].as_str().expect("a token is a text").to_owned()
 }
 
-/// Logins that were good once.
+/// Returns an expired token, a revoked token and the login of a disabled user.
 fn invalidated_logins(node: &TestNode) -> impl Iterator<Item = (&'static str, Login)> {
     node.create_user("u_former", 1900, "exaadm");
     let login = node.create_user("u_disabled", 1901, "exaadm");
@@ -232,7 +234,8 @@ fn invalidated_logins(node: &TestNode) -> impl Iterator<Item = (&'static str, Lo
     [("expired", Login::Bearer(expired)), ("revoked", itself), ("disabled", login)].into_iter()
 }
 
-/// Who comes with a certificate: a node, whom it logs in as nobody, and a user.
+/// Returns the principals with client certificates: a node's, which authenticates no user, and a
+/// user's.
 fn certificate_principals(
     node: &TestNode,
     front: &TestNode,
@@ -266,7 +269,7 @@ fn certificate_principals(
     vec![by_node, by_user]
 }
 
-/// A certificate of the cluster's authority for a user, and its key.
+/// Issues a user certificate from the cluster's CA. Returns the certificate and its key.
 pub(super) fn user_certificate(node: &TestNode, user: &str) -> (String, String) {
     let keys = NodeKeys::load(&node.data).expect("the node's keys");
     let authority = std::fs::read_to_string(&node.ca_file).expect("the authority");
@@ -285,7 +288,7 @@ pub(super) fn now_us() -> i64 {
     i64::try_from(now.expect("after 1970").as_micros()).expect("before 292000")
 }
 
-/// The node asks for certificates a moment after the setting has changed.
+/// Waits until the node accepts client certificates, which is shortly after the setting changes.
 fn wait_for_certificates(holder: &TestPrincipal) {
     let until = Instant::now() + Duration::from_secs(20);
     while Instant::now() < until {
@@ -300,7 +303,7 @@ fn wait_for_certificates(holder: &TestPrincipal) {
     panic!("a user's certificate does not log in");
 }
 
-/// A process of [`NOBODY_UID`] that passes bytes between a port and the socket.
+/// A process running as `nobody` that relays bytes between a TCP port and the unix socket.
 struct Relay {
     address: SocketAddr,
     child: Child,
@@ -331,7 +334,7 @@ while True:
 impl Relay {
     fn start(node: &TestNode) -> Option<Relay> {
         let group = "security: another user at the unix socket";
-        // Only root can be somebody else; python can pass bytes on.
+        // Switching to another user needs root, and the relay needs Python.
         let is_there = need(group, &["python3", "-c", "import os; assert os.getuid() == 0"]);
         if !is_there {
             return None;
@@ -372,7 +375,7 @@ fn open_to_all(path: &Path, mode: u32) {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("a mode");
 }
 
-/// The parameters of [`Lines::ask`] for a job to its end.
+/// Builds the parameters of a `job_exec` call.
 pub(super) fn job_exec_params(name: &str, kwargs: Value) -> Value {
     json!([name, kwargs])
 }

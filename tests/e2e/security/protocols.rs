@@ -1,4 +1,4 @@
-//! One call in each of the seven forms in which a client can make it, and what came of it.
+//! Makes a call in any of the seven supported protocol forms and normalizes the response.
 
 use serde_json::{Value, json};
 use std::io;
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tiebeam_proto::xml;
 use tiebeam_tests::{Login, Reply, Wire};
 
-/// How a call is made.
+/// The protocol and framing of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ProtocolForm {
     /// JSON-RPC, alone.
@@ -25,7 +25,7 @@ pub(crate) enum ProtocolForm {
     WebSocket,
 }
 
-/// All of them, in the order in which the table prints them.
+/// All forms, in the order in which the table prints them.
 pub(crate) const FORMS: [ProtocolForm; 7] = [
     ProtocolForm::Single,
     ProtocolForm::Batch,
@@ -36,19 +36,19 @@ pub(crate) const FORMS: [ProtocolForm; 7] = [
     ProtocolForm::WebSocket,
 ];
 
-/// What came of a call.
+/// The response to a call, independent of the protocol form.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
     /// A result.
     Result(Value),
     /// An error or fault with this code and text.
     Error(i64, String),
-    /// HTTP refused it.
+    /// The request was rejected with this HTTP status.
     Http(u16),
 }
 
 impl Outcome {
-    /// The error code, 0 for a result, the status for a refusal of HTTP.
+    /// Returns 0 for a result, otherwise the error code or the HTTP status.
     pub(crate) fn code(&self) -> i64 {
         match self {
             Outcome::Result(_) => 0,
@@ -58,7 +58,7 @@ impl Outcome {
     }
 }
 
-/// One connection, and one for the WebSocket once it was asked for.
+/// A caller's HTTP connection and WebSocket, each opened on first use.
 pub(crate) struct RpcTestSession<'a> {
     connect: Box<dyn Fn() -> io::Result<Wire> + 'a>,
     login: Login,
@@ -91,8 +91,7 @@ impl<'a> RpcTestSession<'a> {
         self.http_connection().request("POST", path, &login, &[], body).expect("an answer")
     }
 
-    /// Makes a call; again while too many logins wait to be verified, which is 503 and says
-    /// nothing about the caller.
+    /// Makes a call. Retries on 503, which only means that the password verification queue is full.
     pub(crate) fn call(&mut self, form: ProtocolForm, method: &str, params: &Value) -> Outcome {
         let until = Instant::now() + Duration::from_secs(60);
         loop {
@@ -157,7 +156,7 @@ fn list(params: &Value) -> Vec<Value> {
     params.as_array().cloned().unwrap_or_default()
 }
 
-/// As ConfD's clients write it: the job beside the method.
+/// Builds a bare `/rest` body as ConfD's clients do, with `job` next to `method`.
 fn bare_rest_body(method: &str, params: &Value) -> Value {
     let params = list(params);
     match (method, params.as_slice()) {

@@ -1,5 +1,5 @@
-//! Jobs that nobody waits for cost nothing once they have ended. Here small and without a look at
-//! the clock; `tiebeam_tests::shape` by hand with 100,000 jobs and a release build.
+//! Finished jobs that no caller waits for must add no cost. This test is small and checks no
+//! timings. For those, run `tiebeam_tests::scaling` manually with 100,000 jobs and a release build.
 
 use serde_json::json;
 use tiebeam_tests::scaling::{self, MeasuredNode};

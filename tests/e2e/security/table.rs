@@ -1,9 +1,9 @@
-//! The security table: every method × every person × every form, every job × every user, each at
-//! the master and forwarded by another member.
+//! Access matrix: every method × principal × protocol form, and every job × user, both on the
+//! master and forwarded by a follower.
 //!
-//! What is expected stands here, by hand, per method and per job; a method or job without a row
-//! fails. Nothing is derived from the daemon's own declarations: a right that is widened by mistake
-//! must fail here.
+//! The expected access is listed explicitly for each method and job, and a missing row fails the
+//! test. It is not derived from the daemon's declarations, so that an accidentally widened
+//! permission is caught.
 
 use super::principals::{AccessLevel, PrincipalFixture, TestPrincipal, job_exec_params};
 use super::protocols::{FORMS, Outcome, ProtocolForm};
@@ -12,27 +12,27 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use tiebeam_tests::{Options, TestNode};
 
-/// Who may call a method.
+/// The access rule of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MethodAccess {
-    /// Also without a login, alone in its request.
+    /// Needs no login if the call is the only one in its request.
     Everybody,
-    /// Whoever is logged in.
+    /// Any authenticated user.
     LoggedIn,
-    /// Whoever may see a job of `admin`.
+    /// Users who may see a job of `admin`.
     SeesJob,
-    /// Whoever may cancel it.
+    /// Users who may cancel a job of `admin`.
     CancelsJob,
 }
 
-/// What a caller meets.
+/// The result of a call's access check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AccessResult {
     /// The method ran: a result, or an error about its arguments.
     Ran,
     /// 401.
     NoLogin,
-    /// 403: not let in.
+    /// HTTP 403: the caller is not admitted at all.
     Stranger,
     /// -32003.
     Forbidden,
@@ -64,7 +64,8 @@ impl AccessResult {
     }
 }
 
-/// A method, its rule, and arguments that hurt nobody; `JOB` stands for a job of `admin`.
+/// A method, its access rule, and a function that builds harmless arguments from the id of a job of
+/// `admin`.
 type MethodRow = (&'static str, MethodAccess, fn(&str) -> Value);
 
 const METHODS: [MethodRow; 28] = [
@@ -98,14 +99,14 @@ const METHODS: [MethodRow; 28] = [
     ("user_state", MethodAccess::LoggedIn, |_| json!([])),
 ];
 
-/// Who may run a job.
+/// The access rule of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JobAccess {
     Everybody,
     Administrators,
-    /// And the group `monitor`.
+    /// Administrators and the group `monitor`.
     OrMonitors,
-    /// And a user about themself, whom this parameter names.
+    /// Administrators, and the user named by this parameter.
     OrSelf(&'static str),
 }
 
@@ -252,10 +253,10 @@ fn every_method_and_every_job_has_a_row() {
     }
 }
 
-/// A call that a person made, and what they met instead of what they should.
+/// Description of a call whose access result was not the expected one.
 type AccessMismatch = String;
 
-/// One person's column: for each method a letter per form.
+/// Calls every method as one principal. Returns one letter per method and form, and the mismatches.
 fn methods_column(person: &TestPrincipal, admins_job: &str) -> (Vec<String>, Vec<AccessMismatch>) {
     let mut lines = person.session();
     let (mut letters, mut wrong) = (Vec::new(), Vec::new());
@@ -320,7 +321,7 @@ fn print_table(people: &[TestPrincipal], columns: &[(Vec<String>, Vec<AccessMism
     println!("{text}");
 }
 
-/// Parameters of a job's first example; about the caller themself if it can be.
+/// Returns the parameters of a job's first example, with `user` as the target if it takes one.
 fn example_params(name: &str, who: JobAccess, user: &str) -> Value {
     let job = tiebeam_jobs::find_job(name).expect("it is registered");
     let mut params = job.declaration.example_values().first().cloned().expect("an example");
@@ -339,7 +340,7 @@ fn can_run(who: JobAccess, rank: AccessLevel, about_self: bool) -> bool {
     }
 }
 
-/// Jobs are planned only, where they can be; what acts finds nothing that it may start here.
+/// Uses a dry run where possible. Act jobs find nothing that they are allowed to start here.
 fn kwargs(name: &str, params: &Value) -> Value {
     let acts =
         tiebeam_jobs::find_job(name).expect("a job").declaration.kind == tiebeam_proto::Kind::Act;
@@ -349,7 +350,7 @@ fn kwargs(name: &str, params: &Value) -> Value {
     }
 }
 
-/// One person's column of the jobs: `+` or `f`, by `job_exec` and as a method of `/rest`.
+/// Runs every job as one principal, by `job_exec` and by `/rest`. Each call yields `+` or `f`.
 fn jobs_column(person: &TestPrincipal) -> (Vec<String>, Vec<AccessMismatch>) {
     let (mut letters, mut wrong) = (Vec::new(), Vec::new());
     let mut lines = person.session();
@@ -412,7 +413,7 @@ fn assert_job_access(crowd: &PrincipalFixture) {
     }
     let wrong: Vec<AccessMismatch> = columns.into_iter().flat_map(|(_, wrong)| wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    // Jobs of the daemon itself are nobody's to start.
+    // No caller may start the daemon's internal jobs.
     for method in ["job_start", "job_exec"] {
         let error = crowd.node.call(&crowd.node.admin(), method, json!(["user_init"]));
         assert_eq!(error.expect_err("no job")["code"], -32001);

@@ -1,5 +1,5 @@
-//! A user sees the jobs that are theirs, by every method and in events; an auditor reads all of
-//! them and does nothing; and what is hidden looks like what never was, byte for byte.
+//! Job visibility. Users see only their own jobs, through every method and in events. Auditors can
+//! read all jobs but change nothing. A hidden job gets the same response as a nonexistent one.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ struct VisibilityFixture {
     auditor: Login,
     /// A finished job of alice.
     alice_job: String,
-    /// A job of `admin` that runs.
+    /// A running job of `admin`.
     running: String,
 }
 
@@ -35,7 +35,7 @@ impl VisibilityFixture {
         VisibilityFixture { node, alice, bob, auditor, alice_job: hers, running }
     }
 
-    /// Lets the running job end, so that the node can.
+    /// Cancels the running job, so that the node can shut down.
     fn cancel_running_job(&self) {
         let status = self.node.call(&self.node.admin(), "job_cancel", json!([self.running]));
         assert_eq!(status, Ok(json!("stopping")));
@@ -51,7 +51,7 @@ fn params(method: &str, id: &str) -> Value {
     if method == "job_wait" { json!([id, 0]) } else { json!([id]) }
 }
 
-/// The whole answer, with the id that was asked for taken out: what is left must be the same.
+/// Returns status, headers and body with the job id masked, so that responses can be compared.
 fn masked_response(node: &TestNode, login: &Login, path: &str, method: &str, id: &str) -> String {
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params(method, id)});
     let reply = node.connect().request("POST", path, login, &[], call.to_string().as_bytes());
@@ -67,7 +67,7 @@ fn hidden_job_is_indistinguishable_from_a_nonexistent_one() {
     let volatile = json!(["node_list", {"params": {}, "volatile": true}]);
     let volatile = stage.node.call(&stage.alice, "job_start", volatile).expect("an id");
     let volatile = volatile.as_str().expect("a text");
-    // Of the same shape as the ids there are.
+    // Well-formed ids of jobs that do not exist.
     let (never, never_volatile) = ("11.987654", "11.v987654");
     for method in BY_ID {
         for path in ["/", "/rest"] {
@@ -75,7 +75,7 @@ fn hidden_job_is_indistinguishable_from_a_nonexistent_one() {
             assert_eq!(of(&stage.alice_job), of(never), "{method} {path}");
             assert_eq!(of(&stage.running), of(never), "{method} {path}");
             assert_eq!(of(volatile), of(never_volatile), "{method} {path}");
-            // The right number under another node's name is no job either.
+            // An existing job number with another node's prefix is unknown too.
             assert_eq!(of("12.1"), of(never), "{method} {path}");
         }
         let error = stage.node.call(&stage.bob, method, params(method, &stage.alice_job));
@@ -112,7 +112,7 @@ fn an_auditor_reads_everything_and_changes_nothing() {
             assert_eq!(error["code"], -32003, "{} {error}", declared.name);
         }
     }
-    // What an auditor reads is itself on record.
+    // An auditor's reads are themselves audited.
     let read = ("auditor_read".to_owned(), "carol".to_owned());
     let until = std::time::Instant::now() + std::time::Duration::from_secs(40);
     while !super::login::list_audit_records(node).contains(&read) {
@@ -122,7 +122,7 @@ fn an_auditor_reads_everything_and_changes_nothing() {
     stage.cancel_running_job();
 }
 
-/// The users of all records that somebody's `job_history` shows, page by page.
+/// Returns the users of all records that `job_history` shows to `login`, across all pages.
 fn history_users(node: &TestNode, login: &Login, filter: &Value) -> BTreeSet<String> {
     let (mut users, mut cursor) = (BTreeSet::new(), Value::Null);
     loop {
@@ -172,7 +172,7 @@ fn history_shows_users_only_their_own_jobs() {
     stage.cancel_running_job();
 }
 
-/// The jobs in the events that somebody is given with this filter, from the beginning.
+/// Returns the job ids in all events that `login` receives by polling with this filter.
 fn polled_job_ids(node: &TestNode, login: &Login, jobs: &Value) -> BTreeSet<String> {
     let filter = json!([{"jobs": jobs, "since": "0.0"}]);
     let id = node.call(login, "subscribe", filter).expect("a subscription");
@@ -187,7 +187,7 @@ fn polled_job_ids(node: &TestNode, login: &Login, jobs: &Value) -> BTreeSet<Stri
     }
 }
 
-/// The same by `/ws`, until the job with this id has shown itself.
+/// Returns the job ids in the events pushed over `/ws`, up to the first event of job `last`.
 fn pushed_job_ids(node: &TestNode, login: &Login, jobs: &Value, last: &str) -> BTreeSet<String> {
     let mut wire = node.connect();
     assert_eq!(wire.upgrade(login).expect("an answer").status, 101);
@@ -223,7 +223,7 @@ fn events_show_users_only_their_own_jobs() {
             assert!(all.contains(job), "{job} in {all:?}");
         }
     }
-    // A subscription is its user's alone.
+    // Only its owner can use a subscription.
     let id = node.call(&node.admin(), "subscribe", json!([{"jobs": "all"}])).expect("an id");
     for method in ["events", "unsubscribe"] {
         let never = node.call(&stage.bob, method, json!(["s987654"])).expect_err("none");

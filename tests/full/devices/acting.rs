@@ -1,23 +1,23 @@
-//! What the tests of acts share: beginning a job, and judging its end.
+//! Helpers for tests of acts: starting jobs and asserting their results.
 
 use super::assert_fields;
 use serde_json::{Value, json};
 use tiebeam_tests::TestNode;
 use tiebeam_tests::cluster::TestCluster;
 
-/// Begins a job, and gives its id.
+/// Starts a job and returns its id.
 #[track_caller]
 pub fn start_job(cluster: &TestCluster, job: &str, params: Value) -> String {
     start_with_kwargs(cluster, job, json!({"params": params}))
 }
 
-/// Begins to reboot a device, and gives the id of the job.
+/// Starts a reboot of a device and returns the job id.
 #[track_caller]
 pub fn start_reboot(cluster: &TestCluster, device: &str) -> String {
     start_job(cluster, "device_reboot", json!({"devices": device}))
 }
 
-/// As [`start_reboot`], with `force` and a reason.
+/// Like `start_reboot`, with `force` and a reason.
 #[track_caller]
 pub fn start_forced_reboot(cluster: &TestCluster, device: &str) -> String {
     let call = json!({"params": {"devices": device, "force": true}, "reason": "it cannot wait"});
@@ -36,7 +36,8 @@ pub fn call_on_job(cluster: &TestCluster, method: &str, id: &str) -> Value {
     cluster.call(&cluster.admin(), method, json!([id])).expect("the job is known")
 }
 
-/// The job ends ok, and this rung has restarted the device. Gives the device's result.
+/// Asserts that the job succeeds and that rung `by` restarted the device. Returns the device's
+/// result.
 #[track_caller]
 pub fn assert_rebooted(cluster: &TestCluster, id: &str, device: &str, by: &str) -> Value {
     let mut result = cluster.result(id);
@@ -45,20 +46,20 @@ pub fn assert_rebooted(cluster: &TestCluster, id: &str, device: &str, by: &str) 
     result["result_output"][device].take()
 }
 
-/// The job was declined with these words.
+/// Asserts that the job was declined with a message that contains `words`.
 #[track_caller]
 pub fn assert_declined(result: &Value, words: &str) {
     assert_fields(result, json!({"result_name": "DECLINED"}));
     super::assert_mentions(&result["result_desc"], words);
 }
 
-/// No lock is held or in doubt.
+/// Asserts that no lock is held or in doubt.
 #[track_caller]
 pub fn assert_no_locks(cluster: &TestCluster) {
     assert_eq!(cluster.output("lock_list", json!({})), json!([]));
 }
 
-/// Waits until the master misses a dead member.
+/// Waits until the master reports the node at this index as offline.
 #[track_caller]
 pub fn wait_until_offline(cluster: &TestCluster, index: usize) {
     cluster.wait_for("the member is offline", |cluster| {
@@ -66,7 +67,7 @@ pub fn wait_until_offline(cluster: &TestCluster, index: usize) {
     });
 }
 
-/// Ends a cluster at once. Members that lose their majority take seconds to stop in order.
+/// Kills all nodes. A graceful shutdown takes seconds once the majority is lost.
 pub fn kill_cluster(mut cluster: TestCluster) {
     cluster.nodes.iter_mut().filter(|node| node.is_running()).for_each(TestNode::kill9);
 }

@@ -1,4 +1,4 @@
-//! Advice: its reason, its count, and its button.
+//! Advice in the device table: its reason, its success count, and its button on the HTML page.
 
 use super::lab::redfish_state::SYSTEM;
 use super::permit_fixture::{PermitFixture, assert_omits, assert_outcome, run_params};
@@ -10,7 +10,7 @@ fn lose_power(school: &PermitFixture) {
     school.bmcs.iter().for_each(|bmc| bmc.state().tree[SYSTEM]["PowerState"] = json!("Off"));
 }
 
-/// A school whose machines are off, with two rules that fit them.
+/// Returns a fixture whose machines are powered off, with two advice rules that match them.
 #[track_caller]
 fn powered_off_fixture() -> Option<PermitFixture> {
     let school = PermitFixture::open(1, 2, &[])?;
@@ -47,7 +47,7 @@ fn advice_gives_its_reason_and_counts_the_callers_devices() {
     status_rows(&school, &admin)
         .assert_cells("t1", json!({"advice": "<b>look</b>", "advice.call": null}));
 
-    // The advice has not worked for a machine that needs another act on the same day.
+    // Advice counts as failed if the machine needs another act on the same day.
     node.output("device_run", run_params("t2", "mark"));
     lose_power(&school);
     status_rows(&school, &admin)
@@ -81,11 +81,11 @@ fn advice_offers_no_action_if_held_or_at_the_daily_limit() {
     rows.assert_cells("t2", json!({"advice": "held by admin: on loan", "advice.call": null}));
 }
 
-/// The addresses to which the buttons of the page post.
+/// Returns the URLs that the status page's buttons post to.
 #[track_caller]
 fn button_urls(school: &PermitFixture, login: &Login) -> Vec<String> {
     let page = school.node().get(login, "/api/v1/status?format=html&max_age_s=0");
-    // A page of another site must not lay itself over a button.
+    // The policy must forbid framing, to prevent clickjacking.
     assert_mentions(
         &page.header("content-security-policy").expect("a policy"),
         "frame-ancestors 'none'",

@@ -1,4 +1,4 @@
-//! The routes that start and cancel jobs, asked with curl.
+//! Tests the REST routes that start and cancel jobs, using curl.
 
 use super::permit_fixture::{PermitFixture, assert_outcome};
 use super::routes::expect_status;
@@ -10,19 +10,19 @@ const CURL: &[&str] = &["curl", "-V"];
 const BOB: [&str; 2] = ["-u", "bob:bob-has-a-password"];
 const ALL: &[&str] = &["device_power", "device_reboot", "device_run"];
 
-/// The member that curl asks: a follower, if there is one.
+/// Returns the node that curl calls, which is a follower if there is one.
 fn target_node(school: &PermitFixture) -> &TestNode {
     &school.cluster.nodes[(school.master + 1) % school.cluster.nodes.len()]
 }
 
-/// A request of bob, such as `GET /api/v1/status`, that must get this status.
+/// Sends a request such as `GET /api/v1/status` as bob and asserts the status.
 #[track_caller]
 fn send(school: &PermitFixture, status: u16, request: &str, more: &[&str]) -> Reply {
     let (method, path) = request.split_once(' ').expect("a method and a path");
     expect_status(target_node(school), status, path, &[&BOB, &["-X", method], more].concat())
 }
 
-/// Posts, and gives the record of the job once that has ended.
+/// Posts to `path`, waits for the job to finish, and returns its record.
 #[track_caller]
 fn post_and_wait(school: &PermitFixture, path: &str) -> Value {
     let own = format!("Origin: {}", target_node(school).url);
@@ -56,7 +56,8 @@ fn a_follower_starts_every_task_and_cancels_one() {
     assert_fields(&started, json!({"task_name": "wait", "tc_worker_id": "tc-1"}));
     let id = started["task_id"].as_str().expect("an id");
     school.wait_for_marks(2);
-    // The device is taken, so these end at once and show which call they stand for.
+    // The device is locked, so these jobs are declined at once. Their records show which job each
+    // route maps to.
     for (path, job, part) in [
         (path("ipmi_cycle"), "device_power", r#""to":"cycle""#),
         (path("ipmi_reset"), "device_power", r#""to":"reset""#),
@@ -107,11 +108,12 @@ fn invalid_post_gets_an_error_status_and_has_no_effect() {
         let unknown = send(&school, 400, &format!("{good}&dry_run=true"), &[]);
         assert_fields(&unknown.json()["error"]["data"], json!({"field": "dry_run"}));
         send(&school, 400, &good, &["-d", "dry_run=true"]);
-        // No name must never stand for all devices.
+        // A missing or empty device name must not select all devices.
         let (nameless, _) = route.rsplit_once(['?', '&']).expect("a query");
         send(&school, 400, &format!("POST {nameless}"), &[]);
         send(&school, 400, &format!("POST {route}="), &[]);
-        // Advice begins with a look, and no permit covers an act on an unknown device.
+        // The advice route first probes the device, so a hidden one gives 404. The other routes
+        // give 403, because no permit covers an unknown device.
         let hidden = if route.contains("advice") { 404 } else { 403 };
         send(&school, hidden, &format!("POST {route}=vault1"), &[]);
         send(&school, hidden, &format!("POST {route}=vault2"), &[]);

@@ -1,5 +1,5 @@
-//! Reboots while parts of the cluster die: each request is sent once, each job has a definite end,
-//! and no lock is left. One death meets several machines, each at another step.
+//! Reboots while cluster processes crash. Each request must be sent once, each job must have a
+//! definite outcome, and no lock may remain. Each crash hits several reboots at different steps.
 
 use super::acting::{
     assert_no_locks, assert_rebooted, call_on_job, kill_cluster, start_job, start_reboot,
@@ -19,10 +19,10 @@ use tiebeam_tests::node::read;
 use tiebeam_tests::program::command;
 use tiebeam_tests::run;
 
-/// Ample time for a member to do a small thing that no test can see.
+/// Delay that lets a member finish a short step that the test cannot observe.
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
 
-/// The places of the master and of the others. The first other one is the first to act.
+/// Returns the node indices of the master and the two followers. The first follower acts first.
 fn master_and_followers(cluster: &TestCluster) -> [usize; 3] {
     let (master, mut places) = (cluster.master(), [0, 1, 2]);
     places.sort_by_key(|place| *place != master);
@@ -33,14 +33,15 @@ fn via(places: [usize; 2]) -> Value {
     json!({"via": places.map(|place| format!("n{}", 11 + place))})
 }
 
-/// Reboots by ssh: before the intent, down, coming up, and with the request under way.
+/// Reboots by ssh, paused at four steps: before the intent is recorded, machine down, machine
+/// coming up, and request in flight.
 struct PausedReboots<'a> {
     machines: &'a [SteppedMachine<'a>],
     jobs: Vec<String>,
 }
 
 impl<'a> PausedReboots<'a> {
-    /// Brings each four of the machines to the four steps.
+    /// Starts the reboots and pauses each group of four machines at the four steps.
     fn start(cluster: &TestCluster, machines: &'a [SteppedMachine<'a>]) -> PausedReboots<'a> {
         let mut jobs = vec![String::new(); machines.len()];
         let at_step = |step: usize| machines.iter().enumerate().skip(step).step_by(4);
@@ -63,11 +64,12 @@ impl<'a> PausedReboots<'a> {
         PausedReboots { machines, jobs }
     }
 
-    /// Lets all machines come up. Each has got one request, and each job ends ok.
+    /// Brings all machines up. Asserts that each got exactly one request and each job succeeds.
     fn finish(&self, cluster: &TestCluster) {
         cluster.master();
         for four in self.machines.chunks(4) {
-            // A master that had forgotten the requests would send them while nothing has changed.
+            // Wait for two polls. A master that had lost track of the requests would resend them by
+            // then.
             four[2].bmc.wait_for_reads(SYSTEM, 2);
             assert_eq!(four[0].requests(), 0);
             four[0].bmc.state().set_update_state("Completed");
@@ -137,7 +139,7 @@ fn kill_acting_member_at_each_step() {
     kill_cluster(cluster);
 }
 
-/// A shim lives only while a request is under way.
+/// Kills the shim during a request, which is the only time that a shim exists.
 fn kill_shim_during_request() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
     let cluster = lab.start_cluster(1);
@@ -175,9 +177,10 @@ fn only_shim(cluster: &TestCluster) -> Pid {
     eventually("there is one shim", || <[Pid; 1]>::try_from(cluster.nodes[0].shims()).ok())[0]
 }
 
-/// Begins a reboot, and returns while the BMC owes the last answer before the intent.
+/// Starts a reboot and returns while the BMC delays its response to the last probe before the
+/// intent is recorded.
 fn stall_last_probe(cluster: &TestCluster, machine: &SteppedMachine) -> String {
-    // That look follows the one that reads the boot id.
+    // The last probe comes right after the one that reads the boot id.
     let (gate, boot) = (machine.write("gate", ""), machine.write("boot", "first"));
     let wait = format!("echo here >>{gate}; while ! grep -q open {gate}; do sleep 0.1; done");
     let ssh = json!({"boot_id": ["timeout", "8", "sh", "-c", format!("{wait}; cat {boot}")]});
@@ -201,7 +204,7 @@ fn pause_member_past_expiry() {
     set_device(&cluster.nodes[master], "m1", via([acting, third]));
     set_device(&cluster.nodes[master], "m1", json!({"ladder": ["ssh"], "down_s": 1}));
     let id = stall_last_probe(&cluster, &machine);
-    // The member answers the look, and stands still before the master can tell it the intent.
+    // Let the member report the probe's result, then pause it before the master sends the intent.
     cluster.nodes[master].signal(Signal::SIGSTOP);
     machine.bmc.state().holds_update = false;
     std::thread::sleep(SETTLE_DELAY);

@@ -1,4 +1,4 @@
-//! Programs as checks: Nagios plug-ins on a member, and anything on a device.
+//! Custom check programs: Nagios plug-ins that run on a member, and commands that run on a device.
 
 use super::lab::sshd::{self, Sshd};
 use super::lab::{Lab, PASSWORD, host, store_credential};

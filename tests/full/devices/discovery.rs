@@ -1,4 +1,4 @@
-//! Finding BMCs, and reading what real ones say of themselves.
+//! BMC discovery, and parsing of Redfish trees recorded from real BMCs.
 
 use super::lab::redfish::MockRedfishBmc;
 use super::lab::{Lab, PASSWORD, bmc, device_fields, store_credential};
@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use std::path::Path;
 use tiebeam_tests::node::read;
 
-/// Names a folder of recorded BMCs, which is no part of the repository. Each `<name>.json` in it
-/// maps paths to bodies.
+/// Environment variable with a directory of recorded BMCs, which is not in the repository. Each
+/// `<name>.json` in it maps paths to response bodies.
 const TREES: &str = "TIEBEAM_REDFISH_TREES";
 const COLUMNS: [&str; 6] = ["system", "maker", "model", "serial", "power", "reset_types"];
-/// The [`COLUMNS`] of each system as they stand in the recordings, with the reset types sorted.
+/// The expected [`COLUMNS`] of each recorded system, with the reset types sorted.
 const RECORDED: [(&str, &[&str]); 7] = [
     ("CMM", &["- | HPE | CMM | HX21070007 | on | -"]),
     (

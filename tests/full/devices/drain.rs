@@ -1,4 +1,4 @@
-//! What a reboot does to Slurm, and what it leaves alone.
+//! Draining and resuming Slurm nodes around a reboot.
 
 use super::acting::{
     assert_declined, assert_no_locks, assert_rebooted, call_on_job, start_job, start_reboot,
@@ -11,7 +11,7 @@ use super::{assert_fields, assert_mentions, set_device};
 use serde_json::json;
 use tiebeam_tests::cluster::TestCluster;
 
-/// `n0001` has a job that outlasts the patience of its callers.
+/// Checks that a cancel or a timeout undoes the drain of `n0001`, whose batch job keeps running.
 fn assert_drain_undone(cluster: &TestCluster, slurm: &Slurm) {
     assert_declined(&cluster.result(&start_reboot(cluster, "n0001")), "busy");
     let id = start_job(cluster, "device_reboot", json!({"devices": "n0001", "drain": true}));

@@ -1,4 +1,4 @@
-//! An operator's first hour with `tiebeam`: register, trust, ask what is wrong, fetch facts.
+//! An operator's first steps with `tiebeam`: register and trust devices, find faults, fetch facts.
 
 use super::lab::ipmi::{self, IpmiSim};
 use super::lab::slurm::{self, Slurm};
@@ -11,7 +11,7 @@ use crate::e2e::terminal::screen;
 use serde_json::{Value, json};
 use tiebeam_tests::TestNode;
 
-/// Runs `tiebeam` into a pipe and prints the transcript. `values` follow the words of `line`.
+/// Runs `tiebeam` with piped output and prints the transcript. `values` are extra arguments.
 #[track_caller]
 fn run_piped(node: &TestNode, line: &str, values: &[&str]) -> String {
     let arguments: Vec<&str> = line.split(' ').chain(values.iter().copied()).collect();
@@ -21,7 +21,7 @@ fn run_piped(node: &TestNode, line: &str, values: &[&str]) -> String {
     ended.ok()
 }
 
-/// Runs `tiebeam` on a terminal and prints the transcript. Gives the lines without their padding.
+/// Runs `tiebeam` on a terminal and prints the transcript. Returns the lines without padding.
 #[track_caller]
 fn run_on_terminal(node: &TestNode, line: &str) -> Vec<String> {
     let mut lines = screen(node, &line.split(' ').collect::<Vec<_>>());
@@ -103,7 +103,7 @@ fn an_operator_registers_trusts_and_sees_all_five_states() {
     let blades = [(1, "On"), (2, "On"), (3, "Off"), (4, "On")];
     let Some(_sushy) = Sushy::start(&lab, &blades) else { return };
     let slurm = Slurm::start(&lab, 7, &["n0001", "n0004", "n0005", "n0006"]);
-    // By itself the controller needs minutes to give a machine up.
+    // Set the state explicitly, because Slurm takes minutes to mark a node as down.
     for state in ["down", "noresp"] {
         slurm.update("n[0002-0003,0007]", state, "Not responding");
     }

@@ -1,4 +1,4 @@
-//! A thousand devices. The figures are printed and not judged; the cells are judged.
+//! Load test with a thousand devices. It asserts the check results and only prints the timings.
 
 use super::lab::redfish::MockRedfishBmc;
 use super::lab::sshd::{self, Sshd};
@@ -16,7 +16,7 @@ fn is_silent(machine: &u32) -> bool {
     machine.is_multiple_of(20)
 }
 
-/// Does something while another caller reads, and prints how long both took.
+/// Runs `act` alongside a loop of read jobs. Prints its duration and the latency of the reads.
 fn measure<T: Send>(node: &TestNode, title: &str, act: impl FnOnce() -> T + Send) -> T {
     let (mut wire, login) = (node.connect(), node.admin());
     std::thread::scope(|scope| {
@@ -37,7 +37,7 @@ fn measure<T: Send>(node: &TestNode, title: &str, act: impl FnOnce() -> T + Send
     })
 }
 
-/// Looks at all devices, and compares the cells of those that answer and of the silent ones.
+/// Probes all devices and asserts the expected cells of responsive and unresponsive ones.
 fn probe_all(node: &TestNode, checks: &[&str], answering: Value, silent: Value) -> StatusRows {
     let kwargs = json!({"params": {"checks": checks, "max_age_s": 0}, "volatile": true});
     let call = || node.call(&node.admin(), "job_exec", json!(["device_status", kwargs]));
@@ -67,13 +67,15 @@ fn register(lab: &Lab, node: &TestNode) {
 fn status_of_1000_devices_is_correct_with_50_unresponsive() {
     let Some(lab) = Lab::open(&[sshd::PROBE]) else { return };
     let node = lab.start_node();
-    // After the member's start, so that it has to manage with the limit that it would inherit.
+    // Raise the file limit only after the member has started, so that it inherits the default
+    // limit.
     let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     setrlimit(Resource::RLIMIT_NOFILE, files_max, files_max).expect("up to the hard limit");
     let _sshd = Sshd::start(&lab, Ipv4Addr::UNSPECIFIED);
     let bmcs: Vec<MockRedfishBmc> =
         (1..=DEVICES).map(|machine| MockRedfishBmc::start(&lab, machine)).collect();
-    // A port of its own: an ssh daemon would fork for each knock, on the cores of the member.
+    // Use a plain listener for the port check. `sshd` would fork per connection and take CPU from
+    // the member.
     let web = lab.listen(Ipv4Addr::UNSPECIFIED, 80);
     nix::sys::socket::listen(&web, nix::sys::socket::Backlog::MAXCONN).expect("a longer queue");
     register(&lab, &node);

@@ -1,4 +1,5 @@
-//! An operator's day with `tiebeam`, on machines that boot and on sushy-tools. Prints transcripts.
+//! Maintenance workflows with `tiebeam`, on bootable containers and sushy-tools. Prints
+//! transcripts.
 
 use super::acting::{assert_no_locks, kill_cluster, wait_until_offline};
 use super::lab::container::Container;
@@ -37,7 +38,7 @@ fn assert_fails(ended: &ProgramOutput, words: &str) {
     assert_mentions(&ended.err, words);
 }
 
-/// Registers and trusts so many containers.
+/// Registers and trusts `count` containers.
 #[track_caller]
 pub fn register(lab: &Lab, node: &TestNode, count: u32) {
     sshd::store_key(lab, node, sshd::KEY);
@@ -45,14 +46,14 @@ pub fn register(lab: &Lab, node: &TestNode, count: u32) {
         let mut fields = device_fields(machine, "ipmi");
         fields["ssh"] = sshd::login();
         fields["up_s"] = json!(60);
-        // Beside booting containers, `ipmitool` may get little of the processor.
+        // Use a long timeout, because booting containers may starve `ipmitool` of CPU.
         fields["bmc"]["answer_s"] = json!(30);
         set_device(node, &format!("n{machine:04}"), fields);
     }
     assert_fields(&trust(node, "all"), json!({"pinned": format!("n[0001-{count:04}]")}));
 }
 
-/// How many boot ids each machine has had.
+/// Returns the number of distinct boot ids of each machine.
 pub fn boot_counts(machines: &[Container]) -> Vec<usize> {
     machines.iter().map(|machine| BTreeSet::from_iter(machine.boot_ids()).len()).collect()
 }
@@ -87,7 +88,7 @@ fn cycle_with_permit(node: &TestNode, machine: &Container) {
     assert_fields(&node.output("permit_list", json!({}))[0], json!({"uses": 2}));
 }
 
-/// The history of the device has a line with all of these words. Gives the history.
+/// Asserts that one line of the device's history contains all `words`. Returns the history.
 #[track_caller]
 fn assert_history_line(node: &TestNode, device: &str, words: &[&str]) -> String {
     let history = run_cli(node, &format!("history --device {device}"));
@@ -110,7 +111,8 @@ fn containers_are_reset_cycled_by_permit_and_switched_off_without_losing_the_clu
     });
     assert_eq!(boot_counts(&machines), [2, 2, 1]);
 
-    // One voter stands in the rack, and another is dead already.
+    // One voter is in the rack and another is already down, so powering it off would lose the
+    // quorum.
     set_device(node, "all", json!({"labels": {"rack": "r1"}}));
     set_device(node, "n0003", json!({"node": 11 + (master + 1) % 3}));
     wait_until_offline(&cluster, (master + 2) % 3);
@@ -148,7 +150,7 @@ fn containers_are_drained_rebooted_and_resumed_while_a_user_works() {
             slurm.wait_for("n0002", "draining");
             (StatusRows::probe(&node, "n0002", &["jobs", "reason"]), boot_counts(&machines))
         };
-        // The batch job ends even if the look panics, or the reboot would wait for days.
+        // End the batch job even if the probe panics. Otherwise the reboot would wait for days.
         let meanwhile = scope.spawn(probe).join();
         std::fs::remove_file(job_file).expect("it is ours");
         meanwhile.expect("the machine drains")
@@ -179,7 +181,7 @@ fn blades_of_sushy_are_rebooted_and_switched_off() {
     }
     set_device(&node, "m[2-3]", json!({"labels": {"rack": "r1"}}));
     trust(&node, "all");
-    // No system runs on these blades, so only the power can show a restart.
+    // These blades run no operating system, so only the power state can confirm a restart.
     lab.silence(&[1, 2, 3].map(host));
     assert_mentions(
         &run_cli(&node, "exec device_reboot devices: m1 --dry-run"),

@@ -8,7 +8,7 @@ use serde_json::json;
 use std::time::Duration;
 use tiebeam_testkit::eventually;
 
-/// Time in which a job that did not wait for a member would go on to the next.
+/// Long enough for a job that wrongly does not wait for a member to reboot the next one.
 const OBSERVATION_TIME: Duration = Duration::from_secs(3);
 
 #[test]

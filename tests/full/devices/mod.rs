@@ -1,5 +1,5 @@
-//! Devices: real members look at real ssh daemons, BMC simulators and Slurm, and switch their
-//! power. Every test has a network of its own, from which no packet leaves.
+//! Device tests. Real nodes probe real ssh daemons, BMC simulators and Slurm, and control the
+//! devices' power. Every test has its own isolated network.
 
 mod acting;
 mod advice;
@@ -28,11 +28,11 @@ mod upgrade;
 use serde_json::{Value, json};
 use tiebeam_tests::TestNode;
 
-/// The rows of one look at devices.
+/// The rows of a `device_status` result.
 struct StatusRows(Vec<Value>);
 
 impl StatusRows {
-    /// A fresh look, which shares no earlier answer.
+    /// Probes the devices, bypassing cached results.
     #[track_caller]
     fn probe(node: &TestNode, devices: &str, checks: &[&str]) -> StatusRows {
         let params = json!({"devices": devices, "checks": checks, "max_age_s": 0});
@@ -54,20 +54,20 @@ impl StatusRows {
         row.unwrap_or_else(|| panic!("{device} is not among {:?}", self.devices()))
     }
 
-    /// The row of the device has these cells.
+    /// Asserts that the device's row has these cells.
     #[track_caller]
     fn assert_cells(&self, device: &str, cells: Value) {
         assert_fields(self.row(device), cells);
     }
 
-    /// The row of the device explains itself with these words.
+    /// Asserts that the `why` cell of the device's row contains `words`.
     #[track_caller]
     fn assert_why(&self, device: &str, words: &str) {
         assert_mentions(&self.row(device)["why"], words);
     }
 }
 
-/// The map has these entries, and maybe more. Null stands for an absent entry, too.
+/// Asserts that the map has at least these entries. Null also matches a missing key.
 #[track_caller]
 fn assert_fields(map: &Value, entries: Value) {
     for (key, value) in entries.as_object().expect("a map") {
@@ -88,19 +88,19 @@ fn set_device(node: &TestNode, devices: &str, mut fields: Value) {
     node.output("device_set", fields);
 }
 
-/// The output of `device_trust`, also if no device could be trusted.
+/// Runs `device_trust` and returns its output, even if the job fails.
 #[track_caller]
 fn trust(node: &TestNode, devices: &str) -> Value {
     node.exec("device_trust", json!({"devices": devices}))["result_output"].take()
 }
 
-/// Switches the power, and gives the result object.
+/// Runs `device_power` and returns the result object.
 #[track_caller]
 fn set_power(node: &TestNode, device: &str, to: &str) -> Value {
     node.exec("device_power", json!({"devices": device, "to": to}))
 }
 
-/// Begins to switch the power off, and gives the id of the job.
+/// Starts a job that powers the device off, and returns its id.
 #[track_caller]
 fn start_power_off(node: &TestNode, device: &str) -> String {
     let call = json!(["device_power", {"params": {"devices": device, "to": "off"}}]);

@@ -1,4 +1,4 @@
-//! Cutting the power: by outlets behind a real `snmpd`, and never half way.
+//! Power cycling through PDU outlets served by a real `snmpd`. A cycle must never stop halfway.
 
 use super::acting::{assert_no_locks, assert_rebooted, call_on_job, start_reboot};
 use super::lab::pdu::{self, Pdus};
@@ -15,7 +15,7 @@ fn wait_for_switches(pdus: &Pdus, number: u32, count: usize) {
     eventually("the outlets switch", || (pdus.switches(number).len() >= count).then_some(()));
 }
 
-/// Both feeds went off before either came back, and nothing else happened.
+/// Asserts that both outlets went off before either came back on, with no other changes.
 #[track_caller]
 fn assert_cycled_together(pdus: &Pdus, number: u32) {
     let mut switches = pdus.switches(number);

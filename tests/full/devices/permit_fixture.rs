@@ -1,4 +1,5 @@
-//! The scene of the tests of rights: machines for teaching, one that is not, and a student.
+//! Fixture for permission tests: devices in the group `teaching`, one device outside it, and an
+//! unprivileged user.
 //!
 //! No device has ssh, and every ladder is a program that only writes a line.
 
@@ -11,9 +12,9 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;
 use tiebeam_tests::{Login, TestNode};
 
-/// The error of a call without the right.
+/// The error code of a forbidden call.
 pub const FORBIDDEN: i64 = -32003;
-/// The device outside the group `teaching`, its other name, and its group.
+/// Name, alias and group of the device outside the group `teaching`.
 pub const HIDDEN: [&str; 3] = ["vault1", "strongbox", "treasury"];
 
 /// Members, the devices `t1`, `t2`, … in the group `teaching`, and `vault1`.
@@ -22,9 +23,9 @@ pub struct PermitFixture {
     pub master: usize,
     /// A user without rights.
     pub bob: Login,
-    /// That of `vault1`, and then those of `t1`, `t2`, ….
+    /// The BMC of `vault1`, followed by those of `t1`, `t2`, ….
     pub bmcs: Vec<MockRedfishBmc>,
-    /// Behind the others, so that it goes when they have gone.
+    /// Declared last, so that it is dropped after the other fields.
     pub lab: Lab,
 }
 
@@ -34,7 +35,7 @@ impl PermitFixture {
         let lab = Lab::open(probes)?;
         let options = lab.options().set("exec.enabled", "true").set("exec.users", "root");
         let options = options.set("exec.allow", "/bin/sh,/bin/cat,/usr/bin/printf");
-        // The load of other tests must not make an election.
+        // Use a long election timeout, so that load from other tests does not trigger an election.
         let cluster = TestCluster::start(members, &options.set("raft.election_ticks", "60"));
         let master = cluster.master();
         let bob = cluster.nodes[master].create_user("bob", 1101, "exausers");
@@ -45,7 +46,8 @@ impl PermitFixture {
         Some(school)
     }
 
-    /// `mark` notes the device's name. `wait` does so too, and ends at [`PermitFixture::open_gate`].
+    /// Defines two programs. `mark` logs the device's name. `wait` does too, and then blocks until
+    /// `open_gate` is called.
     fn define_programs(&self) {
         let mark = format!("echo \"$1\" >>{}", self.lab.write("marks", ""));
         let gate = self.lab.write("gate", "");
@@ -88,13 +90,13 @@ impl PermitFixture {
         self.node().output("permit_issue", limits)["permit"].take()
     }
 
-    /// The result object of a job, or the error that refused the call.
+    /// Runs a job and returns its result object, or the error that refused the call.
     #[track_caller]
     pub fn exec_as(&self, login: &Login, job: &str, kwargs: Value) -> Value {
         self.node().call(login, "job_exec", json!([job, kwargs])).unwrap_or_else(|error| error)
     }
 
-    /// As [`PermitFixture::exec_as`], for bob. Prints its transcript.
+    /// Like `exec_as` for bob, and prints a transcript.
     #[track_caller]
     pub fn exec_as_bob(&self, job: &str, params: Value) -> Value {
         let answer = self.exec_as(&self.bob, job, json!({"params": params}));
@@ -102,7 +104,7 @@ impl PermitFixture {
         answer
     }
 
-    /// Starts a job, and gives its id.
+    /// Starts a job and returns its id.
     #[track_caller]
     pub fn start_job(&self, login: &Login, job: &str, params: Value) -> String {
         let id = self.cluster.call(login, "job_start", json!([job, {"params": params}]));
@@ -114,7 +116,7 @@ impl PermitFixture {
         self.cluster.call(&self.cluster.admin(), "job_info", json!([id])).expect("a record")
     }
 
-    /// The devices for which `mark` or `wait` has begun, sorted.
+    /// Returns the sorted names of the devices for which `mark` or `wait` has started.
     pub fn marked_devices(&self) -> Vec<String> {
         let text = read(&self.lab.folder.join("marks"));
         let mut marks: Vec<String> = text.lines().map(str::to_owned).collect();
@@ -131,7 +133,7 @@ impl PermitFixture {
         let _ = std::fs::remove_file(self.lab.folder.join("gate"));
     }
 
-    /// How many resets each BMC has got.
+    /// Returns the number of resets that each BMC has received.
     pub fn resets(&self) -> Vec<usize> {
         self.bmcs.iter().map(|bmc| bmc.state().resets.len()).collect()
     }

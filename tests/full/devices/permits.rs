@@ -1,4 +1,4 @@
-//! Permits: their holder sees, does and counts only what they name, and only while they last.
+//! A permit lets its holder see, count and act on only the devices it names, and only while valid.
 
 use super::permit_fixture::{
     FORBIDDEN, HIDDEN, PermitFixture, assert_forbidden, assert_omits, assert_outcome, run_params,
@@ -96,7 +96,7 @@ fn permit_limits_its_holder_to_one_group_on_every_interface() {
     let Some(school) = PermitFixture::open(1, 2, &[]) else { return };
     assert_forbidden(&school.exec_as_bob("device_status", json!({})));
     school.issue_permit(MARK, json!({"uses": 20}));
-    // Callers share recent looks, and this one has every device.
+    // Fill the probe cache, which all callers share, with results for every device.
     assert_mentions(&school.node().output("device_status", json!({})), "vault1");
     check_rpc_forms(&school);
     check_rest_routes(&school);
@@ -106,7 +106,7 @@ fn permit_limits_its_holder_to_one_group_on_every_interface() {
     assert_eq!(school.resets(), [0; 3]);
 }
 
-/// What a user is told of the past, by each way of asking.
+/// Returns a user's view of past activity from events, `job_history` and `what_happened`.
 fn history_views(school: &PermitFixture, login: &Login) -> [Value; 4] {
     let call = |method, params| school.node().call(login, method, params).expect("an answer");
     let what_happened =
@@ -232,7 +232,7 @@ fn permit_ends_on_expiry_issuer_demotion_or_holder_deletion() {
     let works =
         || assert_outcome(&school.exec_as_bob("device_run", run_params("t1", "mark")), "OK");
     school.issue_permit(MARK, json!({"ttl_s": 1}));
-    // No entry in the log moves the cluster's clock meanwhile.
+    // The permit must expire even though no log entry advances cluster time during the sleep.
     std::thread::sleep(Duration::from_millis(1500));
     assert_no_permit(&school);
 
@@ -280,7 +280,7 @@ fn permit_uses_are_not_spent_twice_across_a_failover() {
     let old = school.master;
     let mut wires = ["t2", "t3", "t4", "t5"].map(|device| (device, school.node().connect()));
     school.node().signal(Signal::SIGSTOP);
-    // The old master finds these calls when it wakes, and remembers two uses.
+    // The old master reads these calls when it resumes, while its stale State has two uses left.
     for (device, wire) in &mut wires {
         let params = json!(["device_run", {"params": run_params(device, "mark")}]);
         let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": params});

@@ -1,4 +1,5 @@
-//! Power on and off: once, on the right machine, and ok only when the BMC reports it.
+//! Power control. A request is sent once, to the right machine, and succeeds only when the BMC
+//! reports the new state.
 //!
 //! The lab's members have `exec.enabled: false`.
 
@@ -15,7 +16,7 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::TestNode;
 use tiebeam_tests::cluster::TestCluster;
 
-/// The BMC of the device `m1`, which is registered and trusted.
+/// Registers and trusts the device `m1`, and returns its BMC.
 #[track_caller]
 fn trusted_machine(lab: &Lab, node: &TestNode) -> MockRedfishBmc {
     let bmc = MockRedfishBmc::start(lab, 1);
@@ -64,19 +65,20 @@ fn ipmi_sim_switches_off_and_on() {
     assert_eq!(bmc.power_requests(), [false, true]);
 }
 
-/// Switches `m1` off, and has `crash` happen while the BMC owes its answer to the request.
+/// Powers `m1` off and calls `crash` while the BMC's response is pending. Asserts that the request
+/// is not repeated, and returns the job's record.
 fn power_off_with_crash(
     cluster: &mut TestCluster,
     bmc: &MockRedfishBmc,
     crash: impl FnOnce(&mut TestNode),
 ) -> Value {
     bmc.state().holds_resets = true;
-    // The power stays on for now: a master that had forgotten the request would send another.
+    // Keep the power on, so that a master that lost track of the request would resend it.
     bmc.state().ignores_resets = 1;
     let master = cluster.master();
     let id = start_power_off(&cluster.nodes[master], "m1");
     eventually("the request arrives", || bmc.state().resets.first().cloned());
-    // The next master must know the request again although the entry has changed.
+    // The next master must recognize the request even though the device's configuration changed.
     set_device(&cluster.nodes[master], "m1", json!({"labels": {"ticket": "4711"}}));
     crash(&mut cluster.nodes[master]);
     assert_mentions(&cluster.output("lock_list", json!({})), "acts/m1");

@@ -1,4 +1,4 @@
-//! Programs that act, holds, and dry runs.
+//! Tests of action programs (`device_run`), holds and dry runs.
 
 use super::lab::sshd::{self, Sshd};
 use super::lab::{PASSWORD, host};
@@ -11,7 +11,7 @@ use tiebeam_proto::{Kind, RpcError};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::node::read;
 
-/// Every way to act on these devices.
+/// Returns the job name and parameters of every act on these devices.
 fn acts(devices: &str) -> Vec<(&'static str, Value)> {
     let power = |to| ("device_power", json!({"devices": devices, "to": to}));
     let mut acts = ["on", "off", "soft_off", "reset", "cycle"].map(power).to_vec();
@@ -89,12 +89,12 @@ fn a_hold_declines_everybody_else_until_it_is_released() {
     assert_outcome(&set_power(node, "t1", "off"), "OK");
 }
 
-/// Gives `t1` an ssh daemon, and pins its key.
+/// Starts an ssh daemon for `t1` and pins its host key.
 fn enable_ssh(school: &PermitFixture) -> Sshd {
     let sshd = Sshd::start(&school.lab, host(2));
     sshd::store_key(&school.lab, school.node(), sshd::KEY);
     let mut login = sshd::login();
-    // The daemon runs on the machine of the tests.
+    // Replace the reboot command, because the daemon runs on the test host.
     login["reboot"] = json!(["/bin/true"]);
     set_device(school.node(), "t1", json!({"ssh": login}));
     trust(school.node(), "t1");
@@ -158,7 +158,7 @@ fn cancel_stops_a_program_and_frees_its_device() {
     assert_outcome(&second, "DECLINED");
     assert_mentions(&second["result_desc"], &id);
 
-    // A process that has ended has no folder to work in, even before it is waited for.
+    // The `cwd` link disappears when the process exits, even before it is reaped.
     let folder = format!("/proc/{}/cwd", read(&school.lab.folder.join("gate.pid")).trim());
     assert!(Path::new(&folder).exists());
     node.call(&node.admin(), "job_cancel", json!([id])).expect("it runs");

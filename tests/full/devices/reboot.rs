@@ -1,4 +1,4 @@
-//! The ladder and its rules, on machines that do only what the test says.
+//! The reboot ladder and its rules, tested on machines whose reboots the test controls.
 
 use super::acting::{
     assert_declined, assert_no_locks, assert_rebooted, call_on_job, start_forced_reboot, start_job,
@@ -10,7 +10,7 @@ use super::lab::{Lab, sshd};
 use super::{assert_fields, assert_mentions, set_device, set_power};
 use serde_json::json;
 
-/// A reboot that takes no time and gives a new boot id each time.
+/// Reboot script that finishes immediately, with a new boot id each time.
 const INSTANT_REBOOT: &str = "wc -l <requests >next; mv next boot";
 
 #[test]
@@ -64,7 +64,7 @@ fn concurrent_reboot_and_third_reboot_in_a_day_are_declined() {
     machine.finish_boot();
     assert_rebooted(&cluster, &first, "m1", "ssh");
 
-    // The declined call has not counted.
+    // The declined call does not count towards the daily limit.
     machine.set_reboot_script(INSTANT_REBOOT);
     assert_rebooted(&cluster, &start_reboot(&cluster, "m1"), "m1", "ssh");
     assert_declined(&cluster.result(&start_reboot(&cluster, "m1")), "force");
@@ -90,7 +90,7 @@ fn a_firmware_update_holds_an_act_back_until_it_ends_or_the_act_is_forced() {
     });
     assert_eq!(patient.requests(), 0);
 
-    // A BMC that writes firmware may answer badly for a while.
+    // A BMC may return errors for a while during a firmware update.
     patient.bmc.state().fault = Some(RedfishFault::LeakPassword);
     patient.bmc.wait_for_reads(SYSTEM, 4);
     assert_eq!(patient.requests(), 0);

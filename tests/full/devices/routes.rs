@@ -1,4 +1,4 @@
-//! The routes below `/api/v1`, asked with curl.
+//! Tests the routes under `/api/v1`, using curl.
 
 use super::lab::redfish::MockRedfishBmc;
 use super::lab::slurm::{self, Slurm};
@@ -14,12 +14,12 @@ use tiebeam_tests::{Login, Reply, TestNode, run};
 /// Arguments of curl for a user in `monitor`, and for one without rights.
 const MONITOR: [&str; 2] = ["-u", "mona:mona-has-a-password"];
 const PLAIN: [&str; 2] = ["-u", "paul:paul-has-a-password"];
-/// Why `n0002` is drained.
+/// The drain reason of `n0002`.
 const REASON: &str = "<b>fan</b> &amp; <script>psu</script>";
-/// Stands for the id of a job of the monitor.
+/// Placeholder for the id of one of the monitor's jobs.
 const JOB: &str = "<id>";
 
-/// Each route, a path like it that names something unknown, and a part of the answer.
+/// For each route: its path, a similar path that must give 404, and a substring of the response.
 const ROUTES: [(&str, &str, &str); 11] = [
     ("/status?groups=r1&checks=ping,ipmi", "/status?groups=r9", r#""power":"on""#),
     ("/status/ipmi-reachable", "/status/nothing", r#""bmc":"ok""#),
@@ -46,7 +46,7 @@ fn curl(node: &TestNode, path: &str, arguments: &[&str]) -> Reply {
     Reply { status, headers: headers.collect(), body: body.into() }
 }
 
-/// A request that must get this status. Prints its transcript.
+/// Sends a request with curl, prints the transcript and asserts the status.
 #[track_caller]
 pub fn expect_status(node: &TestNode, status: u16, path: &str, arguments: &[&str]) -> Reply {
     let reply = curl(node, path, arguments);
@@ -69,7 +69,7 @@ struct RoutesFixture {
     bmcs: [MockRedfishBmc; 2],
     slurm: Slurm,
     _sshds: [Sshd; 2],
-    /// Behind the others, so that it goes when they have gone.
+    /// Declared last, so that it is dropped after the other fields.
     lab: Lab,
 }
 
@@ -98,12 +98,12 @@ impl RoutesFixture {
         Some(RoutesFixture { cluster, master, job, bmcs, slurm, _sshds, lab })
     }
 
-    /// The member that curl asks: a follower, if there is one.
+    /// Returns the node that curl calls, which is a follower if there is one.
     fn target_node(&self) -> &TestNode {
         &self.cluster.nodes[(self.master + 1) % self.cluster.nodes.len()]
     }
 
-    /// As [`expect_status`], below `/api/v1`.
+    /// Requests a path under `/api/v1` and asserts the status.
     #[track_caller]
     fn expect_status(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
         expect_status(
@@ -114,20 +114,21 @@ impl RoutesFixture {
         )
     }
 
-    /// As [`RoutesFixture::expect_status`], for the monitor.
+    /// Like `expect_status`, logged in as the monitor.
     #[track_caller]
     fn expect_as_monitor(&self, status: u16, path: &str, arguments: &[&str]) -> Reply {
         self.expect_status(status, path, &[&MONITOR, arguments].concat())
     }
 
-    /// The statuses of one route while there is a master.
+    /// Sends one valid and six invalid requests to a route while there is a master. Returns the
+    /// statuses.
     fn statuses(&self, (path, unknown, part): (&str, &str, &str)) -> [u16; 7] {
         let good = self.expect_as_monitor(200, path, &[]);
         assert_mentions(&good.json(), part);
         let wrong = self.expect_as_monitor(400, path, &["-G", "-d", "colour=red"]);
         assert_fields(&wrong.json()["error"]["data"], json!({"field": "colour"}));
         let without_right = match path {
-            // The job of another user looks like none.
+            // Another user's job appears not to exist.
             "/jobs/<id>" => 404,
             "/openapi.json" => 200,
             _ => 403,
@@ -155,7 +156,7 @@ fn every_route_answers_with_every_status_on_a_follower() {
     site.cluster.nodes[site.master].kill9();
     let is_alone = || site.target_node().get(&Login::None, "/master").status == 503;
     eventually("the follower misses its master", || is_alone().then_some(()));
-    // Side by side, because each request waits some seconds for an election.
+    // Send the requests in parallel, because each waits some seconds for an election.
     let ask =
         |path| site.expect_as_monitor(if path == "/openapi.json" { 200 } else { 503 }, path, &[]);
     let alone = std::thread::scope(|scope| {
@@ -193,7 +194,7 @@ fn status_table_is_served_as_json_text_and_html() {
     shows_the_row(&site.expect_as_monitor(200, "/status?format=text", &[]).text());
     shows_the_row(&site.expect_as_monitor(200, "/status", &["-H", "Accept: text/plain"]).text());
 
-    // What a browser sends when it follows a link on another site's page.
+    // The headers that a browser sends when it follows a cross-site link.
     let link = [
         ["-H", "Accept: text/html,application/xhtml+xml,*/*;q=0.8"],
         ["-H", "Sec-Fetch-Site: cross-site"],
@@ -209,7 +210,7 @@ fn status_table_is_served_as_json_text_and_html() {
     shows_the_row(&run(w3m.env("HOME", &site.lab.folder), &page.text()).ok());
 }
 
-/// Runs a recorded job, and gives its number and the configuration's revision.
+/// Runs a recorded job and returns its number and the configuration's revision.
 fn job_and_revision(node: &TestNode) -> (u64, u64) {
     let result = node.exec("cluster_info", json!({}));
     let number = result["result_jobid"].as_str().and_then(|id| id.split_once('.')?.1.parse().ok());

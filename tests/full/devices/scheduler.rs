@@ -1,4 +1,4 @@
-//! What Slurm says of devices.
+//! Device checks that query Slurm.
 
 use super::lab::slurm::{self, Slurm};
 use super::lab::{Lab, host};

@@ -1,4 +1,4 @@
-//! The cells of the table tell the truth, and no device spoils the row of another.
+//! The device status table is accurate, and a faulty device does not affect other devices' rows.
 
 use super::lab::ipmi::{self, IpmiSim};
 use super::lab::redfish::{FLOOD_BYTES, MockRedfishBmc};
@@ -50,7 +50,7 @@ fn ipmitool_always_gets_a_cipher_suite_and_never_waits_for_a_dead_bmc() {
     let calls = lab.calls("ipmitool");
     assert_mentions(&calls.join("\n"), "power off");
     for (at, call) in calls.iter().enumerate() {
-        // Trust has noted the suite that works.
+        // `device_trust` stores the working cipher suite, so only earlier calls may try suite 17.
         assert!(call.contains("-C 3") || (at < before && call.contains("-C 17")), "{call}");
         assert_mentions(call, &bmc(1).to_string());
     }
@@ -62,7 +62,7 @@ fn hung_device_delays_no_other_and_ping_alone_does_not_mean_up() {
     let [frozen, _well] = [1, 2].map(|machine| Sshd::start(&lab, host(machine)));
     let node = lab.start_node();
     sshd::store_key(&lab, &node, sshd::KEY);
-    // One after the other, these ten would use up the time of the look before `well` has its turn.
+    // If probed sequentially, these ten would use up the deadline before `well` is probed.
     set_device(&node, "mute[0-9]", json!({"address": host(1), "ssh": sshd::login()}));
     set_device(&node, "well", json!({"address": host(2), "ssh": sshd::login()}));
     trust(&node, "all");
@@ -102,7 +102,7 @@ fn flooding_or_redirecting_bmc_fails_only_its_own_check() {
         rows.assert_cells(device, json!({"echo": "ok", "power": "failed"}));
         rows.assert_why(device, words);
     }
-    // The buffers of the two sockets take some megabytes that nobody reads.
+    // Allow for some megabytes of unread data in the socket buffers.
     assert!(flood.state().flooded_bytes < FLOOD_BYTES / 2);
     let followed = maze.state().requests.iter().filter(|(_, to)| to.contains("Maze")).count();
     assert_eq!(followed, 3);

@@ -1,4 +1,4 @@
-//! Who gets a password, how often, and where it never shows.
+//! Tests which devices receive a password, how often, and that no secret leaks.
 
 use super::lab::ipmi::{self, IpmiSim};
 use super::lab::redfish::MockRedfishBmc;
@@ -60,7 +60,7 @@ fn no_secret_appears_in_arguments_logs_records_or_errors() {
     hay.add_folder(&node.data);
     hay.add_folder(&lab.folder.join("calls"));
     assert!(!lab.calls("ssh").is_empty() && !lab.calls("ipmitool").is_empty());
-    // The lines before this one hold what is public, or the same in every key.
+    // The key's first four lines are public or identical in every key.
     let private = key.lines().nth(4).expect("a line of Base64").to_owned();
     hay.assert_absent(&[("the password", PASSWORD.to_owned()), ("the ssh key", private)]);
 }
@@ -141,7 +141,7 @@ fn a_denied_login_is_not_repeated_until_the_credential_is_set() {
     assert_ne!(set_power(&node, "m1", "off")["result_code"], 0);
     assert_eq!(bmc.state().passwords, ["mistyped"]);
 
-    // The same secret ends the pause, too: the mistake may have been the BMC's.
+    // Storing the same secret also allows a retry, because the BMC may have been at fault.
     store_credential(&node, "bmc-a", "mistyped");
     assert_power(&node, "m1", "refused");
     assert_eq!(bmc.state().passwords, ["mistyped", "mistyped"]);

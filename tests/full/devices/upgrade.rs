@@ -1,13 +1,13 @@
-//! A `device_power` that a build of feature level 4 has begun goes on under this build.
+//! A `device_power` job that a build of feature level 4 started continues under this build.
 //!
-//! `tests/fixtures/power/n11.tar.zst` is the folder of such a build, killed while it waited for the
-//! power to change. The keys in it belong to nobody. The ignored tests run the older program:
+//! `tests/fixtures/power/n11.tar.zst` is the data directory of such a build, killed while it waited
+//! for the power to change. Its keys are for tests only. The ignored tests run the older program:
 //!
 //! ```text
 //! TIEBEAM_OLDER=path/to/tiebeamd cargo test -p tiebeam-tests --test all -- --ignored devices::upg
 //! ```
 //!
-//! With `TIEBEAM_RECORD=file` they also write such a folder.
+//! With `TIEBEAM_RECORD=file` they also record such a directory.
 
 use super::lab::redfish::MockRedfishBmc;
 use super::lab::redfish_state::SYSTEM;
@@ -24,7 +24,8 @@ use tiebeam_tests::node::read;
 use tiebeam_tests::program::daemon_command_for;
 use tiebeam_tests::{TestNode, run, tiebeamd_program};
 
-/// The BMC borrows the node's key, so that a recorded folder has the key that it has pinned.
+/// Starts a BMC that uses the node's key, so that a recorded data directory contains the key that
+/// it has pinned.
 fn start_bmc(lab: &Lab, node: &TestNode) -> MockRedfishBmc {
     let key = KeyPair::from_pem(&read(&node.data.join("keys/node.key"))).expect("a key");
     let certificate = CertificateParams::default().self_signed(&key).expect("a certificate");
@@ -39,7 +40,8 @@ fn wait_for_two_polls(bmc: &MockRedfishBmc) {
     });
 }
 
-/// Starts this build on the folder. The job must end ok without another request.
+/// Starts this build on the node's data directory. The job must succeed without another reset
+/// request.
 fn assert_job_resumes(mut node: TestNode, bmc: &MockRedfishBmc) {
     bmc.state().resets.clear();
     node.set_program(&tiebeamd_program());
@@ -51,7 +53,7 @@ fn assert_job_resumes(mut node: TestNode, bmc: &MockRedfishBmc) {
     let page = cluster.call(&cluster.admin(), "job_history", json!([{"name": "device_power"}]));
     let id = page.expect("a page")["records"][0]["job"].take();
     bmc.state().holds_resets = false;
-    // The power stays on for now: a build that did not know the request would send another.
+    // Leave the power on at first, so that a build unaware of the first request would send another.
     wait_for_two_polls(bmc);
     bmc.state().tree[SYSTEM]["PowerState"] = json!("Off");
     let result = cluster.result(id.as_str().expect("an id"));
@@ -70,11 +72,12 @@ fn a_recorded_power_job_of_level_4_resumes() {
     assert_job_resumes(node, &bmc);
 }
 
-/// A member of the older build whose request the BMC has got, and has not answered.
+/// Starts a node of the older build and waits until its reset request is pending at the BMC.
 fn older_member(lab: &Lab) -> (TestNode, MockRedfishBmc) {
     let older = PathBuf::from(std::env::var("TIEBEAM_OLDER").expect("TIEBEAM_OLDER is a program"));
     let mut node = TestNode::init(lab.options());
-    // A folder that this build has made begins at this build's level.
+    // Initialize with the older build. A data directory created by this build starts at this
+    // build's feature level.
     std::fs::remove_dir_all(&node.data).expect("the test's folder");
     let mut init = daemon_command_for(&older);
     init.args(["init", "--node-id", "11", "--name", "n11", "--cluster", "test"]);

@@ -1,4 +1,4 @@
-//! A clock that is ten years off, and a published file that somebody has edited.
+//! Tests a skewed wall clock and manual edits of the published configuration.
 
 use super::{GROUP, NamespacedCluster, health, metric, reports_problem};
 use crate::full::incidents::what_happened;
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use tiebeam_testkit::{eventually, eventually_within};
 use tiebeam_tests::{Options, TestNode, need, node};
 
-/// Where Debian has libfaketime.
+/// Path of libfaketime on Debian.
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// From its next start on, the node's wall clock is this far off; its monotonic clock is right.
+/// Offsets the node's wall clock from its next start on. The monotonic clock is unaffected.
 fn offset_clock(node: &mut TestNode, offset: &str) {
     let set = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     for (name, value) in [
@@ -24,7 +24,7 @@ fn offset_clock(node: &mut TestNode, offset: &str) {
     }
 }
 
-/// Waits until the node at this place has an event of its kind about a node.
+/// Waits until the node at index `place` reports `change` in a `node` event about `node`.
 #[track_caller]
 fn wait_for_node_event(site: &NamespacedCluster, place: usize, node: usize, change: &str) {
     let (here, admin) = (site.node(place), site.cluster.admin());
@@ -60,7 +60,7 @@ fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_reported() {
         });
         assert_eq!(metric(site.node(other), "tiebeam_clock_suspect"), Some(0));
     }
-    // It votes: with one of the others away, the two are the quorum.
+    // The skewed node still votes. With another node down, it is needed for the quorum.
     let away = site.others(place)[0];
     site.cluster.nodes[away].kill9();
     let set = |site: &NamespacedCluster, value: i64| {
@@ -69,26 +69,26 @@ fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_reported() {
     };
     set(&site, 1);
     site.run(away);
-    // It leads: what it does is told to be done in ten years, and nothing else changes.
+    // As master, the skewed node timestamps its jobs ten years ahead. Nothing else changes.
     site.cluster.output("master_change", json!({"nids": [11 + place]}));
     let led = site.master_among(&[place]);
     set(&site, 2);
     let info = site.cluster.output("cluster_info", json!({}));
     assert_eq!(info["master"], 11 + led as u64, "{info}");
     assert!(info["health"].to_string().contains("clock"), "{info}");
-    // It is said once, to everybody who follows.
+    // The skew is reported once, to all subscribers.
     wait_for_node_event(&site, led, 11 + place, "clock_suspect");
-    // Another restart of another node: certificates of both sides are taken.
+    // Restart another node. Both sides must accept each other's certificates.
     let other = site.others(place)[1];
     site.cluster.nodes[other].kill9();
     site.run(other);
     set(&site, 3);
-    // Ten years ahead, it tells what happened when.
+    // The skewed master still reports when each change happened.
     let answer = what_happened(&site.cluster, json!({}));
     let sets = ["1 (new)", "1 → 2", "2 → 3"].map(|text| ["admin", "config_set", text]);
     answer.assert_in_order(&[&sets[0], &sets[1], &sets[2]]);
     assert!(sets[1..].iter().all(|set| answer.single_row(set)["off_s"].is_i64()), "{answer}");
-    // The clock is put right.
+    // Correct the clock.
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
     offset_clock(&mut site.cluster.nodes[place], "");
     site.run(place);
@@ -100,8 +100,8 @@ fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_reported() {
     site.stop_and_compare();
 }
 
-/// By minutes only: a master whose clock is right in ten years renews certificates by it, which
-/// no client of today takes.
+/// The skew is only minutes. A master that trusts a clock ten years ahead would renew certificates
+/// with dates that clients reject.
 #[test]
 fn clock_accept_makes_the_masters_skewed_clock_trusted() {
     let probe = format!("test -f {LIBRARY} && LD_PRELOAD={LIBRARY} FAKETIME=+10m date");

@@ -1,5 +1,5 @@
-//! What is damaged on one node of three: it says so and takes no part, the others go on, and it
-//! comes back as a new member with an empty folder.
+//! Corrupts the data of one node of three. The node reports the damage and does not participate,
+//! while the others continue. It then rejoins as a new member with an empty data directory.
 
 use super::NamespacedCluster;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ fn set_value(site: &NamespacedCluster, value: &str) {
     assert_eq!(result["result_code"], 0, "{result}");
 }
 
-/// What a damaged node says of itself at `/health/live`.
+/// Returns the node's response to `/health/live`.
 #[track_caller]
 fn liveness_report(node: &TestNode) -> Value {
     let mut wire = Wire::unix(&node.socket()).expect("a connection");
@@ -21,7 +21,8 @@ fn liveness_report(node: &TestNode) -> Value {
     reply.json()
 }
 
-/// Another follower is away: with the damaged one it would be a quorum.
+/// Kills the healthy follower. The master must lose its quorum, which shows that the damaged node
+/// does not vote.
 #[track_caller]
 fn assert_does_not_vote(site: &mut NamespacedCluster, damaged: usize) {
     let master = site.cluster.master();
@@ -71,7 +72,7 @@ fn damage_and_replace_node(what: &str) {
     set_value(&site, "beside the damage");
     assert_does_not_vote(&mut site, place);
 
-    // It is removed and comes back with an empty folder, as another incarnation.
+    // Remove the node and rejoin it with an empty data directory, as a new incarnation.
     site.cluster.output("node_remove", json!({"nid": id, "force": true}));
     assert_eq!(site.cluster.nodes[place].terminate(), 0);
     let anew = site.join(place, id, &options);

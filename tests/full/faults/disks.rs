@@ -14,18 +14,18 @@ use tiebeam_tests::{Options, TestNode, need, node};
 
 const MIB: u64 = 1 << 20;
 const WRITERS: u64 = 6;
-/// So many calls show that clients are served again.
+/// Number of successful calls that shows that clients are served again.
 const MIN_SERVED_CALLS: u64 = 200;
-/// What a sync takes on the slow disk.
+/// Duration of a sync on the slow disk.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// Exit status of a node whose disk failed.
 const EXIT_DISK_FAILED: i32 = 70;
 
-/// strace beside a node; its injection ends when this is dropped.
+/// An strace process that injects faults into a node until it is dropped.
 pub(super) struct SyncFaultInjector(Child);
 
 impl SyncFaultInjector {
-    /// Every `fdatasync` of the node is `how`, as strace's `inject=` has it.
+    /// Injects `fault`, in the syntax of strace's `inject=`, into every `fdatasync` of the node.
     #[track_caller]
     pub(super) fn attach(node: &TestNode, fault: &str) -> SyncFaultInjector {
         let inject = format!("inject=fdatasync:{fault}");
@@ -38,7 +38,7 @@ impl SyncFaultInjector {
             let ended = !matches!(injected.0.try_wait(), Ok(None));
             let status = node::read(status.as_ref());
             let tracer = status.lines().find_map(|line| line.strip_prefix("TracerPid:\t"));
-            // A node whose first sync fails may have ended before anybody looks.
+            // A node whose first sync fails may exit before this check runs.
             let gone = status.lines().any(|line| line.starts_with("State:\tZ"));
             assert!(gone || !ended, "strace ended");
             (gone || tracer.is_some_and(|pid| pid != "0")).then_some(())
@@ -49,7 +49,7 @@ impl SyncFaultInjector {
 
 impl Drop for SyncFaultInjector {
     fn drop(&mut self) {
-        // SIGTERM, not SIGKILL: it lets the node go.
+        // Use SIGTERM rather than SIGKILL, so that strace detaches from the node.
         let _ = nix::sys::signal::kill(
             nix::unistd::Pid::from_raw(self.0.id() as i32),
             nix::sys::signal::Signal::SIGTERM,
@@ -62,7 +62,7 @@ pub(super) fn can_trace() -> bool {
     need(GROUP, &["strace", "-qq", "-o", "/dev/null", "-e", "inject=fdatasync:error=EIO", "true"])
 }
 
-/// The node ends with what it found, and says so in its log.
+/// Asserts that the node exits with the status for a disk failure and logs the failed sync.
 #[track_caller]
 fn assert_exits_on_sync_error(node: &mut TestNode) {
     let begun = Instant::now();
@@ -92,7 +92,8 @@ fn a_follower_whose_sync_fails_exits_and_the_others_continue() {
     assert!(is_confirmed_master(site.node(master)), "it has nothing to do with the master");
     site.run(follower);
     load.stop_and_verify("EIO under a follower");
-    // The third node has heard the last words too, and must not tell them again as the master.
+    // The third node also received the stop reason. It must not record it again when it becomes
+    // master.
     make_master(&site.cluster, 3 - master - follower);
     let failed = node_name(follower);
     let (stopped, started) = ([failed, "stopped", "sync"], [failed, "started", "failed"]);
@@ -119,18 +120,18 @@ fn a_master_whose_sync_fails_exits_and_is_replaced() {
     println!("node {} leads", 11 + next);
     site.run(master);
     load.stop_and_verify("EIO under the master");
-    // Only now: the load takes any job that is not its own for a fault.
+    // Query only after the load has ended, because its ledger treats any other job as a fault.
     let (failed, successor) = (node_name(master), node_name(next));
     let (stopped, new) = ([failed, "stopped", "sync"], [successor, "master", failed, "sync"]);
     let answer = wait_for_facts(&site.cluster, json!({"about": failed}), &[&stopped, &new]);
-    // The master hands over as it fails, so its heir may lead a moment before the process ends.
+    // The failing master hands over, so its successor may lead shortly before the process exits.
     answer.assert_in_order(&[&stopped]);
     answer.assert_in_order(&[&new]);
     answer.assert_first_line(&[failed, "Input/output error", "It was the master", successor]);
     site.stop_and_compare();
 }
 
-/// The middle of the times that so many calls took, one after the other.
+/// Returns the median latency of `calls` sequential calls.
 #[track_caller]
 fn median_latency(node: &TestNode, method: &str, calls: u32) -> Duration {
     let mut wire = node.connect();
@@ -189,21 +190,22 @@ fn start_on_small_disks(disks: &mut Vec<SmallTmpfs>) -> Option<NamespacedCluster
     eventually("room is reserved", || {
         (0..3).all(|place| reserved(place) == Some(16 * MIB)).then_some(())
     });
-    // Each log fills a spare segment now; later it would take what is to be left.
+    // Wait until each log has preallocated its spare segment. Later, that would use the space that
+    // the test leaves free.
     eventually("spare segments", || {
         (0..3).all(|place| segment_count(site.node(place)) > 1).then_some(())
     });
     Some(site)
 }
 
-/// The segments of a node's log, filled ones only.
+/// Counts the segments of a node's log, excluding any that is still being preallocated.
 fn segment_count(node: &TestNode) -> usize {
     let files = std::fs::read_dir(node.data.join("log")).expect("a log").flatten();
     files.filter(|file| file.file_name().to_string_lossy().starts_with("seg-")).count()
 }
 
-/// Whether a node says that its disk is nearly full, or full: the next segment of its log, which
-/// it makes beforehand, may just have taken what was left.
+/// Whether the node reports a nearly full or a full disk. Either can occur, because preallocating
+/// the next log segment may have used the remaining space.
 fn reports_low_disk(node: &TestNode) -> bool {
     reports_problem(node, "the disk is nearly full")
         || reports_problem(node, "reserve is given back")
@@ -229,7 +231,8 @@ fn a_master_with_a_full_disk_refuses_changes_until_space_is_freed() {
     let read = site.cluster.call(&site.cluster.admin(), "job_exec", json!(["node_list"]));
     assert!(read.is_ok(), "{read:?}");
 
-    // None at all: it gives its reserve back and leads no more, or still takes no change.
+    // With even less space, the master releases its reserve. It either steps down or keeps refusing
+    // changes.
     fill_disk(site.node(master), 6 * MIB);
     eventually("it tells", || {
         reports_problem(site.node(master), "reserve is given back").then_some(())
@@ -263,7 +266,7 @@ fn a_follower_reports_its_full_disk_and_the_others_continue() {
     eventually("it gives its reserve back", || {
         reports_problem(site.node(follower), "reserve is given back").then_some(())
     });
-    // More than the log's segment that is filled beforehand, so that it has to grow.
+    // Write more than the preallocated segment holds, so that the log has to grow.
     let large = "x".repeat(60_000);
     for number in 0..400 {
         let kwargs = json!({"params": {"path": "app/large", "value": format!("{number} {large}")}});
@@ -283,7 +286,7 @@ fn a_follower_reports_its_full_disk_and_the_others_continue() {
     );
     std::fs::remove_file(site.node(follower).data.join("filler")).expect("it is removed");
     eventually("nothing is wrong any more", || {
-        // It may also end now, by a write that found no room before.
+        // The follower may still exit because of an earlier write that ran out of space.
         if site.cluster.nodes[follower].exit_code().is_some() {
             assert_eq!(site.cluster.nodes[follower].wait_for_exit(), EXIT_DISK_FAILED);
             site.run(follower);

@@ -1,5 +1,6 @@
-//! A stock client on one node that forwards and stays up, while the other nodes are cut off and
-//! killed: every call returns or raises in time, and what raised is looked up afterwards.
+//! A stock client calls a forwarding node that stays up while the other nodes are partitioned and
+//! killed. Every call must return or raise in time. Calls that raised are looked up in the history
+//! afterwards.
 
 use super::{GROUP, NamespacedCluster, call_node};
 use serde_json::{Value, json};
@@ -11,24 +12,24 @@ use tiebeam_tests::prerequisites::need;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, run};
 
-/// How long the client calls, and on how many threads.
+/// Duration of the client's run.
 const CLIENT_RUN_TIME: Duration = Duration::from_secs(45);
-/// How long there is no quorum at last.
+/// Duration of the final loss of quorum.
 const QUORUM_OUTAGE: Duration = Duration::from_secs(13);
 const THREADS: u32 = 6;
-/// A try that takes longer hangs. A try looks for a master for 6 s, and the time that it spent on
-/// masters which were then lost comes on top: two faults in a row make that over 15 s.
+/// An attempt that takes longer counts as hung. An attempt searches for a master for 6 s, plus the
+/// time spent on masters that then failed. Two faults in a row can take over 15 s.
 const LIMIT_S: f64 = 30.0;
 
-/// Takes away one of the others at a time, the master as a rule, in turn by the network and by
-/// SIGKILL; at last both of them for longer than a call waits.
+/// Partitions or kills one of the other nodes at a time, usually the master. Finally partitions
+/// both for longer than a call waits.
 fn inject_faults(site: &mut NamespacedCluster, stays: usize, until: Instant) -> String {
     let others = site.others(stays);
     let mut dice = SplitMixRng::new(11);
     let (mut cut, mut killed) = (0, 0);
     while Instant::now() < until {
         if is_confirmed_master(site.node(stays)) {
-            // Else nothing would be forwarded.
+            // Hand over leadership, because a master would not forward any call.
             let kwargs = json!({"params": {"nids": [11 + others[0], 11 + others[1]]}});
             let _ = call_node(site.node(stays), "job_exec", &json!(["master_change", kwargs]));
         }
@@ -53,7 +54,7 @@ fn inject_faults(site: &mut NamespacedCluster, stays: usize, until: Instant) -> 
     format!("{cut} partitions, {killed} kills, both others away for {QUORUM_OUTAGE:?}")
 }
 
-/// The paths of all changes in the history, with the jobs that made them.
+/// Maps each changed path in the history to the jobs that changed it.
 fn jobs_by_path(site: &NamespacedCluster) -> BTreeMap<String, Vec<String>> {
     let (mut found, mut cursor) = (BTreeMap::<String, Vec<String>>::new(), Value::Null);
     let call = |method: &str, params: Value| {
@@ -89,7 +90,7 @@ fn every_call_of_a_stock_client_returns_or_raises_in_time() {
     script.arg(&node.ca_file).arg(&node.password);
     script.args([CLIENT_RUN_TIME.as_secs().to_string(), THREADS.to_string()]);
     let until = Instant::now() + CLIENT_RUN_TIME - QUORUM_OUTAGE - Duration::from_secs(6);
-    // The script's thread is on the clients' side as this one is.
+    // The script's thread inherits this thread's network namespace, the clients' one.
     let calling = std::thread::spawn(move || run(&mut script, ""));
     let disturbed = inject_faults(&mut site, stays, until);
     let ended = calling.join().expect("the script ends");
@@ -106,7 +107,7 @@ fn every_call_of_a_stock_client_returns_or_raises_in_time() {
     site.stop_and_compare();
 }
 
-/// Prints what became of every call that raised; gives what must not be.
+/// Prints the outcome of every call that raised, and returns the violations.
 fn find_violations(calls: &[Value], history: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let none = Vec::new();
     let mut wrong = Vec::new();

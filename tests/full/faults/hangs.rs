@@ -1,5 +1,5 @@
-//! A disk that stops answering under one of three nodes, as a dead drive or a backup that freezes
-//! the file system makes it: the others go on, and the node says what is wrong.
+//! The disk of one node of three hangs, as with a dead drive or a backup that freezes the file
+//! system. The other nodes continue, and the node reports the problem.
 
 use super::disks::{SyncFaultInjector, can_trace};
 use super::load::Load;
@@ -12,12 +12,12 @@ use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, run};
 
 const WRITERS: u64 = 8;
-/// So many calls show that clients are served again.
+/// Number of successful calls that shows that clients are served again.
 const MIN_SERVED_CALLS: u64 = 200;
-/// How long the disk hangs, in seconds, unless `TIEBEAM_HANG_SECONDS` says otherwise.
+/// Duration of the hang in seconds. `TIEBEAM_HANG_SECONDS` overrides it.
 const HANGS_S: u64 = 6;
 
-/// A file system of its own under a node's data folder, that can be frozen.
+/// A loop-mounted file system for a node's data directory, which can be frozen.
 struct FreezableDisk(PathBuf);
 
 impl FreezableDisk {
@@ -50,7 +50,7 @@ impl Drop for FreezableDisk {
     }
 }
 
-/// A file system that takes nothing until this is dropped.
+/// Guard that keeps a file system frozen until it is dropped.
 struct FreezeGuard<'a>(&'a Path);
 
 impl Drop for FreezeGuard<'_> {
@@ -59,7 +59,7 @@ impl Drop for FreezeGuard<'_> {
     }
 }
 
-/// Whether the machine lets tests mount and freeze file systems. If not, syncs are held up instead.
+/// Whether tests may mount and freeze file systems. If not, they delay syncs instead.
 fn can_freeze() -> bool {
     let freeze = "d=$(mktemp -d) && truncate -s 64M $d/i && mkfs.ext4 -q -F $d/i && mkdir $d/m && \
                   mount -o loop $d/i $d/m && fsfreeze -f $d/m && fsfreeze -u $d/m; e=$?; \

@@ -1,4 +1,4 @@
-//! Links between nodes that are cut, on one side or on both, that lose, and that flap.
+//! Tests symmetric and asymmetric partitions, packet loss and flapping links.
 
 use super::load::Load;
 use super::{
@@ -11,16 +11,16 @@ use tiebeam_tests::cluster::is_confirmed_master;
 use tiebeam_tests::crash::SplitMixRng;
 use tiebeam_tests::{Login, Options, Wire};
 
-/// What a machine with more to do than this may add to any time.
+/// Margin on every time limit, for a busy machine.
 const SLACK: Duration = Duration::from_secs(3);
 const WRITERS: u64 = 8;
 
-/// The load before and after the fault.
+/// Lets the load run before or after a fault.
 fn let_load_run() {
     std::thread::sleep(Duration::from_millis(1_500));
 }
 
-/// The old master stops saying that it is one, within its limit; how long it took.
+/// Asserts that the old master steps down within the time limit, and returns the time it took.
 #[track_caller]
 fn wait_for_step_down(site: &NamespacedCluster, old: usize) -> Duration {
     let (begun, node) = (Instant::now(), site.node(old));
@@ -40,20 +40,22 @@ fn wait_for_step_down(site: &NamespacedCluster, old: usize) -> Duration {
     }
 }
 
-/// The node that is cut off takes no call: it points elsewhere or says that there is no master.
+/// Asserts that the partitioned node accepts no call. It must redirect or report that there is no
+/// master.
 #[track_caller]
 fn assert_rejects_calls(site: &NamespacedCluster, cut_off: usize) {
     let set = json!(["config_set", {"params": {"path": "app/cut-off", "value": 1}}]);
     let status = eventually("an answer of the node that is cut off", || {
         let reply = call_node(site.node(cut_off), "job_exec", &set)?;
-        // What it had proposed before it knew has no known outcome; the next one has.
+        // A call proposed before the node noticed the partition has an unknown outcome, so retry.
         (reply.status != 200).then_some(reply.status)
     });
     assert!(matches!(status, 302 | 503), "{status}");
     assert!(!is_confirmed_master(site.node(cut_off)), "a quorum cannot have confirmed it");
 }
 
-/// The last node reports that it is as far as the master.
+/// Heals the network, waits until all nodes are ready, then verifies the ledger and compares the
+/// nodes.
 #[track_caller]
 fn heal_and_verify(site: &mut NamespacedCluster, load: Load, what: &str) {
     site.net.heal();
@@ -77,7 +79,8 @@ fn a_master_without_a_quorum_steps_down() {
     let new = site.master_among(&site.others(old));
     let silence = load.pulse.longest();
     println!("gave up after {gave_up:?}; node {} leads; silence so far {silence:?}", 11 + new);
-    // No job may be made by the test while the ledger counts: nothing was proposed here.
+    // The test must not create jobs while the ledger is open. This call is rejected without a
+    // proposal.
     assert_rejects_calls(&site, old);
     let about = health(site.node(old)).expect("it tells how it is");
     assert_eq!(about["ready"], false, "{about}");
@@ -122,7 +125,8 @@ fn a_partitioned_follower_causes_no_election_when_it_returns() {
     let load = Load::start(&site.cluster, WRITERS);
     let (master, follower) = (site.cluster.master(), site.follower());
     site.net.isolate(follower);
-    // It has begun an election by then: by chance it waits for up to twice the time.
+    // Wait until the follower has tried an election. The randomized timeout is up to twice the
+    // configured one.
     std::thread::sleep(7 * ELECTION);
     assert_rejects_calls(&site, follower);
     let term = || super::metric(site.node(master), "tiebeam_term");

@@ -1,4 +1,4 @@
-//! Clients that write while something is wrong, and the ledger of what was acknowledged to them.
+//! Clients that write during a fault, and the ledger of their acknowledged calls.
 
 use serde_json::json;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use tiebeam_tests::failover::writer::{FailoverWriter, timeouts};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
-/// What the ledger waits for.
+/// Timeouts for the ledger's calls.
 const LEDGER_TIMEOUTS: RpcTimeouts = RpcTimeouts {
     connect: Duration::from_secs(1),
     answer: Duration::from_secs(30),
@@ -28,13 +28,13 @@ pub struct Load {
     rpc: Rpc,
     ledger: Ledger,
     stop: Arc<AtomicBool>,
-    /// When anybody was last served.
+    /// Tracks when a writer last got a response.
     pub pulse: Arc<DowntimeMeter>,
     writer_tasks: Vec<JoinHandle<Vec<Call>>>,
 }
 
 impl Load {
-    /// Starts so many writers. Until the end only they may make jobs.
+    /// Starts `clients` writers. No other client may create jobs until they are stopped.
     #[track_caller]
     pub fn start(cluster: &TestCluster, clients: u64) -> Load {
         let made = Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -65,8 +65,8 @@ impl Load {
         Load { runtime, rpc: patient, ledger, stop, pulse, writer_tasks: writings }
     }
 
-    /// Stops the writers and asks a cluster that is well again for everything that they were told:
-    /// it is there, once, and nothing else is.
+    /// Stops the writers and checks the recovered cluster. Every acknowledged job must exist
+    /// exactly once, and there must be no unexpected job.
     #[track_caller]
     pub fn stop_and_verify(mut self, what: &str) {
         self.stop.store(true, Ordering::Relaxed);

@@ -1,6 +1,6 @@
-//! Faults of network, disk and clock under real nodes: three of them in network namespaces of their
-//! own, with real TLS between them, while clients write and everything that was acknowledged must
-//! be there, once. What the machine does not permit is noted and left out.
+//! Network, disk and clock faults on three real nodes, each in its own network namespace, with TLS
+//! between them. Clients write during the faults, and every acknowledged write must exist exactly
+//! once. Tests that the machine does not permit are reported and skipped.
 
 mod clocks;
 mod damage;
@@ -19,15 +19,15 @@ use tiebeam_tests::failover::consistency;
 use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::{Login, Options, Reply, TestNode, Wire};
 
-/// The group of these tests in the list of what did not run.
+/// Group name of these tests in the list of skipped tests.
 const GROUP: &str = "faults";
-/// How long a node that may be cut off gets for an answer.
+/// Response timeout for a node that may be partitioned.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The election timeout of the nodes: the default of `raft.tick_ms` and `raft.election_ticks`.
 const ELECTION: Duration = Duration::from_secs(1);
 
-/// Nodes that begin an election after three times as long: where the master is to stay, the load on
-/// a busy machine must not make one.
+/// Options with three times the default election timeout, so that a busy machine does not cause an
+/// election.
 fn stable_master_options() -> Options {
     Options::default().set("raft.election_ticks", "60")
 }
@@ -35,18 +35,18 @@ fn stable_master_options() -> Options {
 /// Three voters on a network of their own.
 struct NamespacedCluster {
     cluster: TestCluster,
-    /// Behind the nodes, so that it goes when they have gone.
+    /// Declared after `cluster`, so that the network is dropped after the nodes.
     net: TestNetwork,
 }
 
 impl NamespacedCluster {
-    /// Three voters; `None` if the machine has no namespaces for them.
+    /// Starts three voters. Returns `None` if network namespaces are unavailable.
     #[track_caller]
     fn start(options: &Options) -> Option<NamespacedCluster> {
         NamespacedCluster::start_with(options, |_| ())
     }
 
-    /// As [`NamespacedCluster::start`]; each node is prepared before it runs first.
+    /// Like `start`, but calls `prepare` on each node before its first run.
     #[track_caller]
     fn start_with(
         options: &Options,
@@ -68,7 +68,7 @@ impl NamespacedCluster {
         Some(site)
     }
 
-    /// A node that has joined and does not run yet, at a place in the network.
+    /// Joins a node in the network namespace at index `place`, without starting it.
     #[track_caller]
     fn join(&self, place: usize, id: u32, options: &Options) -> TestNode {
         let options = options.clone().at(self.net.address(place));
@@ -76,7 +76,7 @@ impl NamespacedCluster {
         self.net.in_namespace(place, || TestNode::join(master, id, options))
     }
 
-    /// Starts a stopped node, on its side.
+    /// Starts a stopped node in its network namespace.
     #[track_caller]
     fn run(&mut self, place: usize) {
         self.net.in_namespace(place, || self.cluster.nodes[place].run());
@@ -86,18 +86,18 @@ impl NamespacedCluster {
         &self.cluster.nodes[place]
     }
 
-    /// The places of the nodes that are not this one.
+    /// Returns the indexes of all other nodes.
     fn others(&self, place: usize) -> Vec<usize> {
         (0..self.cluster.nodes.len()).filter(|other| *other != place).collect()
     }
 
-    /// The place of a node that is not the master.
+    /// Returns the index of a node that is not the master.
     #[track_caller]
     fn follower(&self) -> usize {
         self.others(self.cluster.master())[0]
     }
 
-    /// Waits until one of these nodes is the master; which one.
+    /// Waits until one of these nodes is the master, and returns its index.
     #[track_caller]
     fn master_among(&self, places: &[usize]) -> usize {
         eventually("a master among those that can elect one", || {
@@ -105,13 +105,13 @@ impl NamespacedCluster {
         })
     }
 
-    /// Waits until the node has heard of everything and is ready.
+    /// Waits until all nodes are ready.
     #[track_caller]
     fn wait_ready(&mut self) {
         self.cluster.nodes.iter_mut().for_each(TestNode::wait_ready);
     }
 
-    /// Stops all nodes: they hold the same.
+    /// Stops all nodes and asserts that their data is identical.
     #[track_caller]
     fn stop_and_compare(&mut self) {
         let compared = consistency::stop_and_compare(&mut self.cluster);
@@ -121,21 +121,21 @@ impl NamespacedCluster {
     }
 }
 
-/// A JSON-RPC call to this node and no other; `None` without an answer.
+/// Sends a JSON-RPC call to this node only. Returns `None` if there is no response.
 fn call_node(node: &TestNode, method: &str, params: &Value) -> Option<Reply> {
     let mut wire = Wire::tls_within(node.address, &node.ca_file, None, RESPONSE_TIMEOUT).ok()?;
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).to_string();
     wire.request("POST", "/", &node.admin(), &[], body.as_bytes()).ok()
 }
 
-/// What a node says of itself, whoever may be cut off.
+/// Returns the node's readiness report. Uses the unix socket, which works during a partition.
 fn health(node: &TestNode) -> Option<Value> {
     let mut wire = Wire::unix(&node.socket()).ok()?;
     let reply = wire.request("GET", "/health/ready", &Login::None, &[], b"").ok()?;
     Some(reply.json())
 }
 
-/// Whether a problem that the node tells has these words.
+/// Whether one of the node's reported problems contains `words`.
 fn reports_problem(node: &TestNode, words: &str) -> bool {
     health(node).is_some_and(|about| about["problems"].to_string().contains(words))
 }

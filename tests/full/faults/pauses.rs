@@ -1,4 +1,5 @@
-//! A master that stands still for longer than an election takes, and wakes up as one.
+//! Suspends the master for longer than an election takes, so that it resumes believing it still
+//! leads.
 
 use super::{ELECTION, NamespacedCluster, RESPONSE_TIMEOUT, call_node};
 use nix::sys::signal::Signal;
@@ -9,9 +10,9 @@ use std::time::{Duration, Instant};
 use tiebeam_testkit::{StopOnDrop, eventually};
 use tiebeam_tests::{Options, TestNode, Wire};
 
-/// How long the master stands still, at least.
+/// Minimum time for which the master is suspended.
 const PAUSE: Duration = Duration::from_secs(5);
-/// Connections to the master on which a read is sent while it stands still.
+/// Number of connections that each send a read to the suspended master.
 const PENDING_READS: usize = 16;
 
 fn set_counter_call(number: u64) -> Value {
@@ -29,8 +30,8 @@ fn read_call() -> Value {
     json!(["config_get", {"params": {"path": "app/counter"}, "volatile": true}])
 }
 
-/// Counts until it is stopped, one acknowledged step after the other, on whoever is the master;
-/// notes the last one in `counted`. Gives the ids of the jobs.
+/// Increments the counter on the current master until stopped, one acknowledged call at a time.
+/// Stores the last value in `counted` and returns the job ids.
 fn increment_counter(nodes: &[&TestNode], counted: &AtomicU64, stop: &AtomicBool) -> Vec<String> {
     let (mut ids, mut number) = (Vec::new(), counted.load(Ordering::SeqCst));
     let mut served_by = 0;
@@ -62,7 +63,8 @@ fn increment_counter(nodes: &[&TestNode], counted: &AtomicU64, stop: &AtomicBool
     ids
 }
 
-/// Reads one node until it is stopped: never less than what was counted before the read began.
+/// Reads from one node until stopped. No read may return less than the value acknowledged before it
+/// began.
 fn check_reads(node: &TestNode, counted: &AtomicU64, stop: &AtomicBool) -> u64 {
     let mut reads = 0;
     while !stop.load(Ordering::SeqCst) {
@@ -77,8 +79,8 @@ fn check_reads(node: &TestNode, counted: &AtomicU64, stop: &AtomicBool) -> u64 {
     reads
 }
 
-/// Sends a read on every connection in turn while the node stands still; what must at least be
-/// read on each.
+/// Sends a read on each connection while the node is suspended. Returns the lowest acceptable value
+/// for each read.
 fn send_reads(node: &TestNode, wires: &mut [Wire], counted: &AtomicU64) -> Vec<u64> {
     let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": read_call()});
     let mut least = Vec::new();

@@ -1,4 +1,4 @@
-//! What people did: changes of a value, jobs that fail after a change, rights.
+//! Incidents caused by users: changed values, jobs that fail after a change, and changed rights.
 
 use super::{
     IncidentReport, IncidentRng, change_value, during_a_job, job_id, options, wait_for_facts,

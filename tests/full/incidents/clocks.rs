@@ -1,5 +1,5 @@
-//! Clocks that are set while their nodes run, and a night in which no node runs. The clock of the
-//! test knows the true times.
+//! Incidents with clock steps on running nodes, and an overnight shutdown of all nodes. The test's
+//! own clock is the reference.
 
 use super::{
     IncidentReport, IncidentRng, change_value, fail_to_log_in, make_master, node_name,
@@ -10,7 +10,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{TestNode, need};
 
-/// Where Debian has libfaketime.
+/// Path of libfaketime on Debian.
 const LIBRARY: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 const SECOND_US: i64 = 1_000_000;
 const TEN_YEARS_S: i64 = 3650 * 86_400;
@@ -21,7 +21,8 @@ fn can_set_clocks() -> bool {
     need("incidents", &["test", "-f", LIBRARY])
 }
 
-/// Sets a node's wall clock ahead of the true time. The first call needs a start to take effect.
+/// Sets a node's wall clock ahead of the true time. The first call takes effect at the node's next
+/// start.
 fn set_clock(node: &mut TestNode, ahead_s: i64) {
     let (file, new) = (node.folder.join("clock"), node.folder.join("clock.new"));
     std::fs::write(&new, format!("+{ahead_s}\n")).expect("a file of the test");
@@ -53,7 +54,7 @@ fn lies_between(row: &Value, (from, to): (Time, Time)) -> bool {
     (from.0 - SLACK_S * SECOND_US..to.0 + SLACK_S * SECOND_US).contains(&time.0)
 }
 
-/// The changes are there in their order, at their true times, and say how far the clock was off.
+/// Asserts that the changes are listed in order, at their true times, with the clock's offset.
 #[track_caller]
 fn assert_true_times(answer: &IncidentReport, made: &[TimedChange]) {
     let rows = answer.matching_rows(&["admin", "config_set"]);

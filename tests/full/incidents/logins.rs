@@ -1,4 +1,5 @@
-//! Logins that fail: a few among very many, and repeats between changes.
+//! Incidents with failed logins: a few hidden among thousands, and repeated failures before a
+//! change.
 
 use super::{
     IncidentRng, change_value, fail_to_log_in, options, wait_for_facts, wall_now, what_happened,
@@ -9,7 +10,7 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Login, TestNode, Wire};
 use tokio::net::{TcpListener, TcpSocket};
 
-/// More sources than get records of their own in a minute.
+/// Exceeds the number of sources that get individual records per minute.
 const SOURCES: u8 = 125;
 const FAILURES_OF_A_SOURCE: u64 = 80;
 
@@ -25,7 +26,8 @@ async fn relay(listener: TcpListener, node: SocketAddr) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Many machines go on with a token that was ended. That costs the node no password hash.
+/// Simulates many machines that keep using a revoked token. Unlike wrong passwords, this costs the
+/// node no hashing.
 fn ten_thousand_failures(node: &TestNode, user: &str) {
     let Login::Basic(_, password) = node.create_user(user, 2001, "exausers") else {
         unreachable!()
@@ -57,7 +59,7 @@ fn failures_as_root_are_found_among_ten_thousand_others() {
         }
     });
     let period = json!({"until": wall_now(), "limit": 1000});
-    // A node that stops tells its counts at once.
+    // A stopping node reports its failure counts immediately.
     cluster.nodes[0].restart();
     wait_for_facts(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
     let answer = what_happened(&cluster, period);

@@ -1,4 +1,4 @@
-//! What happens to machines, and what people do to them.
+//! Incidents on machines: kills, reboots, full disks and manual interventions.
 
 use super::{
     IncidentRng, change_value, node_name, options, start_three_voters, wait_for_facts, wall_now,
@@ -21,7 +21,8 @@ fn a_login_before_a_kill_and_a_reboot_are_reported_in_order() {
     let since = json!({"since": wall_now()});
     let node = &mut cluster.nodes[one];
     eventually("the login", || (node.get(&login, "/metrics").status == 200).then_some(()));
-    // On a slow disk a login does not wait for its row.
+    // Wait for the login's entry in `notices`. On a slow disk, the login returns before the entry
+    // is written.
     eventually("its row", || node::read(&node.data.join("notices")).contains(who).then_some(()));
     node.kill9();
     let id = change_value(&cluster, "meanwhile");
@@ -30,7 +31,7 @@ fn a_login_before_a_kill_and_a_reboot_are_reported_in_order() {
     wait_for_facts(&cluster, since.clone(), &[&killed])
         .assert_first_line(&[node_name(one), "killed"]);
 
-    // The next start finds the id of another boot than its own.
+    // Simulate a reboot by writing a different boot id to `last-run`.
     cluster.nodes[other].kill9();
     let file = cluster.nodes[other].data.join("last-run");
     std::fs::write(file, "runs 00000000-0000-0000-0000-000000000000\n").expect("it is stopped");
@@ -84,7 +85,8 @@ fn a_new_certificate_is_reported_without_its_key() {
     assert!(!answer.to_string().contains("PRIVATE KEY"), "{answer}");
 }
 
-/// A full disk leaves the file `notices` like this: the node has told more than it could write.
+/// Simulates a full disk, which leaves the file `notices` without observations that the node has
+/// already reported.
 #[test]
 fn a_node_with_a_stale_notices_file_still_reports_after_a_restart() {
     let mut cluster = TestCluster::start(1, &options());

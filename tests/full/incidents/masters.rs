@@ -1,4 +1,4 @@
-//! Why there is a new master, and what a member tells when there is none.
+//! Incidents that change the master, and a node's report when there is no master.
 
 use super::{
     IncidentReport, IncidentRng, change_value, during_a_job, make_master, node_name,
@@ -53,7 +53,7 @@ fn a_stopped_master_is_distinguished_from_a_killed_one() {
     }
 }
 
-/// A service manager starts the daemon again before the others have missed it.
+/// Simulates a service manager that restarts the daemon before the other nodes notice the outage.
 #[test]
 fn a_master_restarted_before_the_election_is_reported_as_killed() {
     let (mut cluster, [place, ..]) = start_three_voters(&mut IncidentRng::new(7));
@@ -73,7 +73,7 @@ fn long_and_short_outages_of_the_master_are_reported() {
     let (mut cluster, _) = start_three_voters(&mut IncidentRng::new(8));
     for is_long in [true, false] {
         let (since, place) = (json!({"since": wall_now()}), cluster.master());
-        // A call to a process that stands still would wait for it.
+        // Take the node out of the list, because a call to a suspended process would block.
         let (old, frozen) = (node_name(place), cluster.nodes.remove(place));
         frozen.signal(Signal::SIGSTOP);
         let new = ["", "master", &format!("{old} was silent")];
@@ -100,7 +100,7 @@ fn query_report(mut wire: Wire, login: &Login, params: &Value) -> Option<Value> 
     (reply.status == 200).then(|| reply.json().get("result").cloned())?
 }
 
-/// What a member without a master answers at its socket.
+/// Returns the report of a node that has no master, queried over its unix socket.
 fn report_without_master(node: &TestNode, params: &Value) -> IncidentReport {
     IncidentReport::from_result(&eventually("it answers from its own disk", || {
         let result = query_report(Wire::unix(&node.socket()).ok()?, &node.admin(), params)?;

@@ -1,8 +1,8 @@
-//! Incidents, each by a script that knows the truth: `what_happened` has every fact, none in the
-//! wrong order, and its first line answers. Who, when and where vary with the seed.
+//! Stages incidents and checks that `what_happened` reports every fact in the right order, and that
+//! its first line answers the question. Users, times and nodes vary with the seed.
 //!
-//! Other tests stage some incidents already and ask for them there: a log that fails in
-//! `faults/disks.rs`, a restored backup in `e2e/offline.rs`, an upgrade in `e2e/released_data.rs`.
+//! Other tests stage and query further incidents: a failing log in `faults/disks.rs`, a restored
+//! backup in `e2e/offline.rs`, an upgrade in `e2e/released_data.rs`.
 
 mod changes;
 mod clocks;
@@ -22,7 +22,7 @@ use tiebeamd::local::clock::wall_now;
 pub struct IncidentRng(u64);
 
 impl IncidentRng {
-    /// `own` keeps the tests of one run from making the same choices.
+    /// `salt` keeps the tests of one run from making the same choices.
     pub fn new(salt: u64) -> IncidentRng {
         let given = std::env::var("TIEBEAM_INCIDENT_SEED").ok();
         let seed: u64 = given.map_or(0, |text| text.parse().expect("a seed is a number"));
@@ -50,7 +50,7 @@ impl IncidentRng {
         self.shuffled(["alice", "bob", "carol", "dave", "frida"])
     }
 
-    /// Moves the next step against the timers of the nodes.
+    /// Sleeps for a random time, to shift the next step relative to the nodes' timers.
     fn pause(&mut self) {
         std::thread::sleep(Duration::from_millis(self.below(500) as u64));
     }
@@ -74,24 +74,24 @@ impl IncidentReport {
         }
     }
 
-    /// The rows that tell a fact.
+    /// Returns the rows that match a fact.
     pub fn matching_rows(&self, fact: &[&str]) -> Vec<&Value> {
         self.rows.iter().filter(|row| matches_fact(row, fact)).collect()
     }
 
-    /// The only row that tells a fact.
+    /// Returns the row that matches a fact, and asserts that the fact occurs once.
     #[track_caller]
     pub fn single_row(&self, fact: &[&str]) -> &Value {
         assert_eq!(self.count(fact), 1, "{fact:?} in {self}");
         self.matching_rows(fact)[0]
     }
 
-    /// How often a fact is told, folded rows included.
+    /// Counts the occurrences of a fact, including those in aggregated rows.
     pub fn count(&self, fact: &[&str]) -> u64 {
         self.matching_rows(fact).iter().map(|row| row["count"].as_u64().unwrap_or(1)).sum()
     }
 
-    /// Rows tell these facts, in this order.
+    /// Asserts that rows match these facts, in this order.
     #[track_caller]
     pub fn assert_in_order(&self, facts: &[&[&str]]) {
         let mut rows = self.rows.iter();
@@ -103,13 +103,13 @@ impl IncidentReport {
         }
     }
 
-    /// The first line has these words, in this order.
+    /// Asserts that the first line contains these words, in this order.
     #[track_caller]
     pub fn assert_first_line(&self, words: &[&str]) {
         assert!(has_words(&self.answers[0], words), "{words:?} in the first line of {self}");
     }
 
-    /// Some line of the answers has these words, in this order.
+    /// Asserts that some line of `answers` contains these words, in this order.
     #[track_caller]
     pub fn assert_any_line(&self, words: &[&str]) {
         assert!(self.answers.iter().any(|line| has_words(line, words)), "{words:?} in {self}");
@@ -123,8 +123,8 @@ impl std::fmt::Display for IncidentReport {
     }
 }
 
-/// A fact is a row's `who` (empty for anybody), its `what`, and then any of these: its job, its
-/// reason, parts of its text.
+/// Whether a row matches a fact. A fact lists the row's `who` (empty matches any user) and its
+/// `what`, followed by any of its job, its reason and substrings of its text.
 fn matches_fact(row: &Value, fact: &[&str]) -> bool {
     let [who, what, more @ ..] = fact else { panic!("{fact:?} lacks who or what") };
     let text = row["text"].as_str().unwrap_or_default();
@@ -141,7 +141,7 @@ pub fn what_happened(cluster: &TestCluster, params: Value) -> IncidentReport {
     IncidentReport::from_result(&cluster.exec("what_happened", params))
 }
 
-/// Asks until all these facts are told. A failure shows the last story.
+/// Polls `what_happened` until it reports all these facts. On failure, prints the last report.
 #[track_caller]
 pub fn wait_for_facts(cluster: &TestCluster, params: Value, facts: &[&[&str]]) -> IncidentReport {
     struct PrintReportOnPanic(String);
@@ -159,13 +159,14 @@ pub fn wait_for_facts(cluster: &TestCluster, params: Value, facts: &[&[&str]]) -
             return Some(answer);
         }
         last.0 = answer.to_string();
-        // Every question is a record that the next one has to read.
+        // Poll slowly, because every query adds a record that the next one has to read.
         std::thread::sleep(Duration::from_millis(200));
         None
     })
 }
 
-/// Nodes that run `/bin/sh`, and that do not elect another master because the machine is busy.
+/// Options that allow `/bin/sh` and lengthen the election timeout, so that a busy machine does not
+/// cause an election.
 pub fn options() -> Options {
     Options::default()
         .set("raft.election_ticks", "60")
@@ -174,7 +175,8 @@ pub fn options() -> Options {
         .set("exec.users", &tiebeam_tests::os_user::command_user())
 }
 
-/// A cluster whose nodes are killed at the end: the last one to stop would wait long for a master.
+/// A cluster whose nodes are killed on drop. In a graceful shutdown, the last node would wait long
+/// for a master.
 pub struct KillOnDropCluster(pub TestCluster);
 
 impl std::ops::Deref for KillOnDropCluster {
@@ -201,7 +203,8 @@ impl Drop for KillOnDropCluster {
     }
 }
 
-/// Three voters whose starts are told, and the places of the master and of the two others.
+/// Starts three voters and waits until their starts are reported. Also returns the node indexes,
+/// with the master's first.
 fn start_three_voters(seed: &mut IncidentRng) -> (KillOnDropCluster, [usize; 3]) {
     let cluster = KillOnDropCluster(TestCluster::start(3, &options()));
     wait_for_facts(&cluster, json!({}), &[&["n12", "started"], &["n13", "started"]]);
@@ -211,7 +214,7 @@ fn start_three_voters(seed: &mut IncidentRng) -> (KillOnDropCluster, [usize; 3])
     (cluster, places)
 }
 
-/// Makes the node at a place the master, and waits until that is told.
+/// Makes the node at index `place` the master, and waits until the change is reported.
 pub fn make_master(cluster: &TestCluster, place: usize) {
     let since = wall_now();
     if cluster.master() != place {
@@ -229,7 +232,7 @@ pub fn make_master(cluster: &TestCluster, place: usize) {
     }
 }
 
-/// The name of the node at a place.
+/// Returns the name of the node at index `place`.
 pub fn node_name(place: usize) -> &'static str {
     ["n11", "n12", "n13"][place]
 }
@@ -238,7 +241,7 @@ pub fn job_id(result: &Value) -> String {
     result["result_jobid"].as_str().expect("an id").to_owned()
 }
 
-/// Changes a value as `admin`; gives the job's id.
+/// Changes a value as `admin` and returns the job's id.
 #[track_caller]
 fn change_value(cluster: &TestCluster, value: &str) -> String {
     let result = cluster.exec("config_set", json!({"path": "app/step", "value": value}));
@@ -246,7 +249,7 @@ fn change_value(cluster: &TestCluster, value: &str) -> String {
     job_id(&result)
 }
 
-/// Runs a command on a node for as long as `meanwhile` takes; gives the id of the ended job.
+/// Runs a command on a node until `meanwhile` returns. Returns the id of the finished job.
 fn during_a_job(
     cluster: &mut TestCluster,
     (login, place): (&Login, usize),
@@ -264,7 +267,7 @@ fn during_a_job(
     job_id(&result)
 }
 
-/// Shows a wrong password to this node, whoever the master is.
+/// Sends a wrong password to this node, whether or not it is the master.
 fn fail_to_log_in(node: &TestNode, user: &str) {
     // A node that is too busy to verify a password answers 503 and counts nothing.
     eventually("the login is refused", || {

@@ -1,8 +1,8 @@
-//! A machine of its own: a container whose PID 1 is systemd, with `tiebeamd` installed.
+//! A test machine: a container with systemd as PID 1 and `tiebeamd` installed.
 //!
-//! Owns the overlay and the container: both go when it is dropped, also while a test panics. The
-//! container has a loopback of its own, so its node is reached by the unix socket in its tree, or
-//! from within. Nothing but the container's own processes is ever signalled.
+//! The overlay and the container are removed on drop, even during a panic. The container has its
+//! own loopback, so its node is reached through the unix socket in its file tree, or from inside.
+//! Only the container's processes are ever signalled.
 
 use nix::mount::{MsFlags, mount, umount};
 use nix::sys::signal::{Signal, kill};
@@ -18,18 +18,18 @@ use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::program::{command, profile_folder};
 use tiebeam_tests::{Login, ProgramOutput, Wire, run, run_within, tiebeamd_program};
 
-/// The programs that it takes, each with the Debian package that has it.
+/// Required programs, each with its Debian package.
 const PROGRAMS: [(&str, &str); 4] = [
     ("debootstrap", "debootstrap"),
     ("systemd-nspawn", "systemd-container"),
     ("nsenter", "util-linux"),
     ("curl", "curl"),
 ];
-/// Where programs are found inside.
+/// `PATH` inside the container.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
-/// How long the machine may take to boot, and to halt.
+/// Timeout for booting and for halting.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The data folder inside, as the unit has it.
+/// The data directory inside the container, as the unit configures it.
 pub const DATA: &str = "var/lib/tiebeam";
 /// The password of `admin`.
 pub const PASSWORD: &str = "a-password-for-the-machine";
@@ -37,12 +37,12 @@ pub const PASSWORD: &str = "a-password-for-the-machine";
 /// A machine that runs.
 pub struct Machine {
     container: Child,
-    /// PID 1 of the machine, as the host counts.
+    /// Host PID of the container's init process.
     leader: u32,
     tree: MachineRootFs,
 }
 
-/// The machine's files: the tree that was made once, with an overlay on top.
+/// A machine's root file system: an overlay on the shared base tree.
 pub struct MachineRootFs {
     folder: PathBuf,
     mounted: bool,
@@ -52,17 +52,17 @@ impl Machine {
     /// Boots a machine with a one-node cluster and a loopback of its own.
     ///
     /// # Errors
-    /// What this host lacks for it.
+    /// Names the prerequisite that this host lacks.
     pub fn boot() -> Result<Machine, String> {
         let listen = ["--listen", "127.0.0.1:20003"];
         Machine::boot_with("alone", "--private-network", |tree| tree.init(&listen))
     }
 
-    /// Boots machines that are a cluster, each at its place in the network. The settings of all
-    /// have these lines.
+    /// Boots a cluster of machines, each in its own namespace of `net`. Appends `settings` to every
+    /// node's settings.
     ///
     /// # Errors
-    /// What this host lacks for it.
+    /// Names the prerequisite that this host lacks.
     pub fn boot_cluster(
         net: &TestNetwork,
         count: usize,
@@ -91,10 +91,10 @@ impl Machine {
         Ok(machines)
     }
 
-    /// Boots machines that have no node, each at its place in the network.
+    /// Boots machines without a node, each in its own namespace of `net`.
     ///
     /// # Errors
-    /// What this host lacks for it.
+    /// Names the prerequisite that this host lacks.
     pub fn boot_bare(net: &TestNetwork, count: usize) -> Result<Vec<Machine>, String> {
         net.outside(prepare_host)?;
         let boot = |place: usize| {
@@ -178,8 +178,8 @@ impl Machine {
         run(inside.args(argv).env_clear().env("PATH", PATH), "")
     }
 
-    /// The body that `curl` gets within the machine; `options` are lines of its configuration,
-    /// so that a password is on no command line.
+    /// Runs `curl` in the machine's network and returns the body. `options` are lines of a curl
+    /// configuration, which keeps passwords off the command line.
     #[track_caller]
     pub fn curl(&self, url: &str, options: &str) -> String {
         let target = self.leader.to_string();
@@ -200,7 +200,8 @@ impl Machine {
         shown.ok().trim().to_owned()
     }
 
-    /// A JSON-RPC call through the unix socket, as user `root`; waits until somebody answers.
+    /// Makes a JSON-RPC call through the unix socket as `root`, after waiting for the node to be
+    /// ready.
     #[track_caller]
     pub fn call(&self, method: &str, params: Value) -> Result<Value, Value> {
         let socket = self.path(DATA).join("tiebeam.sock");
@@ -212,14 +213,14 @@ impl Machine {
         wire.call(&Login::None, method, params)
     }
 
-    /// Starts a job: its id.
+    /// Starts a job and returns its id.
     #[track_caller]
     pub fn start_job(&self, job: &str, params: Value) -> String {
         let id = self.call("job_start", json!([job, {"params": params}])).expect("a job");
         id.as_str().expect("an id is text").to_owned()
     }
 
-    /// Waits for a job's end, over restarts of the daemon: its result object.
+    /// Waits for a job to finish, across daemon restarts, and returns its result object.
     #[track_caller]
     pub fn wait_for_job(&self, id: &str) -> Value {
         eventually("the job ends", || {
@@ -229,14 +230,14 @@ impl Machine {
         self.call("job_result", json!([id])).expect("a result object")
     }
 
-    /// Runs a job to its end: its result object.
+    /// Runs a job to completion and returns its result object.
     #[track_caller]
     pub fn exec(&self, job: &str, params: Value) -> Value {
         let id = self.start_job(job, params);
         self.wait_for_job(&id)
     }
 
-    /// Runs a job that must end with `ok`: what it gives for the node.
+    /// Runs a job that must succeed and returns its output for node 11.
     #[track_caller]
     pub fn output(&self, job: &str, params: Value) -> Value {
         let result = self.exec(job, params);
@@ -272,7 +273,7 @@ impl Drop for Machine {
     }
 }
 
-/// Signals a process that is ours and was not waited for. Never panics.
+/// Signals a process that the test started and has not reaped. Never panics.
 pub fn signal(pid: u32, signal: Signal) {
     if let Ok(pid) = i32::try_from(pid) {
         let _ = kill(Pid::from_raw(pid), signal);
@@ -318,7 +319,7 @@ impl MachineRootFs {
         self.folder.join("root")
     }
 
-    /// Puts the daemon, its unit and its group in place.
+    /// Installs the daemon, its units and its group.
     fn install(&self) {
         let root = self.root();
         let etc = Path::new(env!("CARGO_MANIFEST_DIR")).join("../etc");
@@ -335,7 +336,7 @@ impl MachineRootFs {
         self.chroot(&["systemd-sysusers"]);
     }
 
-    /// Makes a cluster, which the machine begins to serve when it boots.
+    /// Initializes a cluster and enables the unit, so that the node starts at boot.
     fn init(&self, listen: &[&str]) {
         let root = self.root();
         let wants = root.join("etc/systemd/system/multi-user.target.wants");
@@ -365,7 +366,7 @@ impl MachineRootFs {
 
 impl Drop for MachineRootFs {
     fn drop(&mut self) {
-        // What is still mounted must not be removed with everything in it.
+        // Do not delete recursively while the overlay is still mounted.
         if self.mounted
             && let Err(error) = umount(&self.root())
         {
@@ -376,8 +377,8 @@ impl Drop for MachineRootFs {
     }
 }
 
-/// Sees to what a machine takes of this host, and gives the tree that all machines have below
-/// theirs. Both may be fetched, so the thread must be in the host's network the first time.
+/// Checks the host's prerequisites and returns the base tree that all machines share. Both steps
+/// may download packages, so the first call must run in the host's network namespace.
 pub fn prepare_host() -> Result<PathBuf, String> {
     if !nix::unistd::Uid::effective().is_root() {
         return Err("it takes root to boot a container".to_owned());
@@ -396,7 +397,7 @@ pub fn prepare_host() -> Result<PathBuf, String> {
     }
 }
 
-/// Looks for a program; where nothing may be missing, installs it.
+/// Checks that a program exists. With `TIEBEAM_TESTS=all`, installs it if it is missing.
 fn require_program(program: &str, package: &str) -> Result<(), String> {
     let found = || {
         let folders = std::env::var_os("PATH").unwrap_or_default();

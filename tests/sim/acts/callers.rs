@@ -1,4 +1,4 @@
-//! The people, and their bad luck: random calls and events, and then a wait until all is over.
+//! The simulated workload: random calls and faults, followed by a wait until all jobs have ended.
 
 use super::clock::SECOND;
 use super::machine::Phase::{Booting, Hung, Off, Unpowered, Up};
@@ -11,7 +11,7 @@ use tiebeam_core::validate_call::Kwargs;
 /// Events of one seed. Seeds are short, because one failed act on a voter protects the other
 /// voters for a quarter of an hour.
 const EVENTS: usize = 30;
-/// Far more than the last jobs need, and far less than their deadline.
+/// Timeout for the last jobs. It is far above their run time and far below their deadline.
 const END_US: u64 = 7200 * SECOND;
 
 pub fn kwargs(params: Value) -> Kwargs {
@@ -19,7 +19,7 @@ pub fn kwargs(params: Value) -> Kwargs {
 }
 
 pub async fn run_workload(sim: Sim) {
-    // Some seeds have nothing but voters, so that acts on those meet often.
+    // Some seeds use only the voters' devices, so that acts on voters often overlap.
     let devices = sim.site().pick(&[&DEVICES[..], &DEVICES[..], &DEVICES[..VOTERS.len()]]);
     issue_permit(&mut sim.site());
     if sim.site().one_in(4) {
@@ -40,8 +40,8 @@ pub async fn run_workload(sim: Sim) {
     sim.site().count("seed");
 }
 
-/// Gives up on a voter that may still shut down, does something else to it, and turns to the next
-/// voter. Chance alone hardly ever lines these up.
+/// Lets a reboot time out on a voter that may still shut down, acts on that voter again, then
+/// powers off the next one. Random choice rarely produces this sequence.
 async fn act_after_timed_out_reboot(sim: &Sim) {
     let reboot = ("device_reboot", json!({"devices": "n12"}));
     let note = ("device_run", json!({"devices": "n12", "program": "note"}));
@@ -65,7 +65,8 @@ fn random_event(site: &mut SimulatedSite, devices: &[&'static str]) {
         7..=8 => site.elect(),
         9..=11 => site.machine(device).busy_until_us = site.now_us() + 90 * SECOND,
         12..=13 => site.set_phase_from(device, &[Hung, Off, Unpowered], Booting),
-        // No rule could keep the majority if voters also failed by themselves at any moment.
+        // Only non-voters hang spontaneously. No rule could protect the majority if voters also
+        // failed at random.
         14 if !DEVICES[..VOTERS.len()].contains(&device) => {
             site.set_phase_from(device, &[Up], Hung)
         }

@@ -1,4 +1,4 @@
-//! Tasks in one thread, on a clock that jumps to the next timer.
+//! A single-threaded task executor with a virtual clock that jumps to the next timer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 /// All times are microseconds.
 pub const SECOND: u64 = 1_000_000;
-/// Pause between two looks at something that is waited for.
+/// Polling interval.
 pub const TICK: u64 = SECOND / 4;
 
 pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -75,7 +75,7 @@ impl Clock {
         future.take_if(|future| future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
     }
 
-    /// Tasks and their clock hold each other, so nothing is freed without this.
+    /// Drops all tasks. This breaks the reference cycle between the tasks and the clock.
     pub fn stop(&self) {
         self.tasks.lock().unwrap().drain(..).for_each(|task| *task.future.lock().unwrap() = None);
         self.timers.lock().unwrap().clear();

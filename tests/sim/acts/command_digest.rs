@@ -1,5 +1,5 @@
-//! An intent holds the digest of its command. If a newer version wrote the same command in another
-//! way, a `device_power` that runs during an upgrade would end in doubt.
+//! An intent stores the digest of its command. If a newer version serialized the same command
+//! differently, a `device_power` that runs during an upgrade would end as indeterminate.
 
 use super::callers::kwargs;
 use super::clock::SECOND;

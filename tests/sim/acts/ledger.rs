@@ -14,7 +14,7 @@ use tiebeam_devices::act::DRAIN_REASON_PREFIX;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{JobRecord, Mode};
 
-/// Words by which the rules are told apart in the text of a declined job.
+/// Substrings that identify each rule in the message of a declined job.
 const RULES: [&str; 7] = [
     "acts on it already",
     "held by",
@@ -34,13 +34,14 @@ pub struct Ledger {
     pub history: BTreeMap<u64, Arc<JobRecord>>,
     counts: Counts,
     trace: Vec<(u64, String)>,
-    /// By call and key. A part that was started twice is the same call.
+    /// Requests that arrived, by call and command key. A child job that was started twice counts as
+    /// one call.
     arrived: BTreeSet<(String, String)>,
     /// For each job, the `boots` of its machine when the job was called.
     pub boots: BTreeMap<String, u64>,
-    /// The jobs of which a request has reached the machine.
+    /// Jobs with a request that has reached the machine.
     acted: BTreeSet<u64>,
-    /// Uses that were issued and for which no request has arrived.
+    /// Permit uses that were issued and not yet spent by a request.
     pub uses_left: u64,
 }
 
@@ -57,7 +58,7 @@ impl SimulatedSite {
         *self.ledger.counts.entry(what.to_owned()).or_default() += 1;
     }
 
-    /// Adds a line to what a failed seed prints.
+    /// Adds a line to the trace that a failed seed prints.
     pub fn trace(&mut self, what: String) {
         self.ledger.trace.push((self.clock.now_us(), what));
     }
@@ -68,14 +69,14 @@ impl SimulatedSite {
         }
     }
 
-    /// After a voter went down.
+    /// Checks that a majority is still up. Called after a voter goes down.
     pub fn check_majority(&mut self) {
         self.count("voter went down");
         let down = VOTERS.iter().filter(|node| self.current_boot(**node).is_none()).count();
         self.require(down < 2, format_args!("two voters are down"));
     }
 
-    /// Before a request takes effect.
+    /// Checks a request for duplicates and permit use, before it takes effect.
     pub fn check_arrival(&mut self, sequence: u64, key: &str) {
         let job = self.state.jobs[&sequence].clone();
         let (record, device) = (&job.record, job.act_target().unwrap().device.as_str());
@@ -99,14 +100,14 @@ impl SimulatedSite {
         self.count(if left == 1 { "permit used up" } else { "permit used" });
     }
 
-    /// Looks at the function's own words, because a cancel replaces them in the record.
+    /// Checks the job function's own error message, because a cancel replaces it in the record.
     pub fn check_plan(&mut self, job: u64, plan: &Plan) {
         let why = plan.error.as_deref().unwrap_or_default();
         let differs = why.contains("code changed") || why.contains("what is recorded as");
         self.require(!differs, format_args!("job {job} ran differently: {why}"));
     }
 
-    /// `job` is as State had it just before its end.
+    /// Checks a finished job. `job` is its value in State just before it finished.
     pub fn check_end(&mut self, job: &Job, record: &JobRecord) {
         let id = &record.job;
         if record.mode == Mode::DryRun {
@@ -145,7 +146,7 @@ impl SimulatedSite {
         }
         if aim.restarts {
             let machine = &self.machines[aim.device.as_str()];
-            // No look can tell whether it was the request that brought a machine up.
+            // Accept any restart, because a probe cannot determine whether the request caused it.
             let has_restarted = machine.boots > self.ledger.boots[&*job.record.job];
             self.require(
                 has_restarted,

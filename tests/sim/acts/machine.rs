@@ -1,4 +1,4 @@
-//! The hardware: how machines go down and come up, and what a look at them shows.
+//! Simulated hardware: shutdowns, boots and probe results.
 
 use super::clock::SECOND;
 use super::site::{ActFault, SimulatedSite};
@@ -20,24 +20,25 @@ pub enum Phase {
     Booting,
     Hung,
     Off,
-    /// The outlets are off, so the BMC is silent, too.
+    /// The outlets are off, so the BMC does not respond either.
     Unpowered,
 }
 
 #[derive(Default)]
 pub struct Machine {
     pub phase: Phase,
-    /// What the machine does next by itself, and when.
+    /// Time and target phase of the next automatic transition.
     next: Option<(u64, Phase)>,
-    /// Grows at both ends of a boot: a machine without ssh may count as up once it has power.
+    /// Incremented at the start and at the end of a boot, because a machine without ssh may count
+    /// as up once it has power.
     pub boots: u64,
-    /// When the master notices that it came up or went down.
+    /// Time at which the master notices that the machine came up or went down.
     noticed_us: u64,
-    /// Slurm's reason.
+    /// The drain reason in Slurm, if the machine is drained.
     pub drain: Option<String>,
-    /// Slurm has jobs there until then.
+    /// Time until which Slurm runs jobs on the machine.
     pub busy_until_us: u64,
-    /// The job whose cycle has cut the power that is still off.
+    /// The job whose power cycle cut the power, while it is still off.
     pub cut_by: Option<u64>,
 }
 
@@ -50,12 +51,12 @@ impl SimulatedSite {
         &self.machines[DEVICES[(node - VOTERS[0]) as usize]]
     }
 
-    /// The boot in which a member runs; `None` while it is down.
+    /// Returns the boot counter of a member's machine, or `None` while it is down.
     pub fn current_boot(&self, node: u32) -> Option<u64> {
         Some(self.machine_of(node)).filter(|one| one.phase == Phase::Up).map(|one| one.boots)
     }
 
-    /// What the master believes of a member.
+    /// Whether the master considers the member online.
     pub fn seems_online(&self, node: u32) -> bool {
         let (machine, now_us) = (self.machine_of(node), self.now_us());
         let seems_up = (machine.phase == Phase::Up) == (now_us >= machine.noticed_us);
@@ -64,13 +65,14 @@ impl SimulatedSite {
             || seems_up && now_us >= self.no_contact_until_us
     }
 
-    /// The end of a shutdown or a boot. Some take far longer than `down_s` and `up_s`.
+    /// Returns a random end time for a shutdown or boot. Some take far longer than `down_s` and
+    /// `up_s`.
     fn random_end_us(&mut self) -> u64 {
         let most_s = self.pick(&[3, 3, 3, 12, 12, 90]);
         self.now_us() + SECOND + self.dice.below(most_s * SECOND)
     }
 
-    /// A machine that shuts down answers as ever until the very end.
+    /// Schedules a shutdown. The machine responds normally until the shutdown completes.
     pub fn shut_down(&mut self, name: &str, then: Phase) {
         let (at_us, machine) = (self.random_end_us(), self.machine(name));
         if machine.phase == Phase::Up {
@@ -78,7 +80,7 @@ impl SimulatedSite {
         }
     }
 
-    /// Every change of a machine comes through here.
+    /// Changes a machine's phase. All transitions go through this function.
     pub fn set_phase(&mut self, name: &str, phase: Phase) {
         self.trace(format!("{name} is {phase:?}"));
         let booted = (self.random_end_us(), if self.one_in(20) { Phase::Hung } else { Phase::Up });

@@ -1,5 +1,5 @@
-//! The master's drivers: admission, scheduling, and a job's function from its start to its end.
-//! Every job takes the long path, and nothing is sealed.
+//! Simulates the master: admission, scheduling and running job functions. Every job goes through
+//! all stages, and no secret is encrypted.
 
 use super::clock::SECOND;
 use super::machine::VOTERS;
@@ -24,7 +24,7 @@ use tiebeam_proto::record::{Mode, RequestFacts};
 use tiebeam_proto::time::Time;
 
 impl SimulatedSite {
-    /// Admits and submits a call; returns the job's id. Only parts have request ids here.
+    /// Admits and submits a call, and returns the job's id. Only child jobs have request ids here.
     pub fn start(&mut self, user: &str, job: &str, kwargs: Kwargs) -> Result<String, JobError> {
         let (state, declaration) =
             (&*self.state, &tiebeam_jobs::find_job(job).unwrap().declaration);
@@ -62,7 +62,7 @@ impl SimulatedSite {
     }
 }
 
-/// Does what State says is due.
+/// Cancels, schedules, commits and runs the jobs that are due according to State.
 pub fn run_scheduler(sim: &Sim) {
     let mut site = sim.site();
     for job in site.state.overdue_jobs(site.now_us()) {
@@ -84,7 +84,7 @@ pub fn run_scheduler(sim: &Sim) {
     }
 }
 
-/// The function of a former master is dropped wherever it stands.
+/// Runs the job function, and drops it at its current await point when the term changes.
 async fn while_leading(world: JobWorld, term: u64) {
     let mut work = pin!(run_to_end(&world));
     let leads = || world.sim.site().state.term == term;

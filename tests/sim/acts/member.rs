@@ -1,4 +1,5 @@
-//! A member's side of a request: it begins late, is ignored, dies half way, or is never reported.
+//! Simulates a member that executes a request. The request may start late, be ignored, die halfway
+//! or never be reported.
 
 use super::clock::SECOND;
 use super::machine::Phase::{self, Booting, Hung, Off, Unpowered, Up};
@@ -17,7 +18,7 @@ use tiebeam_proto::time::Time;
 pub const KICK: &str = "/opt/site/kick";
 const POWERED: &[Phase] = &[Up, Booting, Hung];
 
-/// Begins the open commands of the members that run.
+/// Starts the open commands of all running members.
 pub fn poll_commands(sim: &Sim) {
     let mut site = sim.site();
     for job in site.state.clone().jobs.values() {
@@ -38,7 +39,7 @@ struct Request {
     job: u64,
     command: Command,
     act: Box<DeviceAction>,
-    /// The boot of the member in which the request began.
+    /// The member's boot counter when the request started.
     boot: u64,
 }
 

@@ -13,7 +13,7 @@ use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Stages;
 use tiebeam_proto::time::Time;
 
-/// The user who acts by permits alone.
+/// The user whose only rights come from permits.
 pub const HOLDER: &str = "bob";
 
 pub fn state() -> Arc<State> {
@@ -77,7 +77,7 @@ fn setup_calls() -> Vec<(&'static str, Value)> {
         VOTERS.get(at).into_iter().for_each(|node| fields["node"] = json!(node));
         calls.push(("device_set", fields));
     }
-    // Of n13 and d3 only the echo and the BMC can show a restart.
+    // n13 and d3 have no ssh, so only ping and the BMC can show their restarts.
     calls.push(("device_set", json!({"devices": "n11,n12,d1,d2", "ssh": {"credential": "a"}})));
     calls.push(("device_set", json!({"devices": "n12,d2", "via": ["n12", "n13"]})));
     calls

@@ -1,4 +1,4 @@
-//! What all tasks of one seed share: State, the master's office, the machines and the dice.
+//! Data shared by all tasks of one seed: State, leadership, the machines and the random generator.
 
 use super::clock::{Clock, SECOND, TICK};
 use super::ledger::Ledger;
@@ -17,13 +17,13 @@ use tiebeam_tests::crash::SplitMixRng;
 /// A fault in the simulated world that an invariant has to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ActFault {
-    /// The master takes every member for online.
+    /// The master considers every member online.
     AllOnline,
-    /// Each look shows another boot id.
+    /// Every probe returns a different boot id.
     NewBootIds,
-    /// Members forget what they have begun when the master changes.
+    /// Members lose their journal of started commands when the master changes.
     NoJournal,
-    /// Slurm agrees to take a drain back, and keeps it.
+    /// Slurm acknowledges an undrain but leaves the machine drained.
     NoUndrain,
 }
 
@@ -33,7 +33,7 @@ pub struct SimulatedSite {
     pub plant: Option<ActFault>,
     pub state: Arc<State>,
     pub master: u32,
-    /// Until then a new master has heard no other member.
+    /// Time until which a new master has had no contact with other members.
     pub no_contact_until_us: u64,
     /// The jobs whose functions run on this master.
     pub running_jobs: BTreeSet<u64>,
@@ -91,7 +91,7 @@ impl SimulatedSite {
         self.apply(Body::Cancel(Cancel { job, user: "admin".into(), time: Time(0), late }));
     }
 
-    /// Makes another voter the master, also one that is about to go down.
+    /// Elects another running voter, even one that is about to go down.
     pub fn elect(&mut self) {
         let fit = |node: &u32| *node != self.master && self.current_boot(*node).is_some();
         let others = Vec::from_iter(VOTERS.into_iter().filter(fit));
@@ -161,13 +161,13 @@ impl Sim {
         self.clock.stop();
     }
 
-    /// Waits for a random time below this one.
+    /// Sleeps for a random time below `most_us`.
     pub async fn sleep_random(&self, most_us: u64) {
         let us = self.site().dice.below(most_us);
         self.clock.sleep(us).await;
     }
 
-    /// Waits until something is so; false if the time is over first.
+    /// Waits until `condition` holds. Returns false on timeout.
     pub async fn wait_until(
         &self,
         most_us: u64,

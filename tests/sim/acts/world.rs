@@ -1,4 +1,4 @@
-//! The outside of a job function, driven as in `daemon/src/pipeline`.
+//! The environment of a job function, driven as in `daemon/src/pipeline`.
 
 use super::clock::{Later, SECOND, TICK};
 use super::site::{Sim, SimulatedSite};
@@ -25,7 +25,8 @@ use tiebeam_jobs::{CommandRequest, JobError, World};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 
-/// Unlike the daemon's world, this one would let a dry run act: the function must not try.
+/// Unlike the daemon's world, this one does not stop a dry run from acting. That exposes a job
+/// function that tries.
 #[derive(Clone)]
 pub struct JobWorld {
     pub sim: Sim,
@@ -34,7 +35,8 @@ pub struct JobWorld {
 }
 
 impl JobWorld {
-    /// The way to the log or back. Masters often change here, where a second run differs most.
+    /// Simulates the latency to or from the log. Sometimes changes the master, because a rerun is
+    /// most likely to diverge at this point.
     pub async fn delay_for_log(&self) {
         if self.sim.site().one_in(100) {
             self.sim.site().elect();
@@ -142,7 +144,7 @@ impl JobWorld {
         site.start(&parent.record.user, part.job, kwargs)
     }
 
-    /// Waits; true as soon as the job is to stop.
+    /// Waits up to `us`. Returns true as soon as the job must stop.
     async fn is_stopped_within(&self, us: u64) -> bool {
         self.sim.wait_until(us, |site| site.must_stop(self.job)).await
     }

@@ -1,7 +1,7 @@
-//! The daemon that is killed: one node in a folder of its own, started, stopped and checked.
+//! The daemon under test in all crash rounds: one node in its own directory.
 //!
-//! Owns the process and its folder and ends both when dropped. It knows nothing of what is called
-//! on it. Used by every kind of round.
+//! Starts, stops and checks the process, independently of the workload. Dropping it kills the
+//! process and removes the directory.
 
 use super::processes::{self, Cgroup};
 use super::rpc::{Login, Rpc};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// Longest wait for the first answer of a daemon that was started.
 const START_WAIT: Duration = Duration::from_secs(30);
-/// Time between two looks whether it answers.
+/// Interval between checks for the first response.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The password of `admin`.
 const PASSWORD: &str = "a-password-for-rounds";
@@ -25,11 +25,11 @@ const PASSWORD: &str = "a-password-for-rounds";
 pub struct CrashTestNode {
     /// Its data folder.
     pub data: PathBuf,
-    /// The file to which commands add their own names.
+    /// The file to which each command appends its key.
     pub marks: PathBuf,
     /// The whole run's folder.
     pub folder: PathBuf,
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
     program: PathBuf,
     child: Option<Child>,
@@ -40,18 +40,19 @@ pub struct CrashTestNode {
 
 /// How a start went.
 pub enum StartOutcome {
-    /// It answered a call of a logged-in user after this time.
+    /// The daemon answered an authenticated call after this time.
     Serving(Duration),
-    /// It ended by itself.
+    /// The daemon exited by itself.
     Ended(ExitStatus),
-    /// It stays up, says that it found damage, and serves nothing else.
+    /// The daemon is running, but only reports that its data is damaged.
     Damaged,
 }
 
-/// The daemon's program: as asked, by `TIEBEAMD_BIN`, or beside the running one.
+/// Finds the daemon's executable: from the options, from `TIEBEAMD_BIN`, or next to the running
+/// program.
 ///
 /// # Errors
-/// There is none.
+/// No executable was found.
 pub fn program(options: &Options) -> Result<PathBuf, Failure> {
     let named =
         options.program.clone().or_else(|| std::env::var_os("TIEBEAMD_BIN").map(PathBuf::from));
@@ -66,13 +67,14 @@ pub fn program(options: &Options) -> Result<PathBuf, Failure> {
         .ok_or_else(|| "there is no tiebeamd: build it, or name it in TIEBEAMD_BIN".into())
 }
 
-/// Whether a program has crash points: a build without the feature does not know their variable.
+/// Whether the executable was built with crash points. Only such a build contains the name of their
+/// environment variable.
 pub fn has_crash_points(program: &Path) -> bool {
     fs::read(program).is_ok_and(|bytes| memchr::memmem::find(&bytes, b"TIEBEAM_CRASH_AT").is_some())
 }
 
-/// An address of this process and this run: 127.7.x.y by the process id, so that runs of several
-/// processes do not meet.
+/// Returns the loopback address 127.7.x.y for this process id and run number, so that concurrent
+/// runs do not collide.
 fn own_address(number: u8) -> SocketAddr {
     let process = (std::process::id() % 250 + 1) as u8;
     SocketAddr::from(([127, 7, process, number.max(1)], 20_003))
@@ -130,12 +132,12 @@ impl CrashTestNode {
         Ok(())
     }
 
-    /// The same node with another folder as its data.
+    /// Switches the node to another data directory.
     pub fn set_data_dir(&mut self, data: PathBuf) {
         self.data = data;
     }
 
-    /// Leaves the folder behind, for whoever looks into a failure.
+    /// Preserves the directory on drop, for debugging.
     pub fn preserve_files(&mut self) {
         self.keep = true;
     }
@@ -160,13 +162,14 @@ impl CrashTestNode {
     /// It cannot be started.
     pub fn launch(&mut self, crash_at: Option<&str>) -> Result<(), Failure> {
         let words = File::options().create(true).append(true).open(self.log_path())?;
-        // The shell joins the cgroup before the daemon is there, so that nothing is ever outside.
+        // The shell joins the cgroup before it executes the daemon, so that no process escapes the
+        // cgroup.
         let join = "[ -z \"$1\" ] || echo $$ > \"$1\"; shift; exec \"$@\"";
         let procs = self.cgroup.as_ref().map(Cgroup::procs).unwrap_or_default();
         let mut command = Command::new("sh");
         command.args(["-c", join, "sh"]).arg(procs).arg(&self.program);
         command.arg("run").arg("--data").arg(&self.data);
-        // Every TIEBEAMD_* is a setting to the daemon; those of whoever runs the tests are not its.
+        // Remove inherited `TIEBEAMD_*` variables, because the daemon would read them as settings.
         let settings = std::env::vars_os().map(|(name, _)| name);
         for name in settings.filter(|name| name.to_string_lossy().starts_with("TIEBEAMD_")) {
             command.env_remove(name);
@@ -248,10 +251,10 @@ impl CrashTestNode {
         Rpc::new(&self.ca(), self.address, Login::Bearer(self.token.clone()))
     }
 
-    /// How the daemon ended, once.
+    /// Returns the exit status if the daemon has exited. Returns it only once.
     ///
     /// # Errors
-    /// The operating system does not say.
+    /// Querying the process failed.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>, Failure> {
         let Some(child) = &mut self.child else { return Ok(None) };
         let status = child.try_wait()?;
@@ -264,7 +267,7 @@ impl CrashTestNode {
     /// Whether the daemon runs.
     ///
     /// # Errors
-    /// The operating system does not say.
+    /// Querying the process failed.
     pub fn is_running(&mut self) -> Result<bool, Failure> {
         self.ended()?;
         Ok(self.child.is_some())
@@ -287,7 +290,7 @@ impl CrashTestNode {
     /// # Errors
     /// It does not die.
     pub fn kill_with_shims(&mut self) -> Result<(), Failure> {
-        // The daemon first stops, so that it starts no other shim meanwhile.
+        // Suspend the daemon first, so that it cannot start another shim.
         self.signal_daemon("STOP");
         processes::signal("KILL", &processes::shims(&self.data));
         self.kill()
@@ -322,7 +325,7 @@ impl CrashTestNode {
         processes::signal(signal, &BTreeSet::from_iter(self.pid()));
     }
 
-    /// How the whole cgroup is killed here.
+    /// Describes the mechanism that kills all processes on this host.
     pub fn kill_method(&self) -> &'static str {
         match &self.cgroup {
             Some(cgroup) if cgroup.supports_kill() => "cgroup.kill",
@@ -331,7 +334,7 @@ impl CrashTestNode {
         }
     }
 
-    /// Runs `tiebeamd check` on the stopped node: whether all is sound, and what it printed.
+    /// Runs `tiebeamd check` on the stopped node. Returns whether it passed, and its output.
     ///
     /// # Errors
     /// It cannot be run.
@@ -346,7 +349,7 @@ impl CrashTestNode {
         self.folder.join("words")
     }
 
-    /// Forgets what the daemon has said so far.
+    /// Truncates the daemon's log.
     ///
     /// # Errors
     /// The file cannot be emptied.
@@ -354,7 +357,7 @@ impl CrashTestNode {
         Ok(fs::write(self.log_path(), "")?)
     }
 
-    /// The last lines that the daemon said.
+    /// Returns the last lines of the daemon's log.
     pub fn log_tail(&self, lines: usize) -> String {
         let text = fs::read_to_string(self.log_path()).unwrap_or_default();
         let all: Vec<&str> = text.lines().collect();

@@ -1,30 +1,31 @@
-//! The cases of damage: which byte of which file, and what may come of it.
+//! Corruption cases, each with the bytes that it damages and the allowed outcomes.
 //!
-//! Owns where things lie in a data folder, as the formats of log, snapshot and history say it. It
-//! damages copies only; [`super::flip`] calls it.
+//! This module knows the on-disk layout of log, snapshots and history. [`super::flip`] applies the
+//! cases to copies of a data directory.
 
 use super::Failure;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Where the two heads of a log segment lie, and where its records begin.
+/// Offsets of a log segment's two headers.
 const HEADS: [u64; 2] = [0, 4096];
 const RECORDS_START: u64 = 8192;
 const RECORD_HEADER: u64 = 28;
-/// Where a head keeps its stamp, and the end of what was durable.
+/// Offsets of the stamp and of the durable end position within a header.
 const STAMP: u64 = 32;
 const DURABLE_TO: u64 = 40;
 
 /// One kind of damage.
 pub struct CorruptionCase {
-    /// What is damaged, in words.
+    /// Description of the damage.
     pub what: &'static str,
-    /// Does it to a data folder.
+    /// Applies the damage to a data directory.
     pub damage: fn(&Path) -> Result<(), Failure>,
-    /// Whether the node may refuse to start: what is damaged is nowhere else.
+    /// Whether the node may refuse to start, because the damaged data has no other copy.
     pub may_refuse: bool,
-    /// Whether `tiebeamd check` must name it: false for what is made again by itself.
+    /// Whether `tiebeamd check` must report the damage. False for data that is rebuilt
+    /// automatically.
     pub check_must_name: bool,
 }
 
@@ -37,9 +38,10 @@ const fn case(
     CorruptionCase { what, damage, may_refuse, check_must_name }
 }
 
-/// Every case, in the order of the table. Of the open history segment, what was not synced is cut
-/// and made again from the log: whether damage there is one depends on the moment. A log without
-/// its last segment has no wrong byte: node and check know by the history.
+/// All cases, in the order of the report. The unsynced tail of the open history segment is
+/// truncated and rebuilt from the log, so damage there counts only depending on timing. A log
+/// without its last segment has no corrupt byte, so the node and `check` detect the loss from the
+/// history.
 pub const CASES: &[CorruptionCase] = &[
     case(
         "log: bit in the last record",
@@ -94,7 +96,7 @@ pub const CASES: &[CorruptionCase] = &[
     case("index/: sled's file cut in half", truncate_index, false, false),
 ];
 
-/// Files of a folder whose names begin and end so, in the order of their names.
+/// Returns the files in a directory with this prefix and suffix, sorted by name.
 fn files(folder: &Path, begin: &str, end: &str) -> Result<Vec<PathBuf>, Failure> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -113,7 +115,7 @@ fn newest(folder: &Path, begin: &str, end: &str) -> Result<PathBuf, Failure> {
     found.ok_or_else(|| format!("{} has no {begin}*{end}", folder.display()).into())
 }
 
-/// How many snapshots there are but for the one that `init` made.
+/// Counts the snapshots, excluding the one that `init` created.
 ///
 /// # Errors
 /// The folder cannot be read.
@@ -149,7 +151,7 @@ fn open(path: &Path) -> Result<File, Failure> {
     Ok(File::options().read(true).write(true).open(path)?)
 }
 
-/// Turns one bit around.
+/// Flips one bit of the byte at offset `at`.
 fn flip(path: &Path, at: u64) -> Result<(), Failure> {
     let (file, mut byte) = (open(path)?, [0]);
     file.read_exact_at(&mut byte, at)?;
@@ -174,7 +176,7 @@ fn newer_head(file: &File) -> Result<usize, Failure> {
     Ok(usize::from(read_u64(file, HEADS[1] + STAMP)? > read_u64(file, HEADS[0] + STAMP)?))
 }
 
-/// The newest log segment that has records, and where they begin.
+/// Returns the newest log segment that has records, and their offsets.
 fn log_records(data: &Path) -> Result<(PathBuf, Vec<u64>), Failure> {
     for path in files(&data.join("log"), "seg-", "")?.into_iter().rev() {
         let file = open(&path)?;
@@ -185,7 +187,7 @@ fn log_records(data: &Path) -> Result<(PathBuf, Vec<u64>), Failure> {
             let length = read_u64(&file, at)? >> 32;
             at += RECORD_HEADER + length;
         }
-        // The first one only ties the segment to the one before.
+        // The first record only links the segment to the previous one.
         if records.len() > 3 {
             return Ok((path, records));
         }
@@ -206,7 +208,7 @@ fn corrupt_log_record(data: &Path, which: RecordPosition) -> Result<(), Failure>
         RecordPosition::Middle => records[records.len() / 2],
         RecordPosition::Last => records[records.len() - 1],
     };
-    // A byte of the record's index: every record has it.
+    // Corrupt the index field, which every record has.
     flip(&path, at + 9)
 }
 
@@ -233,7 +235,7 @@ fn delete_last_segment(data: &Path) -> Result<(), Failure> {
 
 fn corrupt_snapshots(data: &Path, count: usize) -> Result<(), Failure> {
     for path in files(&data.join("snapshots"), "snap-", "")?.iter().rev().take(count) {
-        // The middle of the body. The middle of a small file is unused room behind the head.
+        // Aim at the middle of the body. The middle of a small file is padding after the header.
         flip(path, fs::metadata(path)?.len().midpoint(4096))?;
     }
     Ok(())

@@ -1,10 +1,10 @@
-//! Damaged files: one bit, a cut, a deletion; then what `tiebeamd check` and the node say.
+//! Tests how `tiebeamd check` and the node respond to flipped bits, truncation and deleted files.
 //!
-//! A node with log segments, two snapshots, a sealed and an open history segment is made once and
-//! killed; each case damages a copy. The rule: what was
-//! acknowledged is there, or the node refuses with words, or the one answer that cannot be given
-//! says so. Wrong content, or content that is silently missing, is a finding; so is damage of what
-//! cannot be made again that `tiebeamd check` does not name.
+//! A node with several log segments, two snapshots, and a sealed and an open history segment is
+//! prepared once and killed. Each case damages a copy. Acknowledged data must be intact, or the
+//! node must refuse to start with an explanation, or the affected request must return an error.
+//! Wrong or silently missing data is a finding. So is unrecoverable damage that `tiebeamd check`
+//! does not report.
 
 use super::daemon::{CrashTestNode, StartOutcome};
 use super::damage::{self, CASES, CorruptionCase};
@@ -20,31 +20,30 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Bytes of a value: log and history turn their segments over after some hundreds.
+/// Size of a value. Log and history rotate their segments after a few hundred of these.
 const VALUE_BYTES: usize = 56 << 10;
-/// Values that are written at most until there is a sealed segment and a second snapshot.
+/// Maximum number of values to write while waiting for a sealed segment and a second snapshot.
 const VALUES_MAX: u32 = 6_000;
 /// Small values at the end, so that the newest segments have records of common size.
 const TAIL: u32 = 60;
 /// Longest wait for the log to be cut once the second snapshot is there.
 const CUT_WAIT: Duration = Duration::from_secs(60);
-/// Calls at once.
 const CONCURRENT_CALLS: u32 = 4;
 
-/// What came of one case.
+/// The outcome of one corruption case.
 #[derive(Clone, Debug)]
 pub struct CorruptionResult {
-    /// What was damaged.
+    /// Description of the damage.
     pub what: &'static str,
-    /// What `tiebeamd check` said.
+    /// The verdict of `tiebeamd check`.
     pub check: String,
-    /// What the node did.
+    /// The node's behaviour.
     pub node: String,
-    /// Why it is wrong; nothing if it is right.
+    /// The violation, or `None` if the outcome is acceptable.
     pub wrong: Option<String>,
 }
 
-/// What the cases found.
+/// Results of all corruption cases.
 #[derive(Clone, Debug, Default)]
 pub struct CorruptionReport {
     /// One row per case.
@@ -75,10 +74,10 @@ impl CorruptionReport {
     }
 }
 
-/// Makes the cases and prints the table.
+/// Runs all cases and prints the report.
 ///
 /// # Errors
-/// The cases cannot be made; what they find is in the report.
+/// The cases cannot be run. Violations are returned in the report.
 pub fn bit_flips(options: &Options) -> Result<CorruptionReport, Failure> {
     let report = block_on(run_cases(options))?;
     report.print();
@@ -120,8 +119,8 @@ fn copy(from: &Path, to: &Path) -> Result<(), Failure> {
     if copy.status()?.success() { Ok(()) } else { Err("the folder cannot be copied".into()) }
 }
 
-/// Writes until the folder has everything that is to be damaged. Between the two snapshots the
-/// node is started again: the log must be cut behind the older one all the same.
+/// Writes until the data directory has every file that the cases damage. Restarts the node between
+/// the two snapshots, to check that the log is still compacted up to the older one.
 async fn fill(subject: &mut CrashTestNode, dice: &mut SplitMixRng) -> Result<Ledger, Failure> {
     let mut rpc = subject.rpc()?;
     let mut ledger = Ledger::open(&rpc, subject.marks.clone()).await?;
@@ -154,7 +153,7 @@ async fn fill(subject: &mut CrashTestNode, dice: &mut SplitMixRng) -> Result<Led
     Ok(ledger)
 }
 
-/// Some values at once, each on a path of its own.
+/// Writes a batch of values, each to a different path.
 async fn write(
     rpc: &Rpc,
     ledger: &mut Ledger,
@@ -223,18 +222,18 @@ async fn run_case(
     Ok(row)
 }
 
-/// What a node with damaged files still has.
+/// The data that a node with damaged files still serves.
 #[derive(Default)]
 struct SurvivingData {
     /// Jobs with the result that was acknowledged.
     right: usize,
-    /// Jobs for which the node says that it cannot tell.
+    /// Number of jobs whose result query returned an error.
     unreadable: usize,
-    /// How it says it, once.
+    /// The last error message.
     last_error: String,
-    /// What `history_verify` says.
+    /// The verdict of `history_verify`.
     verified: String,
-    /// What is wrong or silently missing.
+    /// Descriptions of wrong or silently missing data.
     wrong: Vec<String>,
 }
 
@@ -267,7 +266,7 @@ impl SurvivingData {
         Ok(held)
     }
 
-    /// Every job is found by a search, or the search says that it failed.
+    /// Checks that a history search finds every job or reports a failure.
     async fn check_search(&mut self, rpc: &Rpc, ends: &[FinishedJob]) {
         match history_after(rpc, 0).await {
             Err(error) => self.last_error = format!("job_history: {error}"),

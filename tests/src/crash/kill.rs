@@ -1,10 +1,9 @@
-//! Rounds of killing: load, SIGKILL at a random moment, start, compare everything.
+//! Kill rounds: apply load, send SIGKILL at a random moment, restart and verify.
 //!
-//! A third of the rounds each kill the daemon alone, the daemon with its exec-shims, and the
-//! whole cgroup. In every other round the daemon or a shim dies at a crash point first; the points
-//! take turns, and each has to be hit. In some rounds the daemon is killed a second time while
-//! it starts. SIGKILL keeps the page cache: what is tested is the order of writes and effects,
-//! not the disk; that is what [`super::power`] is for.
+//! Rounds rotate between killing the daemon, the daemon with its exec-shims, and the entire cgroup.
+//! In every second round, the daemon or a shim first dies at a crash point. The points rotate, and
+//! each must be hit. Some rounds kill the daemon again during startup. SIGKILL preserves the page
+//! cache, so this tests the order of writes and effects. [`super::power`] tests durability.
 
 use super::daemon::{self, CrashTestNode};
 use super::ledger::{CallStats, Ledger};
@@ -18,11 +17,11 @@ use std::time::{Duration, Instant};
 
 /// Rounds between two verifications of the whole chain.
 const VERIFY_EVERY: u32 = 100;
-/// One round of so many uses a crash point.
+/// One round in this many uses a crash point.
 const CRASH_POINT_EVERY: u32 = 2;
 /// Rounds after which every crash point has had its turn.
 pub const ROUNDS_FOR_ALL_POINTS: u32 = CRASH_POINT_EVERY * CRASH_POINTS.len() as u32;
-/// One round of so many kills the daemon again while it starts.
+/// One round in this many kills the daemon again during startup.
 const TWICE_EVERY: u64 = 8;
 /// Deadline for the load to reach a crash point.
 const CRASH_WAIT: Duration = Duration::from_secs(60);
@@ -43,7 +42,7 @@ pub const CRASH_POINTS: [(&str, u64); 11] = [
     ("shim.ended", 1),
 ];
 
-/// Who dies.
+/// The processes that a round kills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KillScope {
     /// The daemon.
@@ -68,14 +67,14 @@ impl KillScope {
     }
 }
 
-/// What the rounds found.
+/// Results of the kill rounds.
 #[derive(Clone, Debug, Default)]
 pub struct KillReport {
     /// The seed.
     pub seed: u64,
     /// Rounds that were made.
     pub rounds: u32,
-    /// Rounds by who died, with their counts.
+    /// Round counts and statistics by kill scope.
     pub by_victim: BTreeMap<&'static str, (u32, CallStats)>,
     /// Rounds by the crash point that was hit.
     pub by_point: BTreeMap<&'static str, u32>,
@@ -83,12 +82,12 @@ pub struct KillReport {
     pub twice: u32,
     /// From start to the first answer of a logged-in user.
     pub start: DurationSamples,
-    /// The same in the first and in the last quarter of the rounds: the log grows between
-    /// snapshots, and with it what a start has to read.
+    /// Startup times in the first and the last quarter of the rounds. The log grows between
+    /// snapshots, so startup has more to read.
     pub start_ends: [DurationSamples; 2],
     /// Jobs that were compared once more at the end.
     pub compared: usize,
-    /// How the whole cgroup was killed.
+    /// The mechanism used to kill the cgroup.
     pub killing: &'static str,
     /// The whole time.
     pub took: Duration,
@@ -132,10 +131,10 @@ impl KillReport {
     }
 }
 
-/// Makes the rounds and prints the table.
+/// Runs the kill rounds and prints the report.
 ///
 /// # Errors
-/// The rounds cannot be made; what they find is in the report.
+/// The rounds cannot be run. Violations are returned in the report.
 pub fn kill_rounds(options: &Options) -> Result<KillReport, Failure> {
     let report = block_on(kill(options))?;
     report.print();
@@ -233,7 +232,7 @@ impl KillRun<'_> {
         Ok(calls)
     }
 
-    /// In some rounds: starts the daemon once more, with a crash point in its environment.
+    /// In rounds that use a crash point, restarts the daemon with the point set in its environment.
     async fn arm_crash_point(&mut self, round: u32) -> Result<Option<&'static str>, Failure> {
         if !round.is_multiple_of(CRASH_POINT_EVERY) {
             return Ok(None);
@@ -244,7 +243,7 @@ impl KillRun<'_> {
         self.ground.subject.kill()?;
         let begun = Instant::now();
         self.ground.subject.launch(Some(&format!("{point}@{pass}")))?;
-        // The daemon may die at its point before it answers: then the writers find nobody.
+        // The daemon may hit the crash point before it responds. The writers then fail to connect.
         self.ground.subject.wait_for_answer(begun).await?;
         Ok(Some(point))
     }

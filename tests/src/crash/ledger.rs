@@ -1,10 +1,10 @@
-//! What was acknowledged, and whether it is there: exactly once, with the same result.
+//! Verifies that every acknowledged job exists exactly once, with the same result.
 //!
-//! Owns what is known of every call of a run. After each crash [`Ledger::verify_round`] asks the daemon
-//! for everything: each acknowledged job has the result that was acknowledged; each call without
-//! answer is sent again under its key and is then a job like the others; the history holds these
-//! jobs and no other; the revisions are theirs without a gap; the configuration is what the last
-//! of them wrote; no command ran twice. It tells findings in words and goes on.
+//! The ledger tracks every call of a run. After each crash, it checks that acknowledged jobs have
+//! their acknowledged results, and resends unanswered calls with their request ids. The history
+//! must contain exactly these jobs, their revisions must be contiguous, the configuration must
+//! match the last writes, and no command may have run twice. Violations are collected as findings
+//! and do not stop the check.
 
 use super::Failure;
 use super::load::{Call, CallResponse, FinishedJob};
@@ -21,19 +21,19 @@ const END_WAIT: Duration = Duration::from_secs(30);
 const STAMP_WAIT: Duration = Duration::from_secs(10);
 /// Records of a page of history.
 const PAGE: u64 = 500;
-/// One acknowledged call of so many is sent again: the key must give the first job.
+/// One acknowledged call in this many is resent. Its request id must return the original job.
 const AGAIN_EVERY: usize = 8;
-/// Findings that are kept of a run; more say nothing new.
+/// Maximum number of findings stored per run.
 const FINDINGS_MAX: usize = 50;
 
-/// What a run has seen.
+/// Call and job counts of a run.
 #[derive(Clone, Debug, Default)]
 pub struct CallStats {
     /// Calls that were acknowledged before a crash.
     pub acknowledged: u64,
     /// Calls without an answer, sent again after it.
     pub sent_again: u64,
-    /// Of those, the ones that had run before: the key gave the first job.
+    /// Resent calls that had already run, so that the request id returned the original job.
     pub had_run: u64,
     /// Jobs in all.
     pub jobs: u64,
@@ -41,7 +41,7 @@ pub struct CallStats {
     pub failed: u64,
     /// Commands by `result_code`.
     pub commands: BTreeMap<i64, u64>,
-    /// Commands that ended in doubt and had run, by their own mark.
+    /// Indeterminate commands whose marker shows that they ran.
     pub doubtful_ran: u64,
 }
 
@@ -60,12 +60,12 @@ impl CallStats {
     }
 }
 
-/// Everything that is known of a run.
+/// The expected state of a run, and the violations found.
 #[derive(Default)]
 pub struct Ledger {
     /// Counts.
     pub tally: CallStats,
-    /// What is wrong.
+    /// Descriptions of the violations.
     pub findings: Vec<String>,
     /// Whether each writer's user exists.
     pub users: BTreeMap<u64, bool>,
@@ -98,7 +98,7 @@ impl Ledger {
         &self.ends
     }
 
-    /// Goes on from what is there now: jobs since the last round are of no interest.
+    /// Resynchronizes with the daemon, ignoring all jobs since the last round.
     ///
     /// # Errors
     /// The daemon does not answer.
@@ -119,7 +119,7 @@ impl Ledger {
         }
     }
 
-    /// Asks for everything that a round's calls should have left.
+    /// Verifies a round's calls against the daemon, and resends the unanswered ones.
     ///
     /// # Errors
     /// The daemon does not answer; findings are no errors.
@@ -133,8 +133,8 @@ impl Ledger {
         self.compare_marks(rpc, &calls).await
     }
 
-    /// Acknowledged results are what they were; acknowledged errors made no job (the history
-    /// would show it).
+    /// Checks that acknowledged results are unchanged and reports refused calls. The history check
+    /// catches any job that a refused call created.
     async fn compare(&mut self, rpc: &Rpc, calls: &[Call]) -> Result<(), Failure> {
         let acknowledged =
             calls.iter().filter(|call| call.response != CallResponse::Nothing).count();
@@ -169,7 +169,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Compares every job of the whole run again; says how many.
+    /// Rechecks every job of the run and returns their number.
     ///
     /// # Errors
     /// The daemon does not answer.
@@ -180,7 +180,7 @@ impl Ledger {
         compared.map(|()| self.ends.len())
     }
 
-    /// Calls without answer go again under their key; of the others a few do, too.
+    /// Resends all unanswered calls and a sample of the others, with their request ids.
     async fn send_again(&mut self, rpc: &Rpc, calls: &mut [Call]) -> Result<(), Failure> {
         let is_open = |call: &Call| call.response == CallResponse::Nothing;
         let chosen: Vec<usize> =
@@ -292,7 +292,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Takes what acknowledged jobs did into the ledger.
+    /// Records the effects of finished jobs in the ledger.
     pub fn record_calls(&mut self, calls: &[Call]) {
         for call in calls {
             let CallResponse::End(end) = &call.response else { continue };
@@ -352,8 +352,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// No command ran twice; one that ended ok ran; one that did not run left no mark; one in
-    /// doubt has its evidence.
+    /// Checks that no command ran twice, that successful commands ran, that refused commands left
+    /// no marker, and that indeterminate commands have evidence.
     async fn compare_marks(&mut self, rpc: &Rpc, calls: &[Call]) -> Result<(), Failure> {
         if !calls.iter().any(|call| call.job == "command_run") {
             return Ok(());
@@ -385,7 +385,7 @@ impl Ledger {
     }
 }
 
-/// What is wrong with the record of a command that is not ok.
+/// Checks the record of an unsuccessful command and returns the violation, if any.
 async fn check_evidence(
     rpc: &Rpc,
     end: &FinishedJob,
@@ -398,7 +398,7 @@ async fn check_evidence(
     let right = match result {
         "indeterminate" => has_evidence && end.code == 7,
         "refused" => has_evidence && !ran,
-        // Killed together with the program, the shim may have seen the program go first.
+        // A shim that is killed together with its program may see the program exit first.
         "failed" => end.code == 1,
         _ => false,
     };
@@ -417,8 +417,8 @@ async fn newest(rpc: &Rpc) -> Result<u64, Failure> {
     Ok(page["records"][0]["job"].as_str().map(sequence).unwrap_or_default())
 }
 
-/// As [`history_after`], once it has these jobs: a change that was answered is in the history with
-/// its committed stamp, which may take a busy machine a while.
+/// Like [`history_after`], but waits for the expected jobs. An acknowledged change enters the
+/// history only with its commit timestamp, which can take a while on a busy machine.
 async fn wait_for_history(
     rpc: &Rpc,
     newest: u64,
@@ -458,7 +458,8 @@ pub async fn history_after(
             }
         }
         cursor = page["cursor"].take();
-        // Records enter the history as they end, not by number: one more page is looked at.
+        // Read one more page, because records enter the history in order of completion rather than
+        // by number.
         if cursor.is_null() || (reached && records.iter().all(|r| is_older(r, newest))) {
             return Ok(recorded);
         }

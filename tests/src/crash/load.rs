@@ -1,7 +1,6 @@
-//! Writers: each on a connection of its own, one call after the other, until the daemon is gone.
+//! Writers that make sequential calls, each on its own connection, until the daemon dies.
 //!
-//! Owns what is called and in which order. What came back goes into the calls that a writer
-//! gives back; whether that is right is the ledger's to say.
+//! This module chooses the calls and records the responses. The ledger verifies them.
 
 use super::SplitMixRng;
 use super::rpc::{CallError, Rpc};
@@ -13,17 +12,17 @@ use tokio::task::JoinHandle;
 
 /// Paths that one writer writes in turn: few enough that the tree stays far below its limit.
 const PATHS: u64 = 32;
-/// One call of so many writes a large value, so that segments and snapshots turn over.
+/// One call in this many writes a large value, to force segment rotation and snapshots.
 const LARGE_EVERY: u64 = 24;
 const LARGE_BYTES: usize = 24 << 10;
-/// One call of so many makes or deletes the writer's user.
+/// One call in this many creates or deletes the writer's user.
 const USER_EVERY: u64 = 20;
-/// One call of so many is a start whose result is asked for later.
+/// One call in this many uses `job_start` and fetches the result later.
 const START_EVERY: u64 = 5;
-/// One call of so many is a command, in rounds with commands.
+/// One call in this many runs a command, in rounds with commands.
 const COMMAND_EVERY: u64 = 4;
 
-/// How a job ended.
+/// The result of a finished job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinishedJob {
     /// The job's id.
@@ -35,7 +34,7 @@ pub struct FinishedJob {
 }
 
 impl FinishedJob {
-    /// What a result object says; `None` while the job runs.
+    /// Parses a result object. Returns `None` while the job runs.
     pub fn from_result(result: &Value) -> Option<FinishedJob> {
         let code = result["result_code"].as_i64().filter(|code| *code != 5)?;
         let id = result["result_jobid"].as_str()?.to_owned();
@@ -43,7 +42,7 @@ impl FinishedJob {
     }
 }
 
-/// What the writer has seen of a call.
+/// The response that a writer has received for a call.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CallResponse {
     /// No answer.
@@ -56,7 +55,7 @@ pub enum CallResponse {
     Refused(String),
 }
 
-/// One call with what came of it.
+/// A call and its response.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// Its idempotency key, never used twice.
@@ -65,17 +64,17 @@ pub struct Call {
     pub job: &'static str,
     /// The job's parameters.
     pub params: Value,
-    /// What came back.
+    /// The response so far.
     pub response: CallResponse,
 }
 
 impl CallResponse {
-    /// What an answer of `job_start` or `job_exec` says.
+    /// Parses a response of `job_start` or `job_exec`.
     pub fn from_answer(answer: &Value) -> CallResponse {
         match (answer.as_str(), FinishedJob::from_result(answer)) {
             (Some(id), _) => CallResponse::Id(id.to_owned()),
             (None, Some(end)) => CallResponse::End(end),
-            // A draining daemon says 5 and the id.
+            // A draining daemon returns result code 5 with the job id.
             (None, None) => match answer["result_jobid"].as_str() {
                 Some(id) => CallResponse::Id(id.to_owned()),
                 None => CallResponse::Refused(format!("an answer that is no result: {answer}")),
@@ -91,7 +90,7 @@ impl Call {
     }
 }
 
-/// One writer's part of a round.
+/// Generates one client's calls for a round.
 pub struct Writer {
     /// Its number: its paths and its user are named after it.
     pub number: u64,
@@ -99,13 +98,13 @@ pub struct Writer {
     pub round: String,
     /// Whether its user exists.
     pub user: bool,
-    /// Where commands leave their names; no commands without it.
+    /// The file to which commands append their keys. `None` disables commands.
     pub marks: Option<PathBuf>,
-    /// Its choices.
+    /// The writer's random generator.
     pub dice: SplitMixRng,
 }
 
-/// What a writer gives back: the calls in their order.
+/// A writer's task, which returns its calls in order.
 pub type WriterTask = JoinHandle<Vec<Call>>;
 
 impl Writer {
@@ -159,7 +158,7 @@ impl Writer {
 
     fn user_call(&mut self) -> (&'static str, Value) {
         let name = format!("writer{}", self.number);
-        // Whatever comes of it: the next one of this round tries the opposite.
+        // Alternate between creating and deleting, regardless of the outcome.
         self.user = !self.user;
         if self.user {
             let id = 5_000 + self.number;
@@ -171,7 +170,7 @@ impl Writer {
     }
 }
 
-/// A program that adds its own name to a file, in one write at its end, and lives a little.
+/// Parameters for a command that appends its key to a file in one write, then sleeps briefly.
 fn command(key: &str, marks: &Path, dice: &mut SplitMixRng) -> Value {
     let script = "echo \"$1\" >> \"$2\"; sleep \"$3\"";
     let seconds = format!("0.{:03}", dice.below(60));

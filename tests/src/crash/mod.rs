@@ -1,11 +1,10 @@
-//! Crash rounds on real processes: the daemon is killed, loses its power, or finds its files
-//! damaged, and everything that it had acknowledged must be there exactly once.
+//! Crash tests on real processes. The daemon is killed, loses power or has its files damaged, and
+//! every acknowledged job must exist exactly once.
 //!
-//! Owns the daemon's process in a folder of its own ([`daemon`]), the load ([`load`]), the
-//! ledger of what was acknowledged and how it is compared ([`ledger`]), the loop around rounds
-//! (`rounds`), and the three kinds of them: [`kill`], [`power`], [`flip`]. Everything that is
-//! started is stopped by process id; mounts and loop devices are undone when their guards drop.
-//! Called by the suites and by the tests' program; nothing here is part of the daemon.
+//! [`daemon`] manages the process, [`load`] generates calls, [`ledger`] verifies them, and `rounds`
+//! is the shared loop. The three kinds of tests are [`kill`], [`power`] and [`flip`]. Processes are
+//! stopped by process id, and guards release mounts and loop devices. The suites and
+//! `tiebeam-tests` use this module. The daemon does not.
 
 pub mod daemon;
 pub mod damage;
@@ -26,7 +25,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// What stops a run itself: not a finding about the daemon, but a reason not to go on.
+/// An error that aborts a run, as opposed to a finding about the daemon.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// How a run is made.
@@ -99,12 +98,11 @@ impl CrashSuite {
     }
 }
 
-/// Random choices from a seed (splitmix64).
+/// A seeded random number generator (splitmix64).
 #[derive(Clone, Debug)]
 pub struct SplitMixRng(u64);
 
 impl SplitMixRng {
-    /// The choices of this seed.
     pub fn new(seed: u64) -> SplitMixRng {
         SplitMixRng(seed)
     }
@@ -123,12 +121,12 @@ impl SplitMixRng {
         self.next_u64() % end.max(1)
     }
 
-    /// A time between two.
+    /// Returns a random duration between `from` and `to` milliseconds.
     pub fn millis(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_millis(from + self.below(to.saturating_sub(from)))
     }
 
-    /// A text that does not compress to less than three quarters.
+    /// Returns a random string that compresses to no less than three quarters of its size.
     pub fn text(&mut self, bytes: usize) -> String {
         const LETTERS: &[u8; 64] =
             b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -142,18 +140,18 @@ impl SplitMixRng {
     }
 }
 
-/// The spread of measured times.
+/// Sorted duration samples, for percentiles.
 #[derive(Clone, Debug, Default)]
 pub struct DurationSamples(Vec<Duration>);
 
 impl DurationSamples {
-    /// Adds one.
+    /// Adds a sample.
     pub fn add(&mut self, time: Duration) {
         let at = self.0.partition_point(|other| *other <= time);
         self.0.insert(at, time);
     }
 
-    /// The time that `share` (0 to 1) of all stay within.
+    /// Returns the quantile for `share`, from 0 to 1.
     pub fn quantile(&self, share: f64) -> Duration {
         let last = self.0.len().saturating_sub(1);
         self.0.get((last as f64 * share).round() as usize).copied().unwrap_or_default()

@@ -1,10 +1,10 @@
-//! Rounds of losing power: ext4 on a loop device, whose image is copied at a random moment.
+//! Simulates power loss with ext4 on a loop device, whose image is copied at a random moment.
 //!
-//! The daemon is stopped (SIGSTOP), nothing is synced, and the image is copied as it is: what the
-//! file system had handed to the block layer is saved, all else is lost. That is the lower bound
-//! of what a power cut does. The copy is mounted (the journal is replayed), `tiebeamd check` looks
-//! at it, the daemon is started on it, and everything that was acknowledged before the copy must
-//! be there. Needs root, `mkfs.ext4` and loop devices; says so where it cannot run.
+//! The daemon is suspended with SIGSTOP and the image is copied without a sync. Only data that
+//! reached the block layer survives, which is the mildest form of a power cut. The copy is mounted,
+//! which replays the journal, and verified with `tiebeamd check`. The daemon then starts on it and
+//! must have everything acknowledged before the copy. Needs root, `mkfs.ext4` and loop devices, and
+//! reports if they are missing.
 
 use super::daemon::CrashTestNode;
 use super::ledger::{CallStats, Ledger};
@@ -22,7 +22,7 @@ const IMAGE_BYTES: u64 = 1 << 30;
 /// Time in which answers that were sent before the stop arrive.
 const ARRIVAL: Duration = Duration::from_millis(30);
 
-/// What the rounds found.
+/// Results of the power loss rounds.
 #[derive(Clone, Debug, Default)]
 pub struct PowerLossReport {
     /// Why nothing was run, if nothing was.
@@ -33,8 +33,7 @@ pub struct PowerLossReport {
     pub rounds: u32,
     /// Counts.
     pub tally: CallStats,
-    /// Rounds in which a file that was written just before, and never synced, was lost: the proof
-    /// that a round loses what it is meant to lose.
+    /// Rounds that lost an unsynced control file. This shows that the simulation does lose data.
     pub control_lost: u32,
     /// From start to the first answer.
     pub start: DurationSamples,
@@ -67,10 +66,10 @@ impl PowerLossReport {
     }
 }
 
-/// Makes the rounds and prints the table.
+/// Runs the power loss rounds and prints the report.
 ///
 /// # Errors
-/// The rounds cannot be made; what they find is in the report.
+/// The rounds cannot be run. Violations are returned in the report.
 pub fn power_rounds(options: &Options) -> Result<PowerLossReport, Failure> {
     let report = match missing_prerequisite() {
         Some(reason) => PowerLossReport { not_run: Some(reason), ..PowerLossReport::default() },
@@ -80,7 +79,7 @@ pub fn power_rounds(options: &Options) -> Result<PowerLossReport, Failure> {
     Ok(report)
 }
 
-/// What this machine lacks.
+/// Returns the prerequisite that this machine lacks, if any.
 pub fn missing_prerequisite() -> Option<String> {
     let output = Command::new("id").arg("-u").output().ok()?;
     if output.stdout.trim_ascii() != b"0" {
@@ -126,7 +125,7 @@ impl Drop for Mount {
     fn drop(&mut self) {
         if self.mounted {
             let at = self.at.to_string_lossy().into_owned();
-            // Lazily as the last resort: the device is freed as soon as nobody uses it.
+            // Fall back to a lazy unmount, which frees the device once it is unused.
             if run("umount", &[&at]).is_err() {
                 let _ = run("umount", &["-l", &at]);
             }
@@ -135,8 +134,8 @@ impl Drop for Mount {
     }
 }
 
-/// The parts of a run, in the order in which they must go: the daemon before its file system,
-/// the file system before the folder with its image.
+/// State of a power loss run. On drop, the daemon must stop before the unmount, and the unmount
+/// must precede removal of the image's directory.
 struct PowerLossRun {
     mount: Option<Mount>,
     ground: CrashFixture,
@@ -147,7 +146,7 @@ struct PowerLossRun {
 
 impl Drop for PowerLossRun {
     fn drop(&mut self) {
-        // Nothing of the run may hold the mount when it goes.
+        // Kill all processes first, so that none keeps the mount busy.
         let _ = self.ground.subject.kill_all();
         self.mount = None;
     }
@@ -227,7 +226,7 @@ impl Rounds for PowerLossRun {
 }
 
 impl PowerLossRun {
-    /// The copy takes the place of the disk that lost its power.
+    /// Mounts the copy in place of the current image.
     fn change_disk(&mut self, copy: PathBuf) -> Result<(), Failure> {
         let at = self.ground.subject.folder.join("disk");
         self.mount = None;

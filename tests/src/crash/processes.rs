@@ -1,8 +1,8 @@
-//! Finds and ends the processes of one data folder, and nobody else's.
+//! Finds and kills only the processes that belong to one data directory.
 //!
-//! A process belongs to a folder if it is the daemon that was started on it, a shim whose
-//! arguments name a place below it, or a descendant of one of these. What is killed was looked at
-//! just before. A cgroup of the run's own makes it sure where the kernel offers one.
+//! These are the daemon started on it, shims whose arguments name a path in it, and their
+//! descendants. Processes are identified immediately before they are killed. If available, a
+//! dedicated cgroup makes this exact.
 
 use super::Failure;
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +85,8 @@ pub struct Cgroup {
 }
 
 impl Cgroup {
-    /// Makes one, or nothing where there is no version 2 hierarchy or no right to it.
+    /// Creates the cgroup. Returns `None` without a cgroup v2 hierarchy or permission to write to
+    /// it.
     pub fn make(name: &str) -> Option<Cgroup> {
         let root = HIERARCHIES
             .iter()
@@ -141,7 +142,8 @@ impl Drop for Cgroup {
 
 fn members_below(folder: &Path, members: &mut BTreeSet<u32>) {
     let text = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
-    // A zombie stays listed until its parent, this very process perhaps, has collected it.
+    // Filter out zombies, which stay listed until their parent reaps them. The parent may be this
+    // process.
     let alive = parents();
     let listed = text.lines().filter_map(|line| line.parse().ok());
     members.extend(listed.filter(|pid| alive.contains_key(pid)));

@@ -1,8 +1,8 @@
-//! What every kind of rounds has: a daemon, the ledger of what it acknowledged, random choices, and
-//! the loop around them.
+//! Code shared by the crash rounds: the daemon, its ledger, the random generator and the round
+//! loop.
 //!
-//! [`super::kill`] and [`super::power`] say how a round ends; writers and their end, the words that
-//! a failure is told with, and what is kept of a failed run are here.
+//! [`super::kill`] and [`super::power`] define how a round ends. This module starts and stops
+//! writers, formats failures, and preserves the files of a failed run.
 
 use super::daemon::{CrashTestNode, StartOutcome};
 use super::ledger::Ledger;
@@ -16,10 +16,10 @@ use std::time::Duration;
 
 /// Writers at once.
 const WRITERS: u64 = 4;
-/// Lines of the daemon's log that a failure is told with.
+/// Number of log lines included in a failure message.
 const LOG_TAIL_LINES: usize = 20;
 
-/// The daemon of a run and what is known of it.
+/// The daemon, ledger and random generator of a run.
 pub(super) struct CrashFixture {
     pub subject: CrashTestNode,
     pub ledger: Ledger,
@@ -28,14 +28,13 @@ pub(super) struct CrashFixture {
 
 /// One kind of rounds.
 pub(super) trait Rounds {
-    /// Its daemon.
     fn fixture(&mut self) -> &mut CrashFixture;
 
     /// Makes a round, counted from 0.
     async fn round(&mut self, round: u32) -> Result<(), Failure>;
 }
 
-/// Makes the rounds, until something is found; how many were made.
+/// Runs rounds until the first finding. Returns the number of rounds run.
 pub(super) async fn run(kind: &mut impl Rounds, options: &Options) -> Result<u32, Failure> {
     for round in 0..options.rounds {
         let ended = kind.round(round).await;
@@ -82,7 +81,7 @@ impl CrashFixture {
 }
 
 impl Load {
-    /// Ends the writers: what they called, and what they know of it.
+    /// Stops the writers and returns their calls with the responses.
     pub(super) async fn end(self) -> Result<Vec<Call>, Failure> {
         self.stop.store(true, Ordering::Relaxed);
         let mut calls = Vec::new();
@@ -93,13 +92,13 @@ impl Load {
     }
 }
 
-/// The verification of the whole chain, as one more call that has no answer yet.
+/// Returns an unanswered `history_verify` call, which the ledger then sends.
 pub(super) fn verification(round: u32) -> Call {
     let key = format!("verify-{round}");
     Call { key, job: "history_verify", params: json!({}), response: CallResponse::Nothing }
 }
 
-/// Starts the daemon; it must answer.
+/// Starts the daemon and returns the time until its first response.
 pub(super) async fn start_until_serving(subject: &mut CrashTestNode) -> Result<Duration, Failure> {
     match subject.start().await? {
         StartOutcome::Serving(after) => Ok(after),

@@ -1,9 +1,9 @@
-//! JSON-RPC over keep-alive TLS, as bare as the rounds need it.
+//! A minimal JSON-RPC client over keep-alive TLS that distinguishes error responses from missing
+//! ones.
 //!
-//! Owns the difference that every round is about: an answer came, or none did. Alone with one node
-//! it never retries; what to do about a missing answer is the ledger's to decide. With a cluster
-//! ([`Rpc::for_cluster`]) it knows every node, goes where a redirect points, and asks again for as
-//! long as it was told to: then its calls must be such that may be repeated.
+//! A single-node client never retries, because the ledger handles missing responses. A cluster
+//! client knows every node, follows redirects and retries for a configured time, so its calls must
+//! be idempotent.
 
 use super::Failure;
 use rustls::pki_types::CertificateDer;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 pub const BATCH_MAX: usize = 100;
 /// The longest time that any call of a round may take.
 const ANSWER_WAIT: Duration = Duration::from_secs(60);
-/// Pause before a node is asked again that has no answer now.
+/// Delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Why a call has no result.
@@ -66,24 +66,24 @@ impl std::error::Error for CallError {}
 pub struct Rpc {
     http: reqwest::Client,
     urls: Vec<String>,
-    /// The place in `urls` of the node to ask; clones agree on it.
+    /// Index in `urls` of the node to call. Shared between clones.
     at: Arc<AtomicUsize>,
     login: Login,
     retry_timeout: Duration,
 }
 
-/// How long a client of a cluster waits for what.
+/// Timeouts of a cluster client.
 #[derive(Clone, Copy, Debug)]
 pub struct RpcTimeouts {
     /// For a connection, with its handshake.
     pub connect: Duration,
     /// For an answer.
     pub answer: Duration,
-    /// For calls to be asked again, here or elsewhere, until there is an answer.
+    /// Total time for retries, on any node.
     pub retry: Duration,
 }
 
-/// What a client shows of itself.
+/// A client's credentials.
 #[derive(Clone)]
 pub enum Login {
     /// User and password.
@@ -153,8 +153,8 @@ impl Rpc {
         }
     }
 
-    /// After an error of the node at `at`: asks where it points, else the next one. Whether it
-    /// pointed anywhere.
+    /// After a transient error from the node at `at`, switches to the redirect target or else the
+    /// next node. Returns whether there was a redirect.
     fn switch_node(&self, at: usize, error: &CallError) -> bool {
         let pointed = match error {
             CallError::Refused { code: 302, message } => {
@@ -164,7 +164,7 @@ impl Rpc {
         };
         let next = pointed.unwrap_or((at + 1) % self.urls.len().max(1));
         if error.is_transient() {
-            // Another call that shares this client may have turned already.
+            // Another call that shares this client may already have switched nodes.
             let _ = self.at.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
         }
         pointed.is_some()

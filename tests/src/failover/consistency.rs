@@ -1,5 +1,5 @@
-//! Whether all nodes are the same: State, configuration and chain at one index, by `tiebeamd check`
-//! on the stopped nodes.
+//! Checks that all nodes have the same State, configuration and chain at one index, by running
+//! `tiebeamd check` on the stopped nodes.
 
 use crate::cluster::TestCluster;
 use crate::crash::Failure;
@@ -8,15 +8,15 @@ use crate::program::{ProgramOutput, run, tiebeamd_command};
 use crate::wire::{Login, Wire};
 use std::time::{Duration, Instant};
 
-/// How long nodes without load may take to apply the same.
+/// Timeout for idle nodes to reach the same applied index.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a comparison gave.
+/// The result of comparing all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct NodeComparison {
-    /// What is equal, as the first node says it.
+    /// The first node's digest, which the others must match.
     pub digest: String,
-    /// What is wrong.
+    /// Descriptions of the differences and failures.
     pub findings: Vec<String>,
 }
 
@@ -30,7 +30,7 @@ fn applied(node: &TestNode) -> Option<u64> {
 /// Waits until all running nodes have applied the same index.
 ///
 /// # Errors
-/// They do not.
+/// The indexes still differ after the timeout.
 pub fn wait_for_same_index(nodes: &[TestNode]) -> Result<u64, Failure> {
     let begun = Instant::now();
     loop {

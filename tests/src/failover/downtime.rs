@@ -1,12 +1,11 @@
-//! How long nobody was served: the longest time between two acknowledged calls of any client.
+//! Measures downtime as the longest interval between two acknowledged calls of any client.
 //!
-//! That is what users see of a failover: it begins with the last answer of the old master and ends
-//! with the first one of the new.
+//! For a failover, it runs from the old master's last response to the new master's first.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What all clients of a load have seen together.
+/// Tracks the acknowledgements of all clients of a load.
 #[derive(Debug)]
 pub struct DowntimeMeter(Mutex<AckStats>);
 
@@ -28,7 +27,7 @@ impl Default for DowntimeMeter {
 }
 
 impl DowntimeMeter {
-    /// From now on.
+    /// Resets the longest interval.
     pub fn reset(&self) {
         self.with_stats(|stats| stats.longest = Duration::ZERO);
     }

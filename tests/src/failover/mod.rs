@@ -1,10 +1,9 @@
-//! Failover rounds on real processes: three nodes, writers that follow the master, and the master
-//! killed, paused or stopped under them; everything that was acknowledged must be there, once.
+//! Failover rounds on three real nodes. The master is killed, suspended or stopped while writers
+//! follow it, and every acknowledged job must exist exactly once.
 //!
-//! Owns the cluster and the loop ([`rounds`]), the writers ([`writer`]), how long nobody was
-//! served ([`downtime`]) and the comparison of all nodes at one index ([`consistency`]). The ledger
-//! of what was acknowledged is the one of [`crate::crash`]. Called by a suite and by the tests'
-//! program.
+//! [`rounds`] runs the cluster and the loop, [`writer`] generates calls, [`downtime`] measures
+//! outages, and [`consistency`] compares the nodes. The ledger comes from [`crate::crash`]. A suite
+//! and `tiebeam-tests` use this module.
 
 pub mod consistency;
 pub mod downtime;
@@ -31,11 +30,12 @@ use writer::FailoverWriter;
 
 /// Rounds between two comparisons of the stopped nodes.
 const EQUAL_EVERY: u32 = 20;
-/// One round of so many pauses the master instead of killing it, another one stops it in order.
+/// In each cycle of this many rounds, one suspends the master and one stops it gracefully. The
+/// others kill it.
 const OTHERS_EVERY: u32 = 8;
-/// Findings after which a run ends: the next ones would follow from them.
+/// A run ends after this many findings, because later ones would be consequences.
 const FINDINGS_MAX: usize = 1;
-/// What a patient client waits for.
+/// Timeouts for the ledger's calls.
 const LEDGER_TIMEOUTS: RpcTimeouts = RpcTimeouts {
     connect: Duration::from_secs(1),
     answer: Duration::from_secs(60),
@@ -90,7 +90,7 @@ impl Options {
     }
 }
 
-/// What happens to the master.
+/// The fault that a round injects into the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MasterFault {
     /// SIGKILL, and a start a little later.
@@ -119,7 +119,7 @@ impl MasterFault {
     }
 }
 
-/// What the rounds of one kind saw.
+/// Statistics of the rounds with one kind of fault.
 #[derive(Clone, Debug, Default)]
 pub struct FailoverStats {
     /// Rounds.
@@ -132,7 +132,7 @@ pub struct FailoverStats {
     pub tally: CallStats,
 }
 
-/// What the rounds found.
+/// Results of the failover rounds.
 #[derive(Clone, Debug, Default)]
 pub struct FailoverReport {
     /// The seed.
@@ -143,7 +143,7 @@ pub struct FailoverReport {
     pub kinds: BTreeMap<MasterFault, FailoverStats>,
     /// How often the stopped nodes were compared, and were equal.
     pub equal: u32,
-    /// The last index at which they were compared, with what was equal.
+    /// The digest from the last comparison.
     pub digest: String,
     /// Jobs that were compared once more at the end.
     pub compared: usize,
@@ -175,10 +175,10 @@ impl FailoverReport {
     }
 }
 
-/// Makes the rounds and prints the table.
+/// Runs the failover rounds and prints the report.
 ///
 /// # Errors
-/// The rounds cannot be made; what they find is in the report.
+/// The rounds cannot be run. Violations are returned in the report.
 ///
 /// # Panics
 /// The cluster does not come up.
@@ -265,7 +265,7 @@ impl FailoverRun<'_> {
         let master = self.cluster.master();
         load.pulse.reset();
         let healed = self.inject_fault(master, blow);
-        // The load goes on a little on a cluster that is whole again.
+        // Keep the load running briefly on the recovered cluster.
         std::thread::sleep(self.dice.millis(100, 500));
         let silence = load.pulse.longest();
         load.stop.store(true, Ordering::Relaxed);
@@ -291,7 +291,8 @@ impl FailoverRun<'_> {
         Ok(())
     }
 
-    /// Hits the master and heals it; how long it then took until all nodes were ready.
+    /// Injects the fault, then restores the master. Returns the time until all nodes were ready
+    /// again.
     fn inject_fault(&mut self, master: usize, blow: MasterFault) -> Duration {
         let pause = match blow {
             MasterFault::Kill | MasterFault::Stop => self.dice.millis(50, 2_500),
@@ -337,7 +338,7 @@ impl FailoverRun<'_> {
         if result["result_code"] != 0 {
             self.ledger.findings.push(format!("history_verify: {result}"));
         }
-        // It was a job that the ledger does not know.
+        // Skip the `history_verify` job, which the ledger does not track.
         let rpc = self.rpc(LEDGER_TIMEOUTS)?;
         self.runtime.block_on(self.ledger.skip(&rpc))
     }

@@ -1,9 +1,9 @@
-//! Writers that follow the master: a call goes out under a key of its own until it is acknowledged.
+//! Writers that follow the master and resend each call with the same request id until it is
+//! acknowledged.
 //!
-//! A third of what they call counts: compare-and-set on a path that only this writer changes, so
-//! a change that was lost or made twice is the next one's conflict. Half of the writers give up
-//! waiting after two seconds, as many clients do, and ask elsewhere under the same key; the others
-//! wait for as long as the connection stands.
+//! A third of the calls are compare-and-set on a path that only this writer changes, so a lost or
+//! duplicated change makes the next one conflict. Half of the writers time out after two seconds,
+//! as many clients do, and retry on another node. The others wait up to a minute.
 
 use super::downtime::DowntimeMeter;
 use crate::crash::SplitMixRng;
@@ -14,19 +14,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// One call of so many counts.
+/// One call in this many is a compare-and-set.
 const COUNT_EVERY: u64 = 3;
-/// One call of so many is a start whose result is asked for later.
+/// One call in this many uses `job_start` and fetches the result later.
 const START_EVERY: u64 = 5;
 /// Pause before the next try.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// The path on which a writer counts.
+/// Returns the path of a writer's compare-and-set value.
 pub fn counter_path(number: u64) -> String {
     format!("app/rounds/w{number}/count")
 }
 
-/// What a writer waits for.
+/// Returns the timeouts for this writer.
 pub fn timeouts(number: u64) -> RpcTimeouts {
     let seconds = if number.is_multiple_of(2) { 2 } else { 60 };
     let answer = Duration::from_secs(seconds);
@@ -47,9 +47,9 @@ fn request_id(dice: &mut SplitMixRng) -> String {
     )
 }
 
-/// A writer on its way.
+/// A writer that follows the master across failovers.
 pub struct FailoverWriter {
-    /// What it writes.
+    /// Generates the calls.
     pub writer: Writer,
     /// Its client.
     pub rpc: Rpc,
@@ -57,12 +57,12 @@ pub struct FailoverWriter {
     pub revision: u64,
     /// Set when it is to end.
     pub stop: Arc<AtomicBool>,
-    /// Where it tells that it was served.
+    /// Records each acknowledgement.
     pub pulse: Arc<DowntimeMeter>,
 }
 
 impl FailoverWriter {
-    /// Calls until it is stopped: what it called, and what came of it.
+    /// Makes calls until stopped, and returns them with their responses.
     pub async fn run(mut self) -> Vec<Call> {
         let mut calls = Vec::new();
         while !self.stopped() {
@@ -89,7 +89,7 @@ impl FailoverWriter {
         let mut call = Call { key, job: "config_set", params, response: CallResponse::Nothing };
         self.send_until_acked(&mut call, "job_exec").await;
         while let (CallResponse::Id(id), false) = (&call.response, self.stopped()) {
-            // A draining node gave the id; the result is with the next master.
+            // A draining node returned only the id. Fetch the result from the next master.
             match self.rpc.call("job_result", json!([id])).await {
                 Ok(result) => {
                     if let Some(end) = FinishedJob::from_result(&result) {

@@ -1,5 +1,5 @@
-//! The nodes' commands: drives [`tiebeam_executor::agent`], the agent that the daemon runs, for
-//! each node over its own applied State; what it wants of the machine is in [`super::shims`].
+//! Drives the daemon's [`tiebeam_executor::agent`] on each node's applied State. The simulated
+//! processes and journals are in [`super::shims`].
 
 use super::injected_bugs::InjectedFaults;
 use super::invariants;
@@ -21,12 +21,12 @@ use tiebeam_replica::Input;
 /// How long a report waits for the master's answer, in microseconds.
 const ANSWER_US: u64 = 100_000;
 
-/// What a machine has of commands: beside its process, and in it.
+/// A machine's command state, both inside and outside the daemon process.
 #[derive(Default)]
 pub(super) struct MachineCommands {
-    /// What outlives the daemon.
+    /// Survives a daemon restart.
     pub(super) shims: Shims,
-    /// What is gone with it.
+    /// Lost when the daemon exits.
     trackers: Trackers,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct MachineCommands {
 struct Trackers {
     agent: Option<CommandAgent<InjectedFaults>>,
     tracked: BTreeMap<CommandId, TrackedCommand>,
-    /// The journals were looked at since the start.
+    /// Whether the journals have been scanned since the process started.
     opened: bool,
     caught_up: CaughtUp,
 }
@@ -46,16 +46,16 @@ enum CaughtUp {
     #[default]
     No,
     Asked,
-    /// Once it has applied this index.
+    /// Caught up once this index is applied.
     At(u64),
     Yes,
 }
 
 struct TrackedCommand {
     tracker: CommandTracker<InjectedFaults>,
-    /// The attempt whose shim has not said anything yet.
+    /// Nonce of the start attempt whose shim has not reported yet.
     attempt: Option<String>,
-    /// When it does not wait any more for what it does now.
+    /// Deadline of the current wait.
     until_us: Option<u64>,
 }
 
@@ -65,14 +65,14 @@ impl MachineCommands {
         self.shims.power_cut();
     }
 
-    /// The daemon is gone, the programs are not.
+    /// Drops the daemon's trackers. The commands keep running.
     pub(super) fn on_daemon_exit(&mut self) {
         self.trackers = Trackers::default();
     }
 }
 
 impl Simulation {
-    /// The agent's look at State, and at what it tends.
+    /// Picks up new commands from State and advances all tracked ones.
     pub(super) fn poll_commands(&mut self, at: usize) -> Result<(), Halt> {
         let planted = self.injected_faults();
         self.open_journals(at)?;
@@ -94,7 +94,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// A daemon that has just started voids what no shim has taken over.
+    /// Once after startup, voids the start attempts that no shim has taken over.
     fn open_journals(&mut self, at: usize) -> Result<(), Halt> {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return Ok(()) };
@@ -105,7 +105,7 @@ impl Simulation {
         process.exit_on_disk_error("the command journal", voided)
     }
 
-    /// Asks what had been committed when the process started.
+    /// Requests the commit index at startup, and checks whether it has been applied.
     fn catch_up(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
@@ -125,7 +125,7 @@ impl Simulation {
         }
     }
 
-    /// What had been committed is known, or is asked for again.
+    /// Handles the result of the catch-up read: stores the index or schedules a retry.
     pub(super) fn on_catch_up_result(
         &mut self,
         at: usize,
@@ -141,7 +141,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Goes on with a command as far as it gets now.
+    /// Advances a command until it has to wait.
     fn track_command(
         &mut self,
         at: usize,
@@ -164,7 +164,8 @@ impl Simulation {
                         agent.untrack(&tracked.tracker);
                     }
                     if applied_state.doubts.contains_key(&name.0) {
-                        // The doubt came while the command was tended: it is to be looked at, too.
+                        // The job became indeterminate while the command was tracked, so poll
+                        // again.
                         self.schedule_local(at, 1, Event::PollCommands);
                     }
                     return Ok(());
@@ -193,7 +194,7 @@ impl Simulation {
         }
     }
 
-    /// Whether a command has waited so long; if not, it is looked at again then.
+    /// Returns whether the command has waited `us` microseconds. The first call starts the timer.
     fn has_waited(&mut self, at: usize, name: &CommandId, us: u64) -> bool {
         let now_us = self.now_us;
         let tracked = self.machines[at].programs.trackers.tracked.get_mut(name);
@@ -208,8 +209,8 @@ impl Simulation {
         }
     }
 
-    /// Starts a command: its journal says so first, then its shim gets the order. `None` until the
-    /// shim has said something.
+    /// Journals the intent, then launches the command's shim. Returns `None` until the shim
+    /// reports.
     fn start_command(&mut self, at: usize, name: &CommandId) -> Result<Option<ActionResult>, Halt> {
         let planted = self.injected_faults();
         let machine = &mut self.machines[at];
@@ -252,7 +253,7 @@ impl Simulation {
         Ok(None)
     }
 
-    /// What the shim of an attempt has said, by what the journal says since.
+    /// Reads the result of a start attempt from the journal, once its shim has reported.
     fn poll_start_result(
         &mut self,
         at: usize,
@@ -282,7 +283,7 @@ impl Simulation {
         Ok(Some(result))
     }
 
-    /// How a command ended; `None` while it goes on.
+    /// Returns the command's result, or `None` while it runs.
     fn wait_for_end(
         &mut self,
         at: usize,
@@ -304,7 +305,7 @@ impl Simulation {
             }
             Err(why) => return Ok(Some(ActionResult::Failed(why))),
             Ok(CommandState::Starting | CommandState::Running) => {
-                // Its deadline is looked at even if nothing happens.
+                // Schedule a poll at the job's deadline, in case no other event triggers one.
                 let clock_us = self.read_clocks(at, applied_state).clock_us;
                 let tracked = self.machines[at].programs.trackers.tracked.get_mut(name);
                 if let Some(tracked) = tracked
@@ -322,7 +323,7 @@ impl Simulation {
         Ok(Some(ActionResult::Ended(Box::new(end))))
     }
 
-    /// Sees to it that a command that has not run never does.
+    /// Ensures that a command that has not started never starts.
     fn fence(&mut self, at: usize, name: &CommandId, why: String) -> Result<ActionResult, Halt> {
         let machine = &self.machines[at];
         let tracked = machine.programs.trackers.tracked.get(name);
@@ -343,8 +344,8 @@ impl Simulation {
         Ok(ActionResult::Fenced(true))
     }
 
-    /// Tells the master how a command ended. Its answer is State's: the command is not open there
-    /// any more.
+    /// Reports a command's result to the master. The report counts as acknowledged once State does
+    /// not list the command as open.
     fn report_end(
         &mut self,
         at: usize,
@@ -380,13 +381,13 @@ impl Simulation {
         }
     }
 
-    /// Whether a process answers as master on this machine.
+    /// Whether this machine's process acts as master.
     pub(super) fn is_master(&self, at: usize) -> bool {
         self.machines[at].process.as_ref().is_some_and(Process::is_master)
     }
 }
 
-/// Whether State knows how the command ended, or does not want to know any more.
+/// Whether State has the command's result or has stopped waiting for it.
 fn is_in_log(applied_state: &State, name: &CommandId) -> bool {
     let open = applied_state.running.contains(&name.0)
         && applied_state.jobs.get(&name.0).is_some_and(|job| {

@@ -1,5 +1,5 @@
-//! One entry into State, as every node and the observer do it: a proposal, raft's change of
-//! membership with its context, or nothing.
+//! Applies one entry to State, for nodes and the observer alike. An entry is a proposal, a conf
+//! change with its context, or empty.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,23 +11,23 @@ use tiebeam_core::proposal::Proposal;
 use tiebeam_replica::membership::{Change, decode_change};
 use tiebeam_replica::{Entry, EntryKind};
 
-/// What an entry was, and did.
+/// The decoded content of an entry and the result of applying it.
 pub(super) struct AppliedOutcome {
     pub(super) proposal: Option<Rc<Proposal>>,
     pub(super) answer: ApplyResult,
     pub(super) effects: Vec<Effect>,
-    /// Raft's change, and whether State took it.
+    /// The conf change, and whether State accepted it.
     pub(super) change: Option<(Change, bool)>,
 }
 
-/// Entries whose proposals are remembered: more than are replayed after a start.
+/// Capacity of the proposal cache. It exceeds the number of entries replayed after a restart.
 const CACHE_MAX: usize = 4_096;
 
 /// Entries by index, with what they propose.
 type Proposals = BTreeMap<u64, (Entry, Rc<Proposal>)>;
 
 thread_local! {
-    /// What proposals are: all nodes of a run read the same ones, again after each start.
+    /// Cache of decoded proposals. All nodes decode the same entries, and again after each restart.
     static READ: RefCell<Proposals> = const { RefCell::new(BTreeMap::new()) };
 }
 

@@ -8,12 +8,12 @@ use tiebeam_replica::membership::Membership;
 use tiebeam_replica::recovery::bootstrap;
 use tiebeam_replica::snapshot::SnapshotMeta;
 
-/// Small segments, so that every life sees several.
+/// Uses small segments, so that each process run rolls over several times.
 pub(super) fn log_settings() -> LogSettings {
     LogSettings { segment_bytes: 48 << 10, first_segment_bytes: 16 << 10, syncs_per_watermark: 1 }
 }
 
-/// Makes the first files of a member: a snapshot of `state`, and a log behind it.
+/// Creates a member's initial files: a snapshot of `state` and a log that follows it.
 pub(super) fn init(
     disk: &MemDisk,
     seed: u64,

@@ -1,5 +1,5 @@
-//! The clients: each makes one call after the other, retries what may be retried, and remembers
-//! what it was told. What they saw of registers goes into the observer's notes.
+//! Simulated clients. Each makes calls in sequence, retries where that is safe, and records the
+//! responses. Register observations go into the ledger.
 
 use super::export::ExportedCall;
 use super::injected_bugs::InjectedBug;
@@ -49,18 +49,18 @@ pub(super) struct Request {
     pub(super) deadline_s: Option<u64>,
 }
 
-/// What a client is told.
+/// The response that a client receives.
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
     /// The job ended.
     Done(Arc<JobRecord>),
-    /// A volatile read found this.
+    /// The value returned by a volatile read.
     Read(Option<Value>),
-    /// There is no job.
+    /// The call was rejected without creating a job.
     Error(RpcError),
     /// Nothing was proposed: another node is the master, this one if it is known.
     Redirect(Option<u32>),
-    /// Nobody knows whether it took effect.
+    /// The call may or may not have taken effect.
     Unknown,
     /// No connection: nothing was sent.
     Down,
@@ -87,23 +87,23 @@ struct Operation {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Client {
     operation: Option<Operation>,
-    /// Calls that it still makes.
+    /// Number of calls left to make.
     left: u32,
     /// The machine that it calls.
     target: usize,
-    /// What a script's client was told.
+    /// The response, for a scripted client.
     pub(super) told: Option<String>,
-    /// Registers that it still reads once, at the end.
+    /// Registers left to read once at the end of the run.
     pub(super) last_reads: Vec<&'static str>,
 }
 
 impl Client {
-    /// One that makes this many calls.
+    /// Creates a client that makes `left` calls.
     pub(super) fn new(left: u32) -> Client {
         Client { left, ..Client::default() }
     }
 
-    /// It begins no more calls.
+    /// Stops the client from starting new calls.
     pub(super) fn stop(&mut self) {
         self.left = 0;
     }
@@ -174,7 +174,8 @@ impl Simulation {
         self.schedule(patience_us, Event::Impatient { client, attempt });
     }
 
-    /// Whom the client calls: the master as it knows it; a volatile read now and then anybody.
+    /// Picks the machine to call: the presumed master, or sometimes a random one for a volatile
+    /// read.
     fn pick_target(&mut self, client: usize, request: &Request) -> usize {
         let nodes = self.machines.len() as u64;
         if nodes > 1 && request.volatile && self.rng.one_in(3) {
@@ -183,7 +184,7 @@ impl Simulation {
         self.clients[client].target
     }
 
-    /// Whom the client calls next: whom it was sent to, else anybody.
+    /// Sets the client's next target: usually the redirect's node, otherwise a random one.
     fn follow_redirect(&mut self, client: usize, to: Option<u32>) {
         let named = to.and_then(|node| self.machine_index(node));
         let nodes = self.machines.len() as u64;
@@ -194,7 +195,7 @@ impl Simulation {
         self.clients[client].target = target;
     }
 
-    /// Tells a client, unless it has given this attempt up.
+    /// Delivers a reply, unless the client has abandoned this attempt.
     pub(super) fn reply(&mut self, client: usize, attempt: u64, reply: Reply) {
         if !matches!(reply, Reply::Lost | Reply::Down)
             && let Err(violation) =
@@ -230,7 +231,7 @@ impl Simulation {
             return self.schedule(delay, Event::Again { client, attempt });
         }
         self.record_outcome(client, operation, &reply);
-        // Half of the time a client goes on at once: so calls meet.
+        // Half of the time the client continues almost at once, so that calls overlap.
         let hurries = self.rng.one_in(2);
         let most_us = self.settings.pace.think_us;
         let pause = self.rng.below(if hurries { most_us.min(2_000) } else { most_us });
@@ -268,7 +269,7 @@ impl Simulation {
         }
     }
 
-    /// A script's call is answered: the first answer counts.
+    /// Records the reply to a scripted call. Only the first reply is stored.
     fn record_scripted_reply(&mut self, client: usize, reply: &Reply) {
         if let Reply::Done(record) = reply {
             self.acknowledge(record);
@@ -286,7 +287,7 @@ impl Simulation {
         client
     }
 
-    /// Notes what came of a call.
+    /// Records the outcome of a call in the ledger and checks linearizability.
     fn record_outcome(&mut self, client: usize, operation: Operation, reply: &Reply) {
         if let Reply::Done(record) = reply {
             self.acknowledge(record);
@@ -333,7 +334,7 @@ impl Simulation {
     fn draw_call(&mut self) -> (Request, Option<(&'static str, RegisterOp)>) {
         let number = self.next_number();
         let registers = self.settings.registers();
-        // One register is wanted by all.
+        // The first register is a hot spot, to cause contention.
         let hot = self.rng.one_in(3);
         let path = registers[if hot { 0 } else { self.rng.below(registers.len() as u64) as usize }];
         let kinds = if self.machines.len() > 1 { 22 } else { 20 };
@@ -371,7 +372,7 @@ impl Simulation {
         (request, register)
     }
 
-    /// Users count their calls, each for themselves: so they have the same ids all the time.
+    /// Numbers requests per user, so that different users constantly share request ids.
     fn next_request_id(&mut self, user: &str) -> String {
         if self.settings.plant == Some(InjectedBug::ReuseRequestId) {
             return format!("request-{}", self.rng.below(30));
@@ -464,7 +465,7 @@ fn read_request(
     (request, Some((path, RegisterOp::Read)))
 }
 
-/// What a record tells of a register; nothing if the job did not take effect.
+/// Extracts a register operation's result from its job record. `None` if the job had no effect.
 fn register_result(record: &JobRecord, act: &RegisterOp) -> Option<RegisterResult> {
     let output = &record.result.result_output;
     let text = record.result.result_desc.as_deref().unwrap_or_default();

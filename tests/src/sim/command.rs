@@ -1,4 +1,5 @@
-//! The command `sim`: one seed with every message, or many on threads with counts and a rate.
+//! The `sim` command: replays one seed with a full trace, or runs many in parallel and prints
+//! totals.
 
 use super::{Counts, InjectedBug, Pace, Settings, Summary, run};
 use clap::Args;
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Simulated seconds of a run, if nobody says how many.
+/// Default length of a run, in simulated seconds.
 const SECONDS: u64 = 60;
 
 /// What to run.
@@ -55,7 +56,7 @@ pub struct Command {
     pub export: Option<PathBuf>,
 }
 
-/// What many runs came to together.
+/// Totals over many runs.
 #[derive(Default)]
 struct RunTotals {
     ran: u64,
@@ -118,7 +119,7 @@ impl Command {
         Ok(Settings { plant, trace, pace, nodes, voters, busy_swaps, ..standard })
     }
 
-    /// Runs it, and says how it went.
+    /// Runs the command and prints the result.
     pub fn execute(&self) -> ExitCode {
         let ran = match self.seed {
             Some(seed) => self.replay(seed),
@@ -154,7 +155,7 @@ impl Command {
     }
 
     fn run_seeds(&self) -> Result<bool, String> {
-        // A bad name is told once, before the threads begin.
+        // Report an unknown `--plant` name once, before the threads start.
         self.settings(self.from, false)?;
         let begin = Instant::now();
         let latest = self.within.map(|seconds| begin + Duration::from_secs(seconds));
@@ -178,7 +179,7 @@ impl Command {
         Ok(failed == 0 && ran > 0)
     }
 
-    /// Runs seeds until there are no more, or it is late.
+    /// Runs seeds until none are left or the deadline passes.
     fn run_worker(
         &self,
         next: &AtomicU64,
@@ -209,7 +210,8 @@ impl Command {
         Ok(())
     }
 
-    /// The arguments that replay one seed of these runs: whatever [`Command::settings`] looks at.
+    /// Returns the arguments that replay one seed. Covers every option that [`Command::settings`]
+    /// reads.
     fn replay_arguments(&self, seed: u64) -> String {
         let mut shown = format!("sim --seed {seed}");
         let mut add = |given: bool, argument: String| {
@@ -229,7 +231,7 @@ impl Command {
         shown
     }
 
-    /// Keeps a seed that failed, with the command that shows it.
+    /// Saves a failing seed with the command that reproduces it.
     fn save_failure(&self, seed: u64, violation: &str) -> io::Result<()> {
         let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("sim/found");
         fs::create_dir_all(&folder)?;

@@ -1,5 +1,5 @@
-//! What a master knows of the other members: the reports that [`tiebeam_executor::commit_wait`] and
-//! the scheduler ask for. Who is awaited, and for how long, is decided there and in core.
+//! Member progress as the master sees it, for [`tiebeam_executor::commit_wait`] and the scheduler.
+//! That module and core decide which members to wait for, and for how long.
 
 use super::net::Report;
 use super::simulation::{FIRST_NODE, Simulation};
@@ -20,7 +20,7 @@ pub(super) struct ProgressReports {
 }
 
 impl ProgressReports {
-    /// The node is in this term now.
+    /// Clears the applied indexes if the term has changed.
     pub(super) fn new_term(&mut self, term: u64) {
         if self.term != term {
             let heard_us = std::mem::take(&mut self.heard_us);
@@ -28,12 +28,12 @@ impl ProgressReports {
         }
     }
 
-    /// Something came from this machine.
+    /// Records the time of the last contact with a machine.
     pub(super) fn record_contact(&mut self, from: usize, now_us: u64) {
         self.heard_us.insert(from, now_us);
     }
 
-    /// A member said how far it is; true if that is news.
+    /// Records a member's applied index. Returns true if it advanced.
     pub(super) fn record_progress(&mut self, from: usize, report: Report) -> bool {
         if report.term != self.term {
             return false;
@@ -44,7 +44,7 @@ impl ProgressReports {
         new
     }
 
-    /// Members that have reported nearly everything that `board` has, by node id.
+    /// Node ids of the members whose reported index is close to that of `applied_state`.
     pub(super) fn caught_up(&self, applied_state: &State) -> BTreeSet<u32> {
         let near = applied_state.applied.saturating_sub(MAX_LAG);
         let near = self.applied.iter().filter(|(_, applied)| **applied >= near);
@@ -53,7 +53,7 @@ impl ProgressReports {
 }
 
 impl Simulation {
-    /// What this node knows of the members, by raft id.
+    /// This node's view of member progress, by raft id.
     pub(super) fn member_view(&self, at: usize) -> impl MemberView + use<> {
         let online_us = 20 * self.settings.pace.tick_us;
         let reports = &self.machines[at].pipeline.reports;
@@ -70,7 +70,7 @@ impl Simulation {
         move |raft_id| heard.get(&raft_id).copied().unwrap_or_default()
     }
 
-    /// Whether a call's wait for its change is over: then, whether this node may answer it.
+    /// Returns `None` while the commit wait lasts, then whether this node may answer the call.
     pub(super) fn poll_commit_wait(&self, at: usize, wait: &CommitWait) -> Option<bool> {
         let process = self.machines[at].process.as_ref()?;
         let (applied_state, own, heard) =

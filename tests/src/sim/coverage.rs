@@ -1,4 +1,4 @@
-//! What happened in a run, counted: so that a run in which little happened is seen.
+//! Coverage counters, which reveal runs that exercised little.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,7 @@ use tiebeam_replica::env::CRASH_POINTS;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HitFrequency {
     Often,
-    /// It is drawn more often, to make up for it.
+    /// Armed more often, to compensate.
     Seldom,
 }
 
@@ -57,7 +57,7 @@ pub(super) fn single_node_points() -> impl Iterator<Item = &'static str> {
 /// All crash points.
 pub(super) fn crash_points() -> impl Iterator<Item = &'static str> {
     let shell = SHELL_POINTS.into_iter().map(|(point, _)| point);
-    // The drive's own; this shell answers otherwise.
+    // `reply.after` belongs to the replica's driver. The simulated shell replies by another path.
     CRASH_POINTS.into_iter().filter(|point| *point != "reply.after").chain(shell)
 }
 
@@ -74,19 +74,19 @@ pub struct Counts {
     pub stops: BTreeMap<String, u64>,
     /// Faults by name.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Members that came, or lost their disk, and are voters.
+    /// Members that became voters after joining or losing their disk.
     pub swaps: u64,
     /// Members that were removed.
     pub removed: u64,
     /// Frames that were refused because their sender is no member.
     pub denied: u64,
-    /// What was said of wishes to cancel.
+    /// Results of cancel requests.
     pub cancels: BTreeMap<&'static str, u64>,
     /// Elections won.
     pub elections: u64,
     /// Snapshots offered by leaders.
     pub offers: u64,
-    /// Snapshots fetched whole.
+    /// Snapshots fetched completely.
     pub installs: u64,
     /// Pieces of history fetched.
     pub ranges: u64,
@@ -96,7 +96,7 @@ pub struct Counts {
     pub fences: u64,
     /// Members named as pending in a committed stamp.
     pub pending: u64,
-    /// Copies of a disk with a bit turned over, and those that no node started from.
+    /// Disk copies with a flipped bit, and how many of them a node refused to start from.
     pub rotten: (u64, u64),
 }
 
@@ -109,7 +109,7 @@ impl Counts {
         *self.faults.entry(name).or_default() += 1;
     }
 
-    /// Notes what was said of a wish to cancel.
+    /// Counts the result of a cancel request.
     pub(super) fn count_cancel(&mut self, result: &'static str) {
         *self.cancels.entry(result).or_default() += 1;
     }

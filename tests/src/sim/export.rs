@@ -21,10 +21,10 @@ pub struct ExportedCall {
     pub op: &'static str,
     /// The register.
     pub path: &'static str,
-    /// What it gave: `{value, expect_revision}`.
+    /// The input: `{value, expect_revision}`.
     #[serde(rename = "in")]
     pub given: Value,
-    /// What it was told: `{value}`, `{revision}`, `{conflict: true}`; null if nothing.
+    /// The response: `{value}`, `{revision}` or `{conflict: true}`. Null if there was none.
     #[serde(rename = "out")]
     pub told: Value,
 }

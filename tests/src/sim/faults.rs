@@ -1,5 +1,5 @@
-//! What befalls the cluster: kills, power cuts, stops at crash points, disks that fail, fill up,
-//! rot or are slow, pauses, clocks that jump or drift, and everything that a network does.
+//! Fault injection: kills, power cuts, crash points, failing, full, corrupt or slow disks, pauses,
+//! clock jumps and drift, and network faults.
 
 use super::coverage;
 use super::invariants;
@@ -16,7 +16,7 @@ use tiebeam_replica::env::mem::{CrashMode, MemDisk, SeededRng};
 const TEN_YEARS_US: i64 = 10 * 365 * 24 * 3_600_000_000;
 /// Where a segment of the log has its first record (replica/log/format.rs).
 const FIRST_RECORD_AT: u64 = 8_192;
-/// Where a job is when somebody cancels it.
+/// Fault names for the stages at which a job can be cancelled.
 const CANCELLED_AT: [&str; 6] = [
     "cancel of a waiting job",
     "cancel before the commands",
@@ -25,7 +25,7 @@ const CANCELLED_AT: [&str; 6] = [
     "cancel before the commit",
     "cancel after the end",
 ];
-/// Time between two looks for a job to cancel, in microseconds, and looks at most.
+/// Interval in microseconds, and maximum number, of polls for a job to cancel.
 const CANCEL_POLL_US: u64 = 2_000;
 const CANCEL_POLLS: u32 = 200;
 
@@ -93,7 +93,7 @@ impl Simulation {
     fn arm_crash_point(&mut self, at: usize) {
         let points: Vec<&str> = match self.machines.len() {
             1 => coverage::single_node_points().collect(),
-            // Half of the stops are where a node comes seldom.
+            // Half of the crashes use rarely reached points.
             _ if self.rng.one_in(2) => coverage::rare_points().collect(),
             _ => coverage::crash_points().collect(),
         };
@@ -183,7 +183,7 @@ impl Simulation {
         1_000 + self.rng.below(most)
     }
 
-    /// Links are cut, and mended after `lasts` microseconds.
+    /// Cuts links, and restores them after `lasts` microseconds.
     pub(super) fn cut(&mut self, links: Vec<(usize, usize)>, lasts: u64) {
         self.trace(|| format!("cut for {lasts} µs: {links:?}"));
         for (from, to) in &links {
@@ -192,7 +192,6 @@ impl Simulation {
         self.schedule(lasts, Event::Mend(links));
     }
 
-    /// Links are mended.
     pub(super) fn restore_links(&mut self, links: Vec<(usize, usize)>) {
         self.trace(|| format!("mended: {links:?}"));
         for (from, to) in links {
@@ -258,7 +257,8 @@ impl Simulation {
         self.drive_replica(master);
     }
 
-    /// The process is gone. Unsynced writes go the way of `stop`; a restart comes later.
+    /// Crashes the process. `stop` decides which unsynced writes survive. Unscripted runs schedule
+    /// a restart.
     pub(super) fn crash_process(&mut self, at: usize, why: &str, stop: Option<CrashMode>) {
         if self.machines[at].process.take().is_none() {
             return;
@@ -294,9 +294,9 @@ impl Simulation {
         self.schedule(down, Event::Restart(at));
     }
 
-    /// One bit of a copy of the disk turns over: a node on that copy either refuses to start or
-    /// knows everything. The copy is of a killed process; rot in the last group together with a
-    /// power cut looks like a torn tail, which is cut.
+    /// Flips one bit on a copy of the disk. A node on that copy must either refuse to start or have
+    /// lost nothing. The copy simulates a kill, because after a power cut corruption in the last
+    /// write group looks like a torn tail and is truncated.
     fn corrupt_disk_copy(&mut self, at: usize) -> Result<(), Halt> {
         self.counts.count_fault("bit flip on a copy");
         let copy = self.machines[at].disk.image();
@@ -319,8 +319,8 @@ impl Simulation {
         self.start_copy(at, &copy, &what)
     }
 
-    /// The same befalls a node's own disk: it refuses to start, and joins anew. It is the log's
-    /// first record: where others lie hangs on the length of what was written, and so on the wall
+    /// Flips a bit on a node's own disk, so that the node refuses to start and rejoins. Targets the
+    /// log's first record, because later offsets depend on record lengths and thus on the wall
     /// clock.
     fn corrupt_disk(&mut self, at: usize) {
         let rotten = self.machines[at].disk.image();

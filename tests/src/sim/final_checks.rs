@@ -1,23 +1,23 @@
-//! What is tried at the end of a run, when the cluster has come back and nothing else is wrong:
-//! each member hears of a commit soon, and a master whose disk hangs goes.
+//! Liveness checks on the healed cluster at the end of a run: every member learns of a commit
+//! promptly, and a master with a hung disk is replaced.
 //!
-//! While faults come all the time, neither can be told from bad luck.
+//! While faults are injected, a violation of either is indistinguishable from an ordinary delay.
 
 use super::invariants::{self, Violation};
 use super::pipeline::TicketOwner;
 use super::simulation::{Event, Simulation};
 use tiebeam_core::proposal::{Body, Cancel};
 
-/// Entries of which the members are to hear, one after the other: with one alone, a heartbeat may
-/// come just in time.
+/// Number of successive entries for the commit check. With a single entry, a well-timed heartbeat
+/// could hide a bug.
 const ENTRIES: u32 = 6;
 /// Ticks within which a master whose disk hangs is to be replaced: five times what it needs.
 const HANGING_TICKS: u64 = 100;
 
-/// How far the last things are.
+/// Progress of the final checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum FinalCheck {
-    /// The members are to hear of this entry, which the master applied then; so many follow.
+    /// Waiting for all members to apply an entry.
     Heard {
         /// Its index.
         index: u64,
@@ -33,14 +33,14 @@ pub(super) enum FinalCheck {
         /// Since when.
         since_us: u64,
     },
-    /// Nothing is tried, or not any more.
+    /// No check is in progress.
     #[default]
     Over,
 }
 
 impl Simulation {
-    /// All is well: the first entry is proposed. Reads come later, because the heartbeats that they
-    /// need tell of commits, too.
+    /// Starts the final checks by proposing the first entry. Reads start later, because their
+    /// heartbeats also carry the commit index.
     pub(super) fn start_final_checks(&mut self) {
         let applied_state = self.master().and_then(|master| self.machines[master].applied_state());
         match applied_state.map_or(0, |applied_state| applied_state.voters().count()) {
@@ -61,7 +61,7 @@ impl Simulation {
         self.drive_replica(master);
     }
 
-    /// Whether it has come to what it should, or takes too long.
+    /// Advances the current check, and fails if it takes too long.
     pub(super) fn poll_final_checks(&mut self) -> Result<(), Violation> {
         match self.last {
             FinalCheck::Heard { index, since_us, left } => {
@@ -96,11 +96,11 @@ impl Simulation {
         } else if all {
             self.hang_the_master();
         }
-        // Heartbeats, which tell it too, come every other tick.
+        // Heartbeats also carry the commit index, and are sent every second tick.
         invariants::commits_are_told_to_all(self.now_us - since_us, self.settings.pace.tick_us)
     }
 
-    /// The disk of the master takes nothing more, and it is asked for something.
+    /// Hangs the master's disk and proposes an entry that it must write.
     fn hang_the_master(&mut self) {
         let Some(at) = self.master() else { return };
         self.machines[at].hangs_until_us = u64::MAX;
@@ -110,7 +110,7 @@ impl Simulation {
         self.schedule(0, Event::Client(0));
     }
 
-    /// Another one is to lead soon; then the disk answers again.
+    /// Checks that another node becomes master in time, then releases the hung disk.
     fn check_master_replaced(&mut self, at: usize, since_us: u64) -> Result<(), Violation> {
         if self.master().is_some_and(|master| master != at) {
             self.machines[at].hangs_until_us = 0;

@@ -21,7 +21,7 @@ use tiebeam_replica::env::{Disk, DiskError, FileId, OpenMode};
 
 /// The folder of all extents.
 pub(super) const FOLDER: &str = "history";
-/// A piece of a gap while it is written: it is nobody's until it has its name.
+/// Temporary file for a piece of a gap. It becomes an extent when it is renamed.
 const DRAFT: &str = "history/filling";
 /// Bytes before a record: its length and its hash.
 const HEAD_BYTES: usize = 4 + 32;
@@ -33,9 +33,9 @@ const FILE_HEAD_BYTES: usize = 32;
 pub(super) enum OpenError {
     /// The disk failed.
     Disk(DiskError),
-    /// It does not reach the snapshot's head, or has another head there.
+    /// The history does not reach the snapshot's head, or has a different hash there.
     Damaged {
-        /// The newest record that is whole.
+        /// The newest intact record.
         whole: u64,
         /// The record that the snapshot was taken after.
         needed: u64,
@@ -45,10 +45,10 @@ pub(super) enum OpenError {
 /// A record and its hash.
 pub(super) type HashedRecord = (Hash, Arc<[u8]>);
 
-/// Snapshots that are remembered.
+/// Capacity of the snapshot cache.
 const STATES_MAX: usize = 8;
 
-/// What was read once: all nodes keep the same records and snapshots, and read them at each start.
+/// Cache of decoded records and snapshots. All nodes read the same ones at every start.
 #[derive(Clone, Default)]
 pub(super) struct DecodeCache {
     records: Arc<Mutex<BTreeMap<Hash, Arc<JobRecord>>>>,
@@ -81,7 +81,7 @@ impl DecodeCache {
         Ok(state)
     }
 
-    /// The record of this hash behind `previous`, if these are its bytes.
+    /// Returns the shared bytes if `canonical`, chained to `previous`, hashes to `hash`.
     fn verify_record(
         &self,
         (previous, hash): (&Hash, &Hash),
@@ -115,11 +115,11 @@ impl DecodeCache {
 /// Records without a gap.
 #[derive(Clone, Debug)]
 struct Extent {
-    /// The place before its first record.
+    /// Chain position before the first record.
     before: Head,
     /// Its records, each with its hash.
     records: Vec<HashedRecord>,
-    /// The place of its last record.
+    /// Chain position of the last record.
     end: Head,
     /// Bytes of its file that are written.
     file_end: u64,
@@ -130,7 +130,7 @@ impl Extent {
         Extent { before, records: Vec::new(), end: before, file_end: FILE_HEAD_BYTES as u64 }
     }
 
-    /// Reads a file as far as it is whole, but not beyond `most`.
+    /// Reads the intact prefix of a file, up to chain index `most`.
     fn read(bytes: &[u8], index_before: u64, most: u64, library: &DecodeCache) -> Option<Extent> {
         let (previous, mut rest) = bytes.split_first_chunk::<FILE_HEAD_BYTES>()?;
         let mut extent = Extent::empty(Head { index: index_before, hash: *previous });
@@ -159,10 +159,10 @@ pub(super) struct Archive {
     extents: Vec<Extent>,
     file: FileId,
     unwritten: Vec<Archived>,
-    /// A write or sync failed: like the log, it takes nothing more.
+    /// Set after a failed write or sync. Like the log, the history then rejects further writes.
     failed: bool,
     library: DecodeCache,
-    /// Records by job, for who waits for an end.
+    /// Records by job id, for callers that wait for a job to finish.
     pub(super) jobs: BTreeMap<String, Arc<JobRecord>>,
     /// Records of jobs that made a revision, by revision.
     pub(super) revisions: Arc<BTreeMap<u64, Arc<JobRecord>>>,
@@ -188,19 +188,20 @@ impl Archive {
         library: DecodeCache,
     ) -> Result<Archive, OpenError> {
         let mut extents = Vec::new();
-        // Names that a former life gave without coming to their sync.
+        // An earlier process may have created files without syncing the directory.
         disk.create_folder(FOLDER).map_err(OpenError::Disk)?;
         disk.sync_folder(FOLDER).map_err(OpenError::Disk)?;
         for index_before in files(&disk) {
             let path = extent_path(Head { index: index_before, ..Head::EMPTY });
             let bytes = disk.content(&path).unwrap_or_default();
-            // What begins behind the head was made by an install that did not come to its end.
+            // An extent that starts after the head was left by an interrupted snapshot install.
             let extent = (index_before <= head.index)
                 .then(|| Extent::read(&bytes, index_before, head.index, &library))
                 .flatten();
             match extent {
                 Some(extent) => extents.push(extent),
-                // Durably: if its name came back behind newer records, they would seem lost.
+                // Sync the removal. If the file reappeared after a crash, newer records would seem
+                // lost.
                 None => {
                     disk.remove(&path).map_err(OpenError::Disk)?;
                     disk.sync_folder(FOLDER).map_err(OpenError::Disk)?;
@@ -264,7 +265,7 @@ impl Archive {
         self.gap().is_some()
     }
 
-    /// The newest piece without a gap. What is in an extent is durable.
+    /// The range of the newest extent. All records in an extent are durable.
     pub(super) fn durable_range(&self) -> DurableRange {
         let newest = self.extents.last();
         newest.map_or(DurableRange::default(), |newest| DurableRange {
@@ -273,7 +274,7 @@ impl Archive {
         })
     }
 
-    /// The newest gap, piece by piece from above: what to ask a peer for.
+    /// The next range to request from a peer: the upper end of the newest gap.
     pub(super) fn gap(&self) -> Option<RangeRequest> {
         let newest = self.extents.last()?;
         let below = self.extents.iter().rev().nth(1).map_or(0, |extent| extent.end.index);
@@ -297,8 +298,8 @@ impl Archive {
         Range { last: request.last, previous, records }
     }
 
-    /// Takes records that a peer gave, if they are what belongs below the newest extent, and makes
-    /// them durable. True if they were taken. `unchecked` is a planted fault.
+    /// Durably stores records from a peer if they chain to the start of the newest extent, and
+    /// returns whether they did. `unchecked` is an injected bug that skips the hash check.
     pub(super) fn fill_gap(&mut self, range: &Range, unchecked: bool) -> Result<bool, DiskError> {
         let Some(newest) = self.extents.last() else { return Ok(false) };
         let verified = unchecked || newest.before.hash == range.head();
@@ -329,8 +330,8 @@ impl Archive {
         Ok(true)
     }
 
-    /// Begins a new extent behind `head`: a leader's snapshot takes the place of the log. What
-    /// waited is written first.
+    /// Syncs pending records, then starts a new extent after `head`. Called when a leader's
+    /// snapshot replaces the log.
     pub(super) fn skip_to(&mut self, head: Head) -> Result<(), DiskError> {
         self.sync()?;
         if self.extents.last().is_some_and(|newest| newest.end == head) {
@@ -356,7 +357,7 @@ impl Archive {
         self.unwritten.push(archived);
     }
 
-    /// Writes what waits and makes it durable.
+    /// Writes and syncs the pending records.
     pub(super) fn sync(&mut self) -> Result<(), DiskError> {
         if self.failed {
             let source = std::io::Error::other("an earlier write failed");
@@ -380,7 +381,7 @@ impl Archive {
         self.disk.crash_point("history.write.after")?;
         self.disk.sync(self.file)?;
         self.disk.crash_point("history.sync.after")?;
-        // Only now: what is in an extent is said to be durable.
+        // Extend the extent only after the sync, because its records are reported as durable.
         (newest.end, newest.file_end) = (end, newest.file_end + bytes.len() as u64);
         newest.records.extend(records);
         self.failed = false;
@@ -399,7 +400,7 @@ fn push_record(bytes: &mut Vec<u8>, this: &str, canonical: &[u8]) {
     bytes.extend_from_slice(canonical);
 }
 
-/// The next record's bytes, if it is whole and follows `at`, which moves on.
+/// Returns the next record's bytes if it is intact and follows `at`, and advances `at`.
 fn next_record(bytes: &[u8], at: &mut Head, library: &DecodeCache) -> Option<Arc<[u8]>> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (hash, rest) = rest.split_first_chunk::<32>()?;
@@ -420,7 +421,7 @@ fn create_extent(disk: &mut MemDisk, before: Head) -> Result<Extent, DiskError> 
     Ok(Extent::empty(before))
 }
 
-/// Makes the history of a node that joins behind `head`.
+/// Creates the history of a joining node, starting after `head`.
 pub(super) fn begin_at(disk: &MemDisk, head: Head) -> Result<(), DiskError> {
     create_extent(&mut disk.clone(), head).map(drop)
 }
@@ -437,7 +438,7 @@ fn reopen(disk: &mut MemDisk, newest: &Extent) -> Result<FileId, DiskError> {
 
 /// All records on a disk that follow each other from the first one, and the hash of the last.
 pub(super) fn read_all(disk: &MemDisk) -> (Vec<HashedRecord>, Head) {
-    // Nothing is taken from what was read before: this is the last look.
+    // Use an empty cache, so that this final check verifies every record again.
     let library = DecodeCache::default();
     let (mut records, mut at) = (Vec::new(), Head::EMPTY);
     for index_before in files(disk) {

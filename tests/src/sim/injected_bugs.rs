@@ -11,20 +11,20 @@ use tiebeam_executor::fault_injection::{FaultInjector, SkippableStep};
 use tiebeam_executor::submit::AdmittedCall;
 use tiebeam_replica::membership::Change;
 
-/// A planted fault.
+/// A deliberately injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InjectedBug {
-    /// The log's answer is believed before the log has it.
+    /// A log write is acknowledged before it is durable.
     AcknowledgeBeforeSync,
     /// A snapshot says that it is of an older entry than it is.
     ForgetAppliedIndex,
-    /// A plan travels without what it looked at: no compare-and-set.
+    /// A plan is proposed without its read set, which disables compare-and-set.
     SkipReadsCheck,
-    /// Callers are answered before the State that they changed is shown.
+    /// Callers are answered before their change is visible in State.
     AnswerBeforeApply,
     /// A request id is used for another call, and the server does not notice.
     ReuseRequestId,
-    /// A request id finds the job of whoever used it.
+    /// A request id matches jobs of other users.
     ShareRequestIds,
     /// A repeated call travels without its request id.
     DropRequestId,
@@ -40,37 +40,38 @@ pub enum InjectedBug {
     DecideByWallClock,
     /// A waiting job is never scheduled, nor given up.
     ForgetWaitingJobs,
-    /// A rollback of users brings back what was there, logins included.
+    /// A rollback of users also restores their ability to log in.
     BringLoginsBack,
     /// A proposal's answer is taken from its index, whatever the term there.
     SkipTermCheck,
-    /// A read is answered by whichever node it came to, from what that has applied.
+    /// Any node answers reads from its own applied State.
     ReadWithoutWait,
     /// A node that lacks history may lead.
     LeadWithGap,
-    /// Records from a peer are taken without a look at the chain, and a peer spoils them.
+    /// A peer corrupts records, and the receiver does not verify the chain.
     SpoilHistory,
     /// A node starts a command again whose journal says that it was started.
     ForgetJournal,
-    /// A command of which nobody knows how it ended is reported as failed.
+    /// A command with an unknown result is reported as failed.
     GuessTheEnd,
     /// A command that could not be started is reported as failed while it may still be started.
     TellBeforeFence,
-    /// The log is dropped up to the newest snapshot, whoever has its records.
+    /// The log is compacted up to the newest snapshot, without checking which nodes have its
+    /// records.
     DropLogUnasked,
     /// Raft goes on counting a voter that State has removed.
     CountRemoved,
-    /// A learner becomes a voter before it has anything.
+    /// A learner is promoted before it has caught up.
     SeatUnready,
-    /// A cancel is acknowledged, and nobody on the nodes hears of it.
+    /// A cancel is acknowledged but never reaches the agents.
     ForgetCancel,
-    /// A master keeps its place while its disk hangs.
+    /// A master does not step down while its disk hangs.
     KeepHangingMaster,
-    /// A commit that no entries follow is told to all members but one.
+    /// One member is not notified of a commit that no further entries follow.
     ForgetLastMember,
 }
 
-/// What a run leaves out of the executor.
+/// Makes the executor skip the step that belongs to the injected bug.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct InjectedFaults(pub Option<InjectedBug>);
 
@@ -81,7 +82,7 @@ impl FaultInjector for InjectedFaults {
 }
 
 impl InjectedBug {
-    /// Whether a node answers reads that is not the master.
+    /// Whether nodes other than the master answer reads.
     pub(super) fn reads_anywhere(plant: Option<InjectedBug>) -> bool {
         plant == Some(InjectedBug::ReadWithoutWait)
     }
@@ -164,13 +165,13 @@ impl InjectedBug {
         })
     }
 
-    /// The plant of this name.
+    /// Finds a bug by its command-line name.
     pub fn find(name: &str) -> Option<InjectedBug> {
         InjectedBug::ALL.into_iter().find(|plant| plant.name() == name)
     }
 }
 
-/// Whether raft goes on counting who is removed by this change.
+/// Whether the injected bug makes raft keep counting the member that this change removes.
 pub(super) fn counts_removed(plant: Option<InjectedBug>, change: Change) -> bool {
     plant == Some(InjectedBug::CountRemoved) && matches!(change, Change::Remove(_))
 }

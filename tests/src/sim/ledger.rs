@@ -1,8 +1,8 @@
-//! What an observer who sees everything has written down: every entry when it was first applied,
-//! what each caller was told, what was done to each register.
+//! A global observer's record of a run: every entry as first applied, every response to a caller,
+//! and every register operation.
 //!
-//! It lives outside the nodes and survives their stops. The simulation writes it, the invariants
-//! read it; it judges nothing.
+//! The ledger is outside the nodes and survives their crashes. The simulation writes it and the
+//! invariants read it. It checks nothing itself.
 
 use super::export::ExportedCall;
 use super::linearizability::RegisterHistory;
@@ -16,7 +16,7 @@ use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::Entry;
 use tiebeam_replica::compaction::DurableRange;
 
-/// The State after an entry, in short: equal on every replay.
+/// A fingerprint of the State after an entry. Every replay must produce the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StateFingerprint {
     config: Hash,
@@ -38,7 +38,7 @@ impl StateFingerprint {
     }
 }
 
-/// A job's end, as its caller was told.
+/// A job's result, as reported to its caller.
 #[derive(Clone, Debug)]
 pub(super) struct Acknowledged {
     pub(super) job: String,
@@ -48,7 +48,7 @@ pub(super) struct Acknowledged {
     pub(super) hash: Option<Hash>,
 }
 
-/// The observer's notes.
+/// Everything observed during a run.
 pub(super) struct Ledger {
     /// The first State; its index is 1.
     pub(super) genesis: State,
@@ -64,37 +64,37 @@ pub(super) struct Ledger {
     /// The chain as apply made it.
     pub(super) records: Vec<Archived>,
     pub(super) acknowledged: Vec<Acknowledged>,
-    /// The newest log index that somebody was told of.
+    /// The highest log index acknowledged to a client.
     pub(super) acknowledged_index: u64,
-    /// The newest revision that somebody was told of.
+    /// The highest revision acknowledged to a client.
     pub(super) acknowledged_revision: u64,
-    /// What was done to each register and is not judged yet.
+    /// Each register's operations that have not been checked yet.
     pub(super) registers: BTreeMap<&'static str, RegisterHistory>,
     /// Whether clients write to the registers, and not a script.
     pub(super) watched: bool,
-    /// Texts that must not be on a disk.
+    /// Strings that must not appear on any disk.
     pub(super) secrets: BTreeSet<String>,
-    /// What each member, by raft id, was last seen to have durably in its history.
+    /// The last observed durable history range of each member, by raft id.
     pub(super) held: BTreeMap<u64, DurableRange>,
-    /// Who leads in each term.
+    /// The leader of each term.
     pub(super) leaders: BTreeMap<u64, u32>,
     /// Commands that the log holds, by job, key and node, with the term of their intent.
     pub(super) intents: BTreeMap<CommandKey, u64>,
     pub(super) started: BTreeSet<CommandKey>,
-    /// How programs ended, by what their shims wrote down.
+    /// Command results, as recorded by their shims.
     pub(super) ended: BTreeMap<CommandKey, &'static str>,
     pub(super) fenced: BTreeSet<CommandKey>,
-    /// What was said of wishes to cancel, by job.
+    /// Results of cancel requests, by job.
     pub(super) cancels: BTreeMap<u64, &'static str>,
     /// Index at which each job that ran was asked to stop.
     pub(super) stopped: BTreeMap<u64, u64>,
-    /// Voters' seats that were given since somebody looked: raft id and index.
+    /// Promotions to voter since the last check: raft id and log index.
     pub(super) seated: Vec<(u64, u64)>,
     /// Attempts of calls that were answered by a node.
     pub(super) answered: BTreeSet<u64>,
     /// How far the chain was verified.
     pub(super) verified: Head,
-    /// What the first node came to.
+    /// Final State digest of the first node checked.
     pub(super) digest: Option<Hash>,
     /// Every call of every client, for the export.
     pub(super) calls: Vec<ExportedCall>,
@@ -136,19 +136,20 @@ impl Ledger {
         }
     }
 
-    /// Notes what a member has durably in its history. One that was started again goes only as far
-    /// as its snapshot until it has replayed its log: what it had is in there.
+    /// Records a member's durable history range. A restarted member reports only up to its snapshot
+    /// until it has replayed its log. The earlier end still counts, because the log has those
+    /// records.
     pub(super) fn record_durable_range(&mut self, raft_id: u64, held: DurableRange) {
         let known = self.held.entry(raft_id).or_default();
         if held.to >= known.to || held.from > known.from {
             *known = held;
         } else if held.to + 1 >= known.from {
-            // Meanwhile it got what lies below.
+            // The member has fetched older records in the meantime.
             known.from = held.from;
         }
     }
 
-    /// Another observer who has seen the same entries.
+    /// Returns a new ledger with only this one's entries, fingerprints and records.
     pub(super) fn copy_of_entries(&self) -> Ledger {
         Ledger {
             entries: self.entries.clone(),
@@ -158,7 +159,7 @@ impl Ledger {
         }
     }
 
-    /// Where the entry at a log index stands in the lists.
+    /// Converts a log index to a position in `entries` and `prints`.
     pub(super) fn position(index: u64) -> usize {
         index as usize - 2
     }

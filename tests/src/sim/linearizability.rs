@@ -1,28 +1,28 @@
-//! What was done to one register, and whether it is linearizable: judged by the tester of the crate
-//! `stateright`, with a register of ours as its reference.
+//! Checks one register's history for linearizability, using the `stateright` tester with our own
+//! reference register.
 //!
-//! A register is a path of the configuration: a value and the revision that wrote it, with
-//! compare-and-set on the revision. It owns what clients called and were told, and what an observer
-//! of all nodes saw written; it must not know how either comes about. `clients` tells it of calls,
-//! the invariants of entries tell it of writes.
+//! A register is a configuration path: a value and the revision that wrote it, with compare-and-set
+//! on the revision. This module stores the clients' calls and responses, which `clients` reports,
+//! and the applied writes, which the entry invariants report. It must not depend on how either is
+//! produced.
 //!
-//! `stateright` searches without a memory, so a history is given to it in **windows**: one ends
-//! when no call is under way. Two things make its search go straight to the end of every window
-//! that is linearizable. All writes have a revision, so their order is known. And calls that change
-//! nothing are threads that the tester tries first: to place such a call early never hinders
-//! another one. So a search that has had to turn back is one that finds nothing.
+//! `stateright` does not memoize its search, so the history is checked in **windows**. A window
+//! ends when no call is in flight. Two things let the search finish any linearizable window without
+//! backtracking. Every write has a revision, so the order of writes is known. And calls that change
+//! nothing are tried first, because placing them early never blocks another call. A search that has
+//! to backtrack therefore finds no order.
 //!
-//! A call whose end its client never learned lasts until somebody sees what it did: that its entry
-//! was applied on one node binds no reader on another, who was told of nothing. So the last writes
-//! of a window are left to the next one if nobody was told of them and all calls of this one can be
-//! explained without them.
+//! A call with an unknown result stays open until a client observes its effect, because an entry
+//! applied on one node does not constrain a reader on another. The last writes of a window are
+//! therefore carried over to the next one if they were not acknowledged and no call in this window
+//! depends on them.
 
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// What a call does.
+/// An operation on a register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterOp {
     /// Writes a value, if the last change was in the revision that is expected.
@@ -32,37 +32,37 @@ pub enum RegisterOp {
         /// The revision; 0 if nothing is there.
         expect: Option<u64>,
     },
-    /// Takes the value away.
+    /// Deletes the value.
     Delete,
     /// Reads.
     Read,
 }
 
-/// What the caller was told.
+/// The result that the caller received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegisterResult {
     /// It was done, with this revision if it changed something.
     Done(Option<u64>),
-    /// This was there.
+    /// The value that was read.
     Value(Option<u64>),
     /// The last change was in another revision than the expected one.
     Conflict,
-    /// Nothing: it may have taken effect or not.
+    /// No response. The call may or may not have taken effect.
     Unknown,
 }
 
-/// A call as the outside saw it.
+/// A call as its client observed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObservedCall {
-    /// Who called: one call at a time.
+    /// The calling client, which makes one call at a time.
     pub client: usize,
     /// When it was made.
     pub called: u64,
     /// When it was answered, or given up.
     pub returned: u64,
-    /// What it does.
+    /// The operation.
     pub act: RegisterOp,
-    /// What came of it.
+    /// The result.
     pub seen: RegisterResult,
 }
 
@@ -75,13 +75,13 @@ pub struct AppliedWrite {
     pub revision: u64,
 }
 
-/// A write, and what its caller asked for if nobody was told of it.
+/// A write, with the requested operation if the write was never acknowledged.
 type MatchedWrite = (AppliedWrite, Option<RegisterOp>);
 
-/// What was done to a register since the last window ended.
+/// A register's operations since the last window ended.
 #[derive(Clone, Debug, Default)]
 pub struct RegisterHistory {
-    /// What was in it then.
+    /// The value at the end of the last window.
     value: Option<u64>,
     revision: u64,
     /// Calls under way.
@@ -89,22 +89,22 @@ pub struct RegisterHistory {
     /// Calls that were answered.
     calls: Vec<ObservedCall>,
     written: Vec<AppliedWrite>,
-    /// Writes of former windows that nobody was told of or has seen.
+    /// Writes from earlier windows that no client has had acknowledged or observed.
     unseen: Vec<MatchedWrite>,
-    /// Calls that nobody was told the end of, and that have not taken effect: values and the
-    /// revisions that they expect, and how many that take away.
+    /// Calls with an unknown result that have not taken effect: the expected revision of each set,
+    /// by value, and the number of deletes.
     unknown: BTreeMap<u64, Option<u64>>,
     unknown_deletes: u64,
 }
 
 impl RegisterHistory {
-    /// A client calls.
+    /// Records the start of a call.
     pub fn begin_call(&mut self) {
         self.open += 1;
     }
 
-    /// A call came to its end; `None` if it has certainly not taken effect. An error is a window
-    /// that has no order.
+    /// Records the end of a call. `call` is `None` if it certainly had no effect. Fails if this
+    /// closes a window that is not linearizable.
     pub fn end_call(&mut self, call: Option<ObservedCall>) -> Result<(), String> {
         self.open = self.open.saturating_sub(1);
         match call {
@@ -124,7 +124,8 @@ impl RegisterHistory {
         self.written.push(written);
     }
 
-    /// Ends the window, if no call is under way. An error is why it has no order.
+    /// Closes and checks the window if no call is in flight. The error explains why it is not
+    /// linearizable.
     pub fn check_window(&mut self) -> Result<(), String> {
         if self.open > 0 || (self.calls.is_empty() && self.written.is_empty()) {
             return Ok(());
@@ -152,8 +153,8 @@ impl RegisterHistory {
         Ok(())
     }
 
-    /// Adds this window's writes. What callers were told of them must be what was written, and what
-    /// nobody was told of must have been asked for. An error is what does not fit.
+    /// Appends this window's writes to `writes`. Fails if an acknowledged write was not applied, or
+    /// if an unacknowledged one was never requested.
     fn match_writes(
         &mut self,
         calls: &[ObservedCall],
@@ -196,7 +197,7 @@ impl RegisterHistory {
     }
 }
 
-/// What a write leaves behind.
+/// The register's value after a write.
 fn value_of(act: &RegisterOp) -> Option<u64> {
     match act {
         RegisterOp::Set { value, .. } => Some(*value),
@@ -204,7 +205,7 @@ fn value_of(act: &RegisterOp) -> Option<u64> {
     }
 }
 
-/// The reference: what a register is when one call comes after the other.
+/// The sequential reference model of a register.
 #[derive(Clone, Debug)]
 struct Register {
     value: Option<u64>,
@@ -232,7 +233,7 @@ impl SequentialSpec for Register {
     type Op = RegisterOp;
     type Ret = RegisterResult;
 
-    /// Nothing is in flight when a window is judged, so nobody asks.
+    /// Never called, because no call is in flight when a window is checked.
     fn invoke(&mut self, _: &RegisterOp) -> RegisterResult {
         RegisterResult::Unknown
     }
@@ -258,8 +259,8 @@ impl SequentialSpec for Register {
     }
 }
 
-/// Whether a call changes the register, who made it, and the revision if nobody was told of it:
-/// threads of the tester, in the order in which it tries them.
+/// A tester thread: whether the call writes, its client, and the revision if it was unacknowledged.
+/// The tester tries threads in this sort order.
 type Thread = (bool, usize, u64);
 
 fn thread_of(call: &ObservedCall) -> Thread {
@@ -286,7 +287,7 @@ fn is_linearizable(
     let unanswered: Vec<ObservedCall> = unanswered.collect();
     let calls = || calls.iter().chain(&unanswered);
     let threads = calls().map(thread_of).collect::<BTreeSet<Thread>>().len();
-    // Each call is found by one look at every thread.
+    // Budget for a search without backtracking: one try of every thread per call.
     let steps = Rc::new(Cell::new(threads * calls().count()));
     let revisions = writes.iter().map(|(write, _)| write.revision).collect();
     let begins = calls().map(|call| (call.called, false, call));
@@ -326,7 +327,7 @@ mod tests {
         RegisterOp::Set { value, expect }
     }
 
-    /// Judges the calls as one window; `late` are writes that nobody was told of.
+    /// Checks the calls as one window. `late` are unacknowledged writes.
     fn check_calls(calls: &[ObservedCall], late: &[AppliedWrite]) -> bool {
         let mut history = RegisterHistory::default();
         let acked = calls.iter().filter_map(|call| match call.seen {

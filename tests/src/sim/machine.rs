@@ -1,7 +1,7 @@
-//! A machine: what of a node outlives its process, and the turns of the process's threads.
+//! A simulated machine, and the scheduling of its daemon's threads.
 //!
-//! Owns disk, clocks, the programs that run beside the daemon, and the process while there is one.
-//! The turns mirror the daemon's threads; faults are drawn in [`super::faults`].
+//! A machine owns the disk, the clocks, the running commands and the daemon process, if one runs.
+//! The steps mirror the daemon's threads. Faults are drawn in [`super::faults`].
 
 use super::agent::MachineCommands;
 use super::injected_bugs::InjectedBug;
@@ -23,10 +23,11 @@ use tiebeam_replica::{Envelope, Input, Role, RoleReport};
 
 /// Time between two syncs of the history, at least, in microseconds.
 const SYNC_EVERY_US: u64 = 10_000;
-/// Time between two reports of a member that has nothing new to tell, in microseconds.
+/// Interval between periodic progress reports, in microseconds.
 const REPORT_EVERY_US: u64 = 150_000;
 
-/// How long a commit waits for entries that tell of it, in microseconds, as in the daemon.
+/// Time that a commit notification waits for new entries to carry it, in microseconds, as in the
+/// daemon.
 const COMMIT_NOTIFY_US: u64 = 3_000;
 /// Pause before a disk that hangs is tried again, in microseconds.
 const DISK_RETRY_US: u64 = 5_000;
@@ -36,7 +37,7 @@ pub(super) struct Machine {
     pub(super) identity: Identity,
     pub(super) disk: MemDisk,
     pub(super) process: Option<Process>,
-    /// Counts the process's lives; events of a former one are dropped.
+    /// Process generation. Events of earlier generations are dropped.
     pub(super) life: u64,
     pub(super) pipeline: Pipeline,
     pub(super) transfers: Transfers,
@@ -44,9 +45,9 @@ pub(super) struct Machine {
     pub(super) paused_until_us: u64,
     /// Time that a write takes.
     pub(super) write_us: u64,
-    /// Until then the disk under the log does not answer.
+    /// The log's disk hangs until this time.
     pub(super) hangs_until_us: u64,
-    /// When the board was last shown.
+    /// Monotonic time at which the applied State was last published.
     pub(super) shown_us: u64,
     writing: bool,
     telling: bool,
@@ -60,24 +61,25 @@ pub(super) struct Machine {
     drift_ppm: i64,
     /// The true time and the monotonic clock at the last change of the drift.
     drift_since_us: (u64, u64),
-    /// What the disk must still hold after a stop.
+    /// Log index that must survive a crash.
     pub(super) promised: u64,
-    /// The log was written since the power was last cut: rot in what it promised is found. Before,
-    /// rot in the last group looks like a torn tail, which is cut.
+    /// Whether the log was written since the last power cut. Only then is all corruption of durable
+    /// entries detected. Before that, corruption in the last group looks like a torn tail and is
+    /// truncated.
     pub(super) written: bool,
-    /// Its jobs have other code than they had (a script's doing).
+    /// Set by a script to simulate changed job code.
     pub(super) upgraded: bool,
     /// Its disk is damaged or empty: it stays down.
     pub(super) lost: bool,
-    /// It is no member, and is not to be one.
+    /// The machine is not a member and is not joining.
     pub(super) out: bool,
     /// When its removal was known, if it was removed.
     pub(super) removed_us: Option<u64>,
-    /// When something last came from each machine.
+    /// Time of the last contact with each machine.
     heard_us: BTreeMap<usize, u64>,
-    /// When each machine last refused it as one that is no member.
+    /// Time at which each machine last rejected this one as a non-member.
     denied_us: BTreeMap<usize, u64>,
-    /// What each node has in its history, as it said.
+    /// The durable history range that each node reported.
     held: BTreeMap<usize, DurableRange>,
 }
 
@@ -117,7 +119,7 @@ impl Machine {
         }
     }
 
-    /// What a machine said of its history counts no more: it lost its disk.
+    /// Discards the history range reported by a machine that lost its disk or was removed.
     pub(super) fn clear_durable_range(&mut self, at: usize) {
         self.held.remove(&at);
     }
@@ -149,7 +151,7 @@ impl Simulation {
         Time(super::simulation::WALL_BEGIN_US + self.now_us as i64 + offset)
     }
 
-    /// The place of the machine with this node id.
+    /// Index of the machine with this node id.
     pub(super) fn machine_index(&self, node: u32) -> Option<usize> {
         self.machines.iter().position(|machine| machine.identity.node == node)
     }
@@ -174,7 +176,7 @@ impl Simulation {
         self.schedule_local(at, next, Event::Tick);
     }
 
-    /// Lets the node say what is to be done, and plans its threads' turns.
+    /// Processes the replica's output and schedules its write and apply steps.
     pub(super) fn drive_replica(&mut self, at: usize) {
         let Some(process) = &mut self.machines[at].process else { return };
         let round = process.drain_outputs();
@@ -265,11 +267,11 @@ impl Simulation {
                 self.send(at, to, Frame::Raft(bytes));
             }
         }
-        // What is sent is sent; only what follows is lost.
+        // A crash here does not affect the messages already sent.
         let _ = self.crash_point(at, "send.after");
     }
 
-    /// Sends a frame, to a member as far as the sender knows.
+    /// Sends a frame if the sender's State lists the recipient as a member.
     pub(super) fn send(&mut self, from: usize, to: usize, frame: Frame) {
         let to_raft = self.machines[to].identity.raft;
         if self.machines[from]
@@ -292,7 +294,7 @@ impl Simulation {
         }
     }
 
-    /// A frame arrives. Who is no member by what the receiver knows is refused at its door.
+    /// Delivers a frame. The receiver rejects it if its State does not list the sender as a member.
     pub(super) fn deliver(
         &mut self,
         at: usize,
@@ -334,7 +336,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// A member said how far it is.
+    /// Handles a member's progress report.
     fn on_report(&mut self, at: usize, from: usize, report: Report) -> Result<(), Halt> {
         self.machines[at].held.insert(from, report.held);
         self.update_durable_ranges(at)?;
@@ -345,7 +347,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Tells a node what the members have in their histories, which may let its log get shorter.
+    /// Passes the members' durable history ranges to a node, which may then compact its log.
     fn update_durable_ranges(&mut self, at: usize) -> Result<(), Halt> {
         let machine = &mut self.machines[at];
         let Some(process) = &mut machine.process else { return Ok(()) };
@@ -361,7 +363,7 @@ impl Simulation {
         result
     }
 
-    /// What a node dropped of its log is in the histories of a majority.
+    /// Checks that the records compacted from a node's log are in the histories of a majority.
     fn check_compaction(&mut self, at: usize) -> Result<(), Halt> {
         for machine in &self.machines {
             if let Some(process) = &machine.process {
@@ -382,7 +384,7 @@ impl Simulation {
         }
     }
 
-    /// Tells all others how far this member is.
+    /// Sends this member's progress to all others.
     pub(super) fn send_report(&mut self, at: usize) {
         self.machines[at].reporting = false;
         let Some(process) = &self.machines[at].process else { return };
@@ -391,14 +393,14 @@ impl Simulation {
             applied: process.applied_state.applied,
             held: process.archive.durable_range(),
         };
-        // It may be gone when somebody acts on that.
+        // Record the range here, because this node may be down when a peer acts on the report.
         self.ledger.record_durable_range(process.identity.raft, report.held);
         for to in (0..self.machines.len()).filter(|to| *to != at) {
             self.send(at, to, Frame::Report(report));
         }
     }
 
-    /// Reports now and then, so that a lost report is made good.
+    /// Reports periodically, to make up for lost reports.
     pub(super) fn report_periodically(&mut self, at: usize) {
         self.schedule_local(at, REPORT_EVERY_US, Event::ReportAgain);
         if self.machines.len() > 1 {
@@ -417,8 +419,8 @@ impl Simulation {
         20 * self.settings.pace.tick_us
     }
 
-    /// A master that a voter refuses, because that one has not heard of it, leaves its office to a
-    /// member which that one may know.
+    /// If a voter rejects the master as an unknown member, transfers leadership to an older member
+    /// that the voter may know.
     fn transfer_to_older_member(&mut self, at: usize) {
         let machine = &self.machines[at];
         let Some(process) = machine.process.as_ref().filter(|one| one.is_master()) else { return };
@@ -489,7 +491,7 @@ impl Simulation {
         }
     }
 
-    /// A node whose log is damaged says so and does not start.
+    /// Checks that a node with a damaged log refused to start.
     fn check_start_refused(
         &mut self,
         at: usize,
@@ -519,7 +521,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Tells the members what is committed, if no entries did so meanwhile.
+    /// Sends the commit index to the members that have not received it with new entries.
     pub(super) fn notify_commits(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         machine.telling = false;
@@ -596,7 +598,7 @@ impl Simulation {
     }
 }
 
-/// Whether a start failed because the disk failed or was full, and not by what is on it.
+/// Whether a start failed because of an I/O error or a full disk, rather than the disk's content.
 fn is_disk_error(why: &str) -> bool {
     why.contains("simulated I/O error") || why.contains("NoSpace")
 }

@@ -1,18 +1,17 @@
-//! What snapshots and ranges of the history are called and look like on their way between nodes.
-//!
-//! Values only, with their checks. [`super::transfer`] moves them.
+//! Messages for transferring snapshots and history ranges between nodes, with their validation.
+//! [`super::transfer`] sends them.
 
 use serde::{Deserialize, Serialize};
 use tiebeam_core::tree::Hash;
 use tiebeam_proto::{canonical, chain};
 
-/// Pieces of a snapshot. Not so many bytes each: how long a State is depends on the hashes in it,
-/// and so on the wall clock, which must change nothing.
+/// Chunks per snapshot. The count is fixed, rather than the size, because a State's length depends
+/// on its hashes and thus on the wall clock, which must not affect a run.
 const CHUNKS: usize = 8;
 /// Records of a piece of the history.
 pub(super) const RECORDS_MAX: usize = 16;
 
-/// What a snapshot is, enough to fetch and to verify it.
+/// Describes a snapshot, so that it can be fetched and verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
     /// Its last applied entry.
@@ -32,12 +31,11 @@ impl Manifest {
         self.chunks.get(nth).is_some_and(|wanted| *wanted == digest(bytes))
     }
 
-    /// As it travels in raft's message.
+    /// Encodes the manifest for raft's snapshot message.
     pub(super) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// Reads it.
     pub(super) fn decode(bytes: &[u8]) -> Option<Manifest> {
         serde_json::from_slice(bytes).ok()
     }

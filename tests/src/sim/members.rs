@@ -1,11 +1,11 @@
-//! Changes of members: a machine joins, leaves, or lost its disk and joins again, one at a time.
+//! Membership changes, one at a time: a machine joins, leaves, or rejoins after losing its disk.
 //!
-//! It stands for the operator and for the daemon's join: each step is looked up in the master's
-//! State and proposed again until it is there. A machine that joins begins with an empty disk under
-//! its next incarnation, as a learner with the master's State; it gets its history and becomes a
-//! voter once it has caught up. One that leaves hands the master's office over first, is perhaps a
-//! learner for a while, and goes; nobody tells it, so its process goes on for as long as it likes.
-//! A voter is removed only if those that stay are a majority that answers.
+//! This module simulates the operator and the daemon's join. Each step is proposed until the
+//! master's State shows it. A joining machine starts with an empty disk and its next incarnation,
+//! as a learner with the master's State. It fetches its history and becomes a voter once it has
+//! caught up. A leaving machine first transfers leadership, may be demoted to learner, and is then
+//! removed. It is not notified, so its process keeps running. A voter is removed only if a majority
+//! of the remaining voters is reachable.
 
 use super::history;
 use super::injected_bugs::InjectedBug;
@@ -22,17 +22,17 @@ use tiebeam_replica::env::Rng;
 use tiebeam_replica::env::mem::{CrashMode, MemDisk};
 use tiebeam_replica::membership::Change;
 
-/// Time between two looks at where a change is, in microseconds.
+/// Polling interval of a membership change, in microseconds.
 const POLL_INTERVAL_US: u64 = 150_000;
 /// Entries that a learner may lack when it becomes a voter.
 const MAX_LAG: u64 = 50;
 
-/// What is under way with one machine.
+/// A membership change in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MembershipOp {
     /// It joins with an empty disk.
     Joins(usize),
-    /// It goes, as a learner at first or at once.
+    /// The machine leaves, directly or after demotion to learner.
     Leaves {
         /// The machine.
         at: usize,
@@ -48,7 +48,7 @@ impl MembershipOp {
     }
 }
 
-/// What is to be done next.
+/// The next step of a membership change.
 enum Step {
     Nothing,
     HandOver,
@@ -59,7 +59,7 @@ enum Step {
 }
 
 impl Simulation {
-    /// Whether members change with this machine.
+    /// Whether this machine is joining or leaving.
     pub(super) fn is_joining_or_leaving(&self, at: usize) -> bool {
         self.course.is_some_and(|course| course.at() == at)
     }
@@ -75,9 +75,9 @@ impl Simulation {
         self.schedule(POLL_INTERVAL_US, Event::Swap);
     }
 
-    /// A disk is gone for good, and what is left of it is in its place, if no other one is gone
-    /// and a majority of all voters stays. True if it is. A voter that was away while all whom it
-    /// knew were replaced answers nobody.
+    /// Replaces a machine's disk with `left` and starts its rejoin. Returns false instead if
+    /// another disk is lost or no majority of voters would remain reachable. A voter that was away
+    /// while all members that it knew were replaced counts as unreachable.
     pub(super) fn lose_disk(&mut self, at: usize, why: &str, left: MemDisk) -> bool {
         let others = self.machines.iter().any(|machine| machine.lost && !machine.out);
         let busy = !self.settings.busy_swaps && self.has_commands(at);
@@ -101,7 +101,7 @@ impl Simulation {
         2 * voters.iter().filter(answers).count() > voters.len()
     }
 
-    /// The machine is there without anything on its disk.
+    /// Crashes the machine and empties its disk.
     fn wipe(&mut self, at: usize, why: &str) {
         self.crash_process(at, why, Some(CrashMode::LoseAll));
         let machine = &mut self.machines[at];
@@ -117,8 +117,8 @@ impl Simulation {
         states.max_by_key(|applied_state| applied_state.applied)
     }
 
-    /// Whether a job that is not settled has started a command on this node. With its disk goes its
-    /// journal: the next incarnation could not know of it.
+    /// Whether an unfinished or indeterminate job has started a command on this node. Losing the
+    /// disk would lose the journal, so the next incarnation could not know of the command.
     fn has_commands(&self, at: usize) -> bool {
         let node = self.machines[at].identity.node;
         let started = self.ledger.started.iter().filter(|(_, _, of)| *of == node);
@@ -127,7 +127,7 @@ impl Simulation {
         jobs.any(|job| newest.jobs.contains_key(job) || newest.doubts.contains_key(job))
     }
 
-    /// The cluster grows or shrinks by a machine, if nothing like it is under way. False if not.
+    /// Starts adding or removing a machine, unless a change is in progress. Returns whether it did.
     pub(super) fn grow_or_shrink(&mut self) -> bool {
         let (least, most) = self.settings.voters;
         let Some(applied_state) = self.newest_applied() else { return false };
@@ -158,9 +158,9 @@ impl Simulation {
         true
     }
 
-    /// A member that knows none of the voters, because all that it knew were removed while it was
-    /// away, joins anew: there is no other way back. Who is to leave meanwhile may need its vote,
-    /// and stays.
+    /// Wipes and rejoins a member that knows none of the current voters, because all that it knew
+    /// were removed while it was away. It cannot recover otherwise. A pending removal is abandoned,
+    /// because it may need this member's vote.
     pub(super) fn rejoin_stale_member(&mut self) {
         let joins = matches!(self.course, Some(MembershipOp::Joins(_)));
         let Some(master) = self.master().filter(|_| !joins) else { return };
@@ -304,8 +304,8 @@ impl Simulation {
         left.iter().filter(answers).count() > left.len() / 2
     }
 
-    /// The new incarnation begins with what the master gives it. If that fails, its operator
-    /// empties the folder and joins again.
+    /// Bootstraps the new incarnation from the master's State. On failure the disk is emptied and
+    /// the join is retried, as an operator would.
     fn boot_joined(&mut self, at: usize, master: usize) -> Result<(), Halt> {
         let Some(giver) = &self.machines[master].process else { return Ok(()) };
         let (state, membership) = (giver.applied_state.clone(), giver.membership().clone());
@@ -328,8 +328,7 @@ impl Simulation {
         self.restart(at)
     }
 
-    /// Looks at the voters' seats that were given since the last look: who sits there has a disk
-    /// with nearly everything on it.
+    /// Checks that every voter promoted since the last call has nearly the full log on disk.
     pub(super) fn check_promotions(&mut self) -> Result<(), Halt> {
         for (raft_id, index) in std::mem::take(&mut self.ledger.seated) {
             let sits = |machine: &&Machine| machine.identity.raft == raft_id;

@@ -1,11 +1,11 @@
 //! A cluster from one seed: the real replica, the real core and the real jobs on 1, 3 or 5 nodes,
 //! in one thread, with simulated clocks, network, disks, programs and clients, and faults.
 //!
-//! A run is a function of its seed: `tiebeam-tests sim --seed S` prints every message of it. First
-//! faults come densely while clients call; then everything is healed, and what is open must end.
-//! What is looked at is in [`invariants`]; what proves that looking helps, in [`injected_bugs`]. A
-//! failing seed is kept as a file under `tests/sim/found/`; stories that are told step by step are
-//! in `tests/sim/scripts/`.
+//! A run is a function of its seed, and `tiebeam-tests sim --seed S` prints its full trace. First,
+//! frequent faults are injected while clients make calls. Then everything is healed, and all open
+//! work must finish. The checks are in [`invariants`], and [`injected_bugs`] proves that they catch
+//! bugs. Failing seeds are saved under `tests/sim/found/`. Scripted scenarios are in
+//! `tests/sim/scripts/`.
 //!
 //! ```text
 //!             machine (one of 1, 3, 5)
@@ -17,10 +17,10 @@
 //!             ledger ─► invariants            an observer that survives every stop
 //! ```
 //!
-//! What is decided while jobs run is the executor's, the same code in the daemon: `pipeline`,
-//! `scheduler`, `commit`, `agent` and `shims` are its drivers here. What a run does not show: TLS,
-//! certificates and the wire, and the daemon's own threads, whose order of work `process` and
-//! `machine` mirror.
+//! The executor, which the daemon also uses, makes all decisions while jobs run. Here `pipeline`,
+//! `scheduler`, `commit`, `agent` and `shims` drive it. A run does not cover TLS, certificates, the
+//! wire protocol or the daemon's real threads. `process` and `machine` mirror the order in which
+//! those threads work.
 
 mod agent;
 mod apply;
@@ -60,14 +60,14 @@ use simulation::Simulation;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// What a run is made of.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Everything random comes from it.
+    /// The seed of all randomness.
     pub seed: u64,
     /// Voters: 1, 3 or 5.
     pub nodes: u32,
-    /// Voters that the cluster shrinks to and grows to, if it does.
+    /// Minimum and maximum number of voters.
     pub voters: (u32, u32),
     /// Clients at once.
     pub clients: u32,
@@ -83,20 +83,20 @@ pub struct Settings {
     pub trace: bool,
     /// Whether disks are lost also under nodes that run commands.
     pub busy_swaps: bool,
-    /// Whether a script says what happens: no node is started, and no call repeated, by itself.
+    /// Whether a script drives the run. If so, nodes do not restart and calls are not retried
+    /// automatically.
     pub scripted: bool,
 }
 
-/// How fast things happen; all times in microseconds. Pairs are of a rare and a usual longest time,
-/// unless they say otherwise.
+/// Timing of a run, in microseconds. Unless noted otherwise, a pair is a rare and a usual maximum.
 #[derive(Clone, Debug)]
 pub struct Pace {
     /// Between two ticks of the replica; elections come after 10 to 20 of them. Shorter than the
     /// daemon's: only how much happens in a minute depends on it.
     pub tick_us: u64,
-    /// Clients call for so long; 0 for as long as they have calls.
+    /// Duration of the client load. With 0, it lasts until the clients run out of calls.
     pub load_us: u64,
-    /// Between two faults: at least, and spread.
+    /// Time between faults: the minimum and the random spread.
     pub fault_us: (u64, u64),
     /// Longest time that a node stays down.
     pub down_us: (u64, u64),
@@ -196,7 +196,7 @@ impl Settings {
     }
 }
 
-/// A run that held.
+/// Statistics of a run that violated no invariant.
 #[derive(Clone, Debug)]
 pub struct Summary {
     /// Events of the simulation.
@@ -205,31 +205,30 @@ pub struct Summary {
     pub seconds: u64,
     /// Entries of the log.
     pub entries: u64,
-    /// Jobs whose end a client was told.
+    /// Jobs whose result reached a client.
     pub acknowledged: u64,
-    /// Lives of the nodes.
+    /// Process generations, summed over all nodes.
     pub lives: u64,
-    /// What happened.
+    /// Coverage counters.
     pub counts: Counts,
     /// Frames of the network: arrived, lost, doubled.
     pub frames: (u64, u64, u64),
-    /// What it came to.
+    /// The run's result, for comparison with another run.
     pub essence: RunFingerprint,
 }
 
-/// A run, and what was written down of it.
+/// A run's result, trace and recorded calls.
 #[derive(Debug)]
 pub struct Run {
-    /// How it went.
+    /// The summary, or the first violation.
     pub result: Result<Summary, Violation>,
     /// Every message, if that was asked for.
     pub lines: Vec<String>,
-    /// What clients saw of registers.
+    /// The clients' register operations.
     pub calls: Vec<ExportedCall>,
 }
 
-/// Runs a seed. One of eight is run again without jumps of the wall clock, and must come to the
-/// same.
+/// Runs a seed. Every eighth seed is rerun without wall-clock jumps and must give the same result.
 pub fn run(settings: &Settings) -> Run {
     let mut run = run_once(settings);
     if settings.clock_jumps

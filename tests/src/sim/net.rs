@@ -1,7 +1,7 @@
-//! The simulated network: what travels between nodes, and what befalls it on the way.
+//! The simulated network: frames, links and link faults.
 //!
-//! It owns the links and their faults and says when, and how often, a frame arrives. It must not
-//! look into a frame, nor know what a node does with it. `Simulation` asks it for every frame sent.
+//! `Simulation` asks it when, and how many times, each frame arrives. It must not inspect frames or
+//! depend on how nodes handle them.
 
 use super::manifest::{Chunk, ChunkRequest, Manifest, Range, RangeRequest};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub(super) enum Frame {
     Raft(Vec<u8>),
     /// A message of raft that carries a snapshot: its chunks are fetched first.
     Offer(Vec<u8>, Manifest),
-    /// The receiver of an offer has all of it, or gives it up.
+    /// Whether the receiver of an offer fetched the full snapshot or gave up.
     Delivered(bool),
     /// Wants a piece of a snapshot.
     ChunkRequest(ChunkRequest),
@@ -26,25 +26,25 @@ pub(super) enum Frame {
     RangeRequest(RangeRequest),
     /// Records of the history.
     Range(Range),
-    /// How far the sender is.
+    /// The sender's progress.
     Report(Report),
     /// A command of the sender ended; for the master.
     CommandEnded(Box<CommandEnded>),
 }
 
-/// What a member tells all others of itself.
+/// The progress report that a member sends to all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Report {
     /// Its term: a master counts reports of its own term only.
     pub(super) term: u64,
-    /// What it has applied.
+    /// The applied index.
     pub(super) applied: u64,
-    /// What is durable in its history.
+    /// The durable range of the history.
     pub(super) held: DurableRange,
 }
 
 impl Frame {
-    /// A word for the trace.
+    /// A short description for the trace.
     pub(super) fn name(&self) -> String {
         match self {
             Frame::Raft(bytes) => format!("raft message of {} bytes", bytes.len()),
@@ -67,11 +67,11 @@ impl Frame {
 struct Link {
     /// Nothing passes.
     cut: bool,
-    /// What is sent arrives after this moment, in microseconds.
+    /// Frames are held back until this time, in microseconds.
     clogged_until_us: u64,
 }
 
-/// What the network counted.
+/// Frame counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Traffic {
     /// Frames that arrived.

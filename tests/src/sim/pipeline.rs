@@ -42,7 +42,7 @@ pub(super) struct Call {
     request: Arc<Request>,
     job: &'static Job,
     admitted: AdmittedCall<InjectedFaults>,
-    /// The State that the next plan is made against.
+    /// The State that the next plan is computed against.
     view: Arc<State>,
     /// Its locks are in flight.
     reserved: bool,
@@ -52,7 +52,7 @@ pub(super) struct Call {
     floor: u64,
 }
 
-/// What a call does next.
+/// The next step of a call.
 #[derive(Clone, Debug)]
 enum Step {
     Reserve,
@@ -66,7 +66,7 @@ enum Step {
     Commit(Arc<JobRecord>, CommitWait),
 }
 
-/// Who asked under a ticket.
+/// The owner of a ticket.
 #[derive(Clone, Debug)]
 pub(super) enum TicketOwner {
     Call(u64),
@@ -74,13 +74,13 @@ pub(super) enum TicketOwner {
     Runner(u64),
     /// The function of a job, for a command.
     Intent(u64, String),
-    /// The node itself: what had been committed when it started.
+    /// The node's catch-up read after startup.
     CatchUp,
-    /// Nobody waits for it.
+    /// A proposal whose result is ignored.
     Agent,
 }
 
-/// What of the node's memory belongs to its pipeline; gone with its process.
+/// A node's in-memory pipeline state, lost when its process exits.
 #[derive(Default)]
 pub(super) struct Pipeline {
     pub(super) calls: BTreeMap<u64, Call>,
@@ -88,11 +88,11 @@ pub(super) struct Pipeline {
     pub(super) conducting: SchedulerDriver,
     /// Jobs whose function runs.
     pub(super) running: BTreeMap<u64, RunningJob>,
-    /// What the members said.
+    /// The members' progress reports.
     pub(super) reports: ProgressReports,
 }
 
-/// A short look at the job that a request is for.
+/// Looks up the job that a request names.
 fn find_job(request: &Request) -> Result<&'static Job, RpcError> {
     tiebeam_jobs::find_job(request.job)
         .ok_or_else(|| RpcError::new(ErrorCode::UnknownJob, "there is no such job"))
@@ -104,12 +104,12 @@ impl Pipeline {
         self.reports.new_term(term);
     }
 
-    /// A member sent something.
+    /// Records contact with a member.
     pub(super) fn record_contact(&mut self, from: usize, now_us: u64) {
         self.reports.record_contact(from, now_us);
     }
 
-    /// A member said how far it is; true if that is news.
+    /// Records a member's progress. Returns true if it advanced.
     pub(super) fn record_progress(&mut self, from: usize, report: Report) -> bool {
         self.reports.record_progress(from, report)
     }
@@ -153,7 +153,7 @@ impl Simulation {
         }
     }
 
-    /// The job that the same call made before.
+    /// The job that an earlier attempt of this call created.
     fn find_existing_job(&self, call: &Call) -> Option<String> {
         match self.settings.plant {
             Some(InjectedBug::ShareRequestIds) => {
@@ -238,7 +238,7 @@ impl Simulation {
         self.issue_ticket(at, asker, |process, ticket, clock| process.propose(ticket, body, clock));
     }
 
-    /// Neither answer came in time: nobody can say what became of it.
+    /// Times out a ticket. Its result is reported as unknown.
     pub(super) fn expire(&mut self, at: usize, ticket: u64) -> Result<(), Halt> {
         if !self.machines[at].pipeline.asked.contains_key(&ticket) {
             return Ok(());
@@ -249,7 +249,7 @@ impl Simulation {
         self.on_ticket_result(at, ticket, TicketResult::Unknown)
     }
 
-    /// A call goes one step on.
+    /// Advances a call by one step.
     pub(super) fn advance_call(&mut self, at: usize, number: u64) -> Result<(), Halt> {
         let Some(mut call) = self.machines[at].pipeline.calls.remove(&number) else {
             return Ok(());
@@ -333,7 +333,7 @@ impl Simulation {
         }
     }
 
-    /// Runs a job function, and does to its plan what a planted fault does.
+    /// Runs a job function and applies any injected bug to its plan.
     pub(super) fn plan(
         &self,
         at: usize,
@@ -375,7 +375,7 @@ impl Simulation {
         PlanOutcome::Ended(plan)
     }
 
-    /// What the log or apply says to who asked.
+    /// Dispatches a ticket's result to its owner.
     pub(super) fn on_ticket_result(
         &mut self,
         at: usize,
@@ -489,7 +489,7 @@ impl Simulation {
         if !process.leadership().is_master(&applied_state)
             && !InjectedBug::reads_anywhere(self.settings.plant)
         {
-            // What another master did is in here, which may not show it yet.
+            // This State has entries of a newer master, which may not have published them yet.
             self.reply(call.client, call.attempt, Reply::Redirect(process.leader()));
             return Ok(());
         }
@@ -500,7 +500,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// How a job ended, if it did. One that made a change is answered once that is committed.
+    /// Returns the reply once the job has ended and its change, if any, is committed.
     fn poll_job_reply(
         &mut self,
         at: usize,
@@ -524,12 +524,12 @@ impl Simulation {
         }
         let left_us = wait.deadline_us().saturating_sub(now_us);
         call.step = Step::Commit(record, wait);
-        // A clock that is behind true time gets there later.
+        // Add a margin, because a slow clock reaches the deadline later.
         self.schedule_local(at, left_us + left_us / 1_000 + 1, Event::Call(number));
         None
     }
 
-    /// Calls that wait look again.
+    /// Polls all waiting calls.
     pub(super) fn poll_waiting_calls(&mut self, at: usize) -> Result<(), Halt> {
         let waits =
             |call: &Call| matches!(call.step, Step::Read(_) | Step::Wait(_) | Step::Commit(..));
@@ -542,15 +542,14 @@ impl Simulation {
         Ok(())
     }
 
-    /// There is a new State: calls and commands that wait for it look at it.
+    /// Polls waiting calls and commands after the applied State has changed.
     pub(super) fn applied_changed(&mut self, at: usize) -> Result<(), Halt> {
         self.poll_waiting_calls(at)?;
         self.poll_commands(at)
     }
 }
 
-/// The answer of a call whose wait is over. A master that is none any more may not say that the
-/// change is committed.
+/// The reply after a commit wait. A deposed master must not report the change as committed.
 fn commit_reply(record: Arc<JobRecord>, may: bool) -> Reply {
     if may { Reply::Done(record) } else { Reply::Unknown }
 }

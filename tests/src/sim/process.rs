@@ -1,5 +1,5 @@
-//! A node's process: the real replica, log and State, cut at the queues at which the daemon's
-//! threads are cut. The simulation decides when each queue is worked off.
+//! A node's process: the real replica, log and State, separated by the same queues as the daemon's
+//! threads. The simulation decides when each queue is drained.
 //!
 //! It mirrors the daemon's threads (log writer, apply, snapshot): same order, same rules. It must
 //! not decide anything that the daemon leaves to the replica or to apply.
@@ -36,10 +36,10 @@ use tiebeam_replica::{
     Entry, EntryKind, Input, LogPosition, Node, NodeSettings, Output, Role, RoleReport, WriteBatch,
 };
 
-/// Entries between two snapshots: few, so that every life sees some.
+/// Entries between snapshots. Small, so that every process run takes several.
 const SNAPSHOT_EVERY: u64 = 40;
 
-/// Something for the log writer.
+/// A task for the log writer.
 enum WriterTask {
     Append(WriteBatch),
     Compact(u64),
@@ -47,7 +47,7 @@ enum WriterTask {
     Install(SnapshotMeta, Vec<u8>),
 }
 
-/// Something for apply.
+/// A task for the apply step.
 enum Batch {
     Entries(Vec<Entry>),
     Install(Box<State>, Membership),
@@ -60,11 +60,11 @@ pub(super) struct Process {
     log: Log<MemDisk>,
     disk: MemDisk,
     state: State,
-    /// What readers and planners see.
+    /// The published State, visible to readers and planners.
     pub(super) applied_state: Arc<State>,
     pub(super) archive: Archive,
     membership: Membership,
-    /// Proposals that wait for the round before them.
+    /// Proposals queued until the replica accepts more.
     gathered: Vec<Input>,
     writing: VecDeque<WriterTask>,
     applying: VecDeque<Batch>,
@@ -76,7 +76,7 @@ pub(super) struct Process {
     since_snapshot: u64,
     /// A snapshot's body that was fetched, for the install that follows.
     fetched: Option<(Manifest, Vec<u8>)>,
-    /// A snapshot that is durable, until the node knows that its group is.
+    /// A durable snapshot, held until the replica learns that its write group is durable too.
     installed: Option<Batch>,
     installed_group: Option<u64>,
     /// The newest snapshot that others can fetch.
@@ -84,11 +84,11 @@ pub(super) struct Process {
     /// The log failed; nothing above `durable_index` may be acknowledged any more.
     pub(super) log_failed: bool,
     durable_index: u64,
-    /// What the log would still have after a stop at this moment.
+    /// The log index that would survive a crash at this moment.
     pub(super) promised: u64,
-    /// Which prefix of the log may be dropped.
+    /// Decides which log prefix may be dropped.
     pub(super) prefix: Compaction,
-    /// The newest record of the prefix that was dropped last, to be looked at.
+    /// The newest record of the last dropped prefix, pending an invariant check.
     pub(super) dropped: Option<u64>,
     replay_to: u64,
     records: u64,
@@ -100,7 +100,7 @@ pub(super) fn chain_head(state: &State) -> Head {
 }
 
 impl Process {
-    /// Starts from the files. An error is a text that says why there is no start.
+    /// Starts from the files on `disk`. The error is the reason why the node cannot start.
     pub(super) fn start(
         disk: &MemDisk,
         identity: Identity,
@@ -179,7 +179,7 @@ impl Process {
         self.leadership().is_master(&self.applied_state)
     }
 
-    /// Its office, as raft last said.
+    /// The leadership status that raft last reported.
     pub(super) fn leadership(&self) -> Leadership {
         Leadership { is_leader: self.role.role == Role::Leader, term: self.role.term }
     }
@@ -194,7 +194,8 @@ impl Process {
         self.node.receive(input);
     }
 
-    /// Who lacks history must not lead.
+    /// Makes the node unelectable while its history has a gap, and transfers leadership if it
+    /// leads.
     pub(super) fn update_electable(&mut self) {
         if self.identity.plant == Some(InjectedBug::LeadWithGap) {
             return;
@@ -220,7 +221,7 @@ impl Process {
         self.fetched = Some((manifest, body));
     }
 
-    /// A body as it is proposed now, by these clocks.
+    /// Encodes a body as a proposal, stamped with these clock readings.
     fn encode_proposal(&mut self, body: Body, (now_us, wall): (u64, Time)) -> Vec<u8> {
         let elapsed_us = now_us.saturating_sub(self.stamped_us);
         self.stamped_us = self.stamped_us.max(now_us);
@@ -245,12 +246,12 @@ impl Process {
         self.receive(Input::ProposeConf { ticket, change, context });
     }
 
-    /// Nobody waits for this ticket any more.
+    /// Removes the waiter for this ticket.
     pub(super) fn remove_waiter(&mut self, ticket: u64) {
         self.waiters.retain(|_, (_, waiting)| *waiting != ticket);
     }
 
-    /// Takes what the node wants done and puts it into the queues.
+    /// Drains the replica's outputs into the queues.
     pub(super) fn drain_outputs(&mut self) -> RoundOutput {
         let mut round = RoundOutput::default();
         loop {
@@ -268,14 +269,14 @@ impl Process {
         }
     }
 
-    /// Tells the members what is committed.
+    /// Sends the commit index to the members that lack it.
     pub(super) fn notify_commits(&mut self) {
         for to in self.unnotified_members() {
             self.receive(Input::SendCommit { to });
         }
     }
 
-    /// Members that are to be told what is committed.
+    /// Members that have not been sent the commit index.
     fn unnotified_members(&self) -> Vec<u64> {
         let mut members: Vec<u64> = self.node.peers_lacking_commit().collect();
         if self.identity.plant == Some(InjectedBug::ForgetLastMember) {
@@ -320,7 +321,7 @@ impl Process {
         }
     }
 
-    /// The node took a leader's snapshot: it is made durable in its turn.
+    /// Queues a leader's snapshot, which the replica accepted, for the log writer.
     fn prepare_install(
         &mut self,
         mark: LogPosition,
@@ -351,7 +352,7 @@ impl Process {
         !self.applying.is_empty()
     }
 
-    /// Fails if the process was stopped; every other error of work ahead is only reported.
+    /// Fails only if the process has crashed. Other errors of log maintenance are ignored.
     fn ignore_unless_crashed(&self, result: Result<(), LogError>) -> Result<(), Halt> {
         if result.is_err() { self.check_alive() } else { Ok(()) }
     }
@@ -360,13 +361,13 @@ impl Process {
         if self.disk.crashed_at().is_some() { Err(Halt::Died) } else { Ok(()) }
     }
 
-    /// A place where the process may be stopped.
+    /// Passes a crash point.
     pub(super) fn crash_point(&mut self, point: &'static str) -> Result<(), Halt> {
         self.disk.crash_point(point).map_err(|_| Halt::Died)
     }
 
-    /// The apply thread's turn: one batch. Records go to the history, then the new State to the
-    /// board, then the answers out.
+    /// Applies one batch. Pushes records to the history, then publishes the new State, then returns
+    /// the responses.
     pub(super) fn apply(&mut self, ledger: &mut Ledger) -> Result<BatchOutput, Halt> {
         let mut shown = BatchOutput::default();
         let mut answers = Vec::new();
@@ -407,7 +408,7 @@ impl Process {
         Ok(shown)
     }
 
-    /// Shows readers the newest State.
+    /// Publishes the newest State to readers.
     pub(super) fn publish_state(&mut self) {
         let mut applied_state = self.state.clone();
         injected_bugs::forget_cancels(self.identity.plant, &mut applied_state);
@@ -479,7 +480,7 @@ impl Process {
         self.exit_on_disk_error("the history", synced)
     }
 
-    /// A failure of the disk ends the process, unless it was stopped already.
+    /// Turns a disk error into a process exit, unless the process has already crashed.
     pub(super) fn exit_on_disk_error(
         &self,
         what: &str,
@@ -503,8 +504,8 @@ impl Process {
         (Box::new(self.state.clone()), self.membership.clone())
     }
 
-    /// The snapshot thread's turn: the history first, then the snapshot. [`Process::update_durable_ranges`], which
-    /// may drop a prefix of the log, follows.
+    /// Syncs the history, then saves the snapshot. The caller then runs `update_durable_ranges`,
+    /// which may drop a log prefix.
     pub(super) fn snapshot(
         &mut self,
         (mut state, membership): (Box<State>, Membership),
@@ -526,18 +527,18 @@ impl Process {
             // The daemon reports it and tries again later.
             return self.check_alive();
         }
-        // Its own members: those of now may be others.
+        // Offer the snapshot's own membership, which may differ from the current one.
         self.offer(meta, body);
         let place = SnapshotPosition { index: mark.index, record: state.chain.index };
         self.prefix.on_snapshot_taken(place);
         if self.identity.plant == Some(InjectedBug::DropLogUnasked) {
-            // Not even the older of two snapshots is waited for: there seems to be a newer one.
+            // Fake a newer snapshot, so that compaction does not stop at the older of the last two.
             self.prefix.on_snapshot_taken(SnapshotPosition { index: place.index + 1, ..place });
         }
         Ok(())
     }
 
-    /// What the members hold of the history, by raft id.
+    /// Records the members' durable history ranges, by raft id, and compacts the log if possible.
     pub(super) fn update_durable_ranges(
         &mut self,
         held: BTreeMap<u64, DurableRange>,

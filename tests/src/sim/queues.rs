@@ -1,5 +1,4 @@
-//! What goes into a process and comes out of it: who it is, what it asks for, what it tells, and
-//! why it ends. Values only.
+//! Plain data types for a process's identity, outputs, ticket results and exit reasons.
 
 use super::history::DecodeCache;
 use super::injected_bugs::InjectedBug;
@@ -8,7 +7,7 @@ use tiebeam_core::effect::ApplyResult;
 use tiebeam_replica::node::Halt as Stopped;
 use tiebeam_replica::{Envelope, RoleReport};
 
-/// Why a process cannot go on.
+/// The reason why a process stops.
 #[derive(Debug)]
 pub(super) enum Halt {
     /// It was stopped at a crash point.
@@ -25,42 +24,42 @@ impl From<Violation> for Halt {
     }
 }
 
-/// What became of a ticket.
+/// The result of a proposal or read.
 #[derive(Debug)]
 pub(super) enum TicketResult {
-    /// The entry at this index was applied, and this is what apply said.
+    /// The entry was applied at this index, with this result.
     Applied(u64, ApplyResult),
     /// Nothing was proposed, or what was proposed never takes effect.
     Refused,
-    /// Nobody can say whether it took effect.
+    /// The proposal may or may not have taken effect.
     Unknown,
-    /// What is applied up to here may be read.
+    /// The read may proceed once this index is applied.
     Readable(u64),
 }
 
-/// What the node asked for in one round.
+/// The replica's outputs from one round.
 #[derive(Default)]
 pub(super) struct RoundOutput {
     pub(super) told: Vec<(u64, TicketResult)>,
     pub(super) sent: Vec<Envelope>,
-    /// Groups that a planted fault takes for written.
+    /// Groups that an injected bug reports as durable before they are written.
     pub(super) believed: Vec<u64>,
     pub(super) halted: Option<Stopped>,
     pub(super) role: Option<RoleReport>,
     /// A member needs a snapshot and there is none that would do.
     pub(super) wants_snapshot: bool,
-    /// A member was not told yet that what it has is committed.
+    /// A member has not been sent the current commit index.
     pub(super) untold: bool,
 }
 
-/// What apply gave.
+/// The output of applying one batch.
 #[derive(Default)]
 pub(super) struct BatchOutput {
     pub(super) told: Vec<(u64, TicketResult)>,
     pub(super) due: bool,
 }
 
-/// Who a process is, and what it is made with.
+/// A process's ids and construction parameters.
 #[derive(Clone)]
 pub(super) struct Identity {
     /// Its node id.

@@ -1,9 +1,9 @@
 //! What the master does without a call: drives [`tiebeam_executor::scheduler`] and, for each job
 //! that it runs, [`tiebeam_executor::run`] and [`tiebeam_executor::command`].
 //!
-//! The decisions are the executor's, the ones that the daemon runs; here are the queue of acts, the
-//! clocks, and time between the steps. A job function with commands is run from its start at every
-//! step of its commands, as a new master would run it.
+//! The executor makes the decisions, as in the daemon. This module adds the action queue, the
+//! clocks and delays between steps. A job function with commands is rerun from its start after
+//! every command step, as a new master would run it.
 
 use super::injected_bugs::InjectedFaults;
 use super::pipeline::TicketOwner;
@@ -24,12 +24,12 @@ use tiebeam_executor::scheduler::{
 use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::{Outcome, canonical, time::Time};
 
-/// A node's scheduler and what it is about to do.
+/// A node's scheduler and its pending actions.
 #[derive(Default)]
 pub(super) struct SchedulerDriver {
     scheduler: Option<Scheduler<InjectedFaults>>,
     acts: VecDeque<SchedulerAction>,
-    /// A proposal of it is not answered.
+    /// A proposal of the scheduler is in flight.
     busy: bool,
     /// Something became due meanwhile.
     due: bool,
@@ -39,26 +39,26 @@ pub(super) struct SchedulerDriver {
 /// A job whose function runs on this node.
 pub(super) struct RunningJob {
     run: JobDriver<InjectedFaults>,
-    /// It stands still until something becomes of a command.
+    /// The function is suspended until a command makes progress.
     stands: bool,
-    /// Its end, once it has been proposed, and when it ended.
+    /// The proposed final plan, and the time at which the job ended.
     end: Option<(Plan, Time)>,
-    /// The log has not said yet what became of that.
+    /// The final proposal is in flight.
     proposes: bool,
     /// Commands whose intent is on its way.
     intending: BTreeSet<String>,
-    /// Commands that it cannot have.
+    /// Refused commands, by key.
     refused: BTreeMap<String, CommandRefusal>,
     asked: RequestTimes,
 }
 
 impl Simulation {
-    /// What this run leaves out of the executor.
+    /// The bugs that this run injects into the executor.
     pub(super) fn injected_faults(&self) -> InjectedFaults {
         InjectedFaults(self.settings.plant)
     }
 
-    /// Something may be due: the scheduler looks, unless it is busy or rests.
+    /// Runs one scheduler step, unless a proposal is in flight or the scheduler is sleeping.
     pub(super) fn run_scheduler(&mut self, at: usize) -> Result<(), Halt> {
         self.applied_changed(at)?;
         self.resume_jobs(at);
@@ -113,7 +113,7 @@ impl Simulation {
         }
     }
 
-    /// The scheduler's proposal was answered: it goes on.
+    /// Continues with the scheduler's actions after its proposal was answered.
     pub(super) fn scheduler_notified(&mut self, at: usize) {
         if self.machines[at].pipeline.conducting.busy {
             self.run_scheduler_actions(at);
@@ -121,7 +121,7 @@ impl Simulation {
         }
     }
 
-    /// Looks now and then without being told: deadlines.
+    /// Runs the scheduler periodically, to enforce deadlines.
     pub(super) fn poll_scheduler(&mut self, at: usize) -> Result<(), Halt> {
         self.schedule_local(at, POLL_INTERVAL_US, Event::Look);
         self.run_scheduler(at)
@@ -157,7 +157,7 @@ impl Simulation {
         self.schedule_local(at, delay, Event::Run(sequence));
     }
 
-    /// The function of a job does not run here any more.
+    /// Removes a job from this node's running jobs.
     fn remove_running_job(&mut self, at: usize, sequence: u64) {
         let pipeline = &mut self.machines[at].pipeline;
         pipeline.running.remove(&sequence);
@@ -167,7 +167,7 @@ impl Simulation {
         self.schedule_local(at, 0, Event::Schedule);
     }
 
-    /// Functions that stand still go on: a command of theirs may have ended.
+    /// Resumes suspended job functions, because one of their commands may have ended.
     fn resume_jobs(&mut self, at: usize) {
         let running = self.machines[at].pipeline.running.iter_mut();
         let stood =
@@ -279,7 +279,7 @@ impl Simulation {
         applied_state.members.keys().filter(away).copied().collect()
     }
 
-    /// A function stands still until a command ends: what it needs in the log is proposed.
+    /// Suspends a job function and proposes the entries that it needs.
     fn suspend_job(&mut self, at: usize, sequence: u64, mut wanted: Vec<RequiredEntry>) {
         let now_us = self.clock_us(at);
         let Some(running) = self.machines[at].pipeline.running.get_mut(&sequence) else { return };
@@ -290,7 +290,7 @@ impl Simulation {
             running.intending.insert(key.clone())
         });
         let patience_us = running.run.next_deadline_us().saturating_sub(now_us);
-        // A clock that is behind true time gets there later.
+        // Add a margin, because a slow clock reaches the deadline later.
         self.schedule_local(at, patience_us + patience_us / 1_000 + 1, Event::Run(sequence));
         for wanted in wanted {
             match wanted {
@@ -323,7 +323,7 @@ impl Simulation {
         self.propose(at, TicketOwner::Intent(job, request.key.clone()), Body::Intent(intent));
     }
 
-    /// The log's word on an intent: its function goes on.
+    /// Handles the result of an intent proposal and resumes the job function.
     pub(super) fn on_intent_result(
         &mut self,
         at: usize,
@@ -351,7 +351,7 @@ impl Simulation {
         self.schedule_local(at, again_us + 20, Event::Run(sequence));
     }
 
-    /// The log's word on a job's end.
+    /// Handles the result of a job's final proposal.
     pub(super) fn on_finish_result(&mut self, at: usize, sequence: u64, response: &TicketResult) {
         let machine = &mut self.machines[at];
         let Some(process) = &machine.process else { return };
@@ -384,7 +384,7 @@ impl Simulation {
     }
 }
 
-/// What the log said, in the executor's words.
+/// Converts a ticket result to the executor's type.
 fn proposal_outcome(response: &TicketResult) -> job_runner::ProposalOutcome<'_> {
     match response {
         TicketResult::Applied(_, answer) => job_runner::ProposalOutcome::Applied(answer),

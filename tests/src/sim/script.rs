@@ -1,5 +1,5 @@
-//! Stories: a text of commands, each followed by what came of it. A story is run and its text is
-//! written anew; a test compares the two.
+//! Scripted scenarios: a list of commands, each followed by its output. Running a script
+//! regenerates its text, and a test compares the two.
 //!
 //! ```text
 //! > start 3                       three nodes; waits for a master
@@ -25,8 +25,8 @@
 //! > end                           everything is healed, and every invariant looked at
 //! ```
 //!
-//! Lines that begin with `#` are the story's own words. What a command prints is the essence of the
-//! trace (who leads, proposes, starts and stops), without times.
+//! Lines that begin with `#` are comments. A command's output is the main events of the trace
+//! (elections, proposals, starts and stops), without times.
 
 use super::clients::{Request, call};
 use super::process::Process;
@@ -42,17 +42,17 @@ use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::Input;
 use tiebeam_replica::env::mem::{CrashMode, MemDisk};
 
-/// Longest time that a story waits for something, in microseconds.
+/// Timeout of a script's waits, in microseconds.
 const PATIENCE_US: u64 = 120_000_000;
 
-/// A story being told.
+/// A running script.
 struct ScriptRunner {
     simulation: Simulation,
     calls: BTreeMap<String, usize>,
     told_lines: usize,
 }
 
-/// Runs a story and writes it anew: its commands, its own words, and what came of each command.
+/// Runs a script and returns its commands and comments with the actual output.
 pub fn run_script(text: &str) -> Result<String, String> {
     let mut runner: Option<ScriptRunner> = None;
     let mut out = String::new();
@@ -86,7 +86,7 @@ pub fn run_script(text: &str) -> Result<String, String> {
     Ok(out)
 }
 
-/// The part of a trace line that a story tells, if it tells it.
+/// Returns a trace line without its time, if it belongs in a script's output.
 fn filter_trace_line(line: &str) -> Option<String> {
     let text = line.trim_start().split_once(' ')?.1;
     let (node, what) = text.split_once(' ')?;
@@ -128,7 +128,7 @@ impl ScriptRunner {
         Ok(ScriptRunner { simulation, calls: BTreeMap::new(), told_lines: 0 })
     }
 
-    /// What the trace tells of the last command.
+    /// Returns the filtered trace lines added since the last call.
     fn take_trace(&mut self) -> Vec<String> {
         let lines = &self.simulation.lines[self.told_lines..];
         let output = lines.iter().filter_map(|line| filter_trace_line(line)).collect();
@@ -168,7 +168,7 @@ impl ScriptRunner {
         at.ok_or_else(|| format!("there is no node {node:?}"))
     }
 
-    /// Something happens to a node.
+    /// Executes a command that targets one node.
     fn execute_on_node(&mut self, verb: &str, at: usize, more: &[&str]) -> Result<(), String> {
         let simulation = &mut self.simulation;
         let now_us = simulation.now_us;
@@ -226,7 +226,7 @@ impl ScriptRunner {
         Ok(())
     }
 
-    /// Turns a bit over in the last record of a log, or in the newest snapshot.
+    /// Flips a bit in the last record of the log, or in the newest snapshot.
     fn flip_bit(&mut self, at: usize, folder: &str) -> Result<(), String> {
         let machine = &mut self.simulation.machines[at];
         let used = |path: &String| {
@@ -262,7 +262,7 @@ impl ScriptRunner {
         }
         let client = self.simulation.send_scripted_call(at, request);
         self.calls.insert(name.to_owned(), client);
-        // It is on the wire: what follows in the story happens to a call that was read.
+        // Let the call arrive, so that the next commands affect a call that the node has read.
         self.advance_time(300)?;
         Ok(Vec::new())
     }
@@ -408,7 +408,7 @@ impl ScriptRunner {
             .collect()
     }
 
-    /// Heals everything and looks at everything.
+    /// Heals all faults and runs the final checks.
     fn end(&mut self) -> Result<Vec<String>, String> {
         self.simulation.heal();
         let rested = self.wait(|journal_summary| journal_summary.simulation.is_quiescent())?;

@@ -1,7 +1,7 @@
 //! The machine under the agent: journals on its disk, shims that outlive the daemon, and programs.
 //!
-//! What a journal means is [`tiebeam_executor::journal`]'s. A program here is a span of time: it
-//! goes on when the daemon is killed, and is gone without a trace when the power is cut.
+//! [`tiebeam_executor::journal`] interprets the journals. A simulated program is only a duration.
+//! It survives a killed daemon, and vanishes in a power cut.
 
 use super::agent::CommandId;
 use super::invariants;
@@ -27,7 +27,7 @@ type ParsedJournal = journal::JournalSummary<u64>;
 #[derive(Default)]
 pub(super) struct Shims {
     shims: BTreeMap<CommandId, Shim>,
-    /// Commands that somebody asked to stop.
+    /// Commands with a stop request.
     stops: BTreeSet<CommandId>,
     /// Raised by every loss of power.
     boot: u64,
@@ -36,7 +36,7 @@ pub(super) struct Shims {
 struct Shim {
     nonce: String,
     command: Command,
-    /// How far the daemon had applied when it gave the order.
+    /// The daemon's applied index when it launched the shim.
     ordered_at: u64,
     /// When its program ends by itself; `None` before it has begun.
     ends_us: Option<u64>,
@@ -50,7 +50,7 @@ impl Shims {
         *self = Shims { boot: self.boot + 1, ..Shims::default() };
     }
 
-    /// Whether a shim was started and has not begun.
+    /// Whether a shim was launched but has not started its program.
     pub(super) fn is_starting(&self, name: &CommandId) -> bool {
         self.shims.get(name).is_some_and(|shim| shim.ends_us.is_none())
     }
@@ -64,7 +64,7 @@ fn journal_path((job, key): &CommandId) -> String {
     format!("{FOLDER}/{job}-{key}")
 }
 
-/// What the journal of a command says.
+/// Reads a command's journal.
 pub(super) fn read(disk: &MemDisk, name: &CommandId) -> ParsedJournal {
     ParsedJournal::parse(&disk.content(&journal_path(name)).unwrap_or_default()).0
 }
@@ -97,7 +97,7 @@ pub(super) fn void_orphans(disk: &mut MemDisk) -> Result<(), DiskError> {
 }
 
 impl Simulation {
-    /// Adds a line to a journal for the daemon. The inner error is the disk's, in words.
+    /// Appends a journal line for the daemon. The inner error is the disk's error message.
     pub(super) fn append(
         &mut self,
         at: usize,
@@ -112,7 +112,7 @@ impl Simulation {
         Ok(appended.map_err(|error| error.to_string()))
     }
 
-    /// Where a command is. Writes `lost` if its shim vanished.
+    /// Returns a command's state. Journals `lost` if its shim vanished.
     pub(super) fn command_state(
         &mut self,
         at: usize,
@@ -137,7 +137,7 @@ impl Simulation {
         Ok(Ok(state))
     }
 
-    /// Starts a shim and gives it its order. It begins whether the daemon lives on or not.
+    /// Launches a shim, which starts even if the daemon exits.
     pub(super) fn launch_shim(
         &mut self,
         at: usize,
@@ -249,7 +249,7 @@ impl Simulation {
     }
 }
 
-/// The end as it is reported: nothing is printed here.
+/// Converts a journal's end line to the reported result. Simulated programs have no output.
 fn command_end(end: &JournalEndLine) -> CommandEnd {
     CommandEnd {
         status: end.status,

@@ -1,7 +1,7 @@
 //! The simulation itself: one clock, one queue of events, one thread, one seed.
 //!
-//! It owns the machines, the network, the clients and the observer's notes, and gives each event to
-//! whom it is for. Everything random comes from its one source, so a seed is a whole run.
+//! Owns the machines, the network, the clients and the ledger, and dispatches events to them. All
+//! randomness comes from one generator, so the seed determines the run.
 
 use super::agent;
 use super::clients::{Client, Reply, Request};
@@ -32,15 +32,14 @@ use tiebeam_replica::membership::Membership;
 pub(super) const WALL_BEGIN_US: i64 = 1_795_132_800_000_000;
 /// Node id of the first machine.
 pub(super) const FIRST_NODE: u32 = 11;
-/// Longest time to rest after everything was healed: the longest deadline of jobs and the stop
-/// grace.
+/// Time limit for becoming idle after healing: the longest job deadline plus the stop grace period.
 const QUIESCE_LIMIT_US: u64 = 90_000_000;
-/// Events between two looks at everything.
+/// Events between two checks of the global invariants.
 const POLL_INTERVAL: u64 = 1_000;
-/// Events of a minute with faults: no run comes near it unless it goes in circles.
+/// Event limit per simulated minute. Only a livelocked run reaches it.
 const EVENTS_A_MINUTE: u64 = 4_000_000;
 
-/// Something that happens.
+/// A scheduled event.
 pub(super) enum Event {
     /// A client may make its next call.
     Client(usize),
@@ -48,21 +47,21 @@ pub(super) enum Event {
     Arrive { at: usize, client: usize, attempt: u64, request: Arc<Request> },
     /// A client's connection broke.
     Lost { client: usize, attempt: u64 },
-    /// A client has waited long enough.
+    /// A client's call times out.
     Impatient { client: usize, attempt: u64 },
     /// A client sends its call again.
     Again { client: usize, attempt: u64 },
-    /// Something befalls the cluster.
+    /// A random fault is injected.
     Fault,
-    /// A change of members goes on.
+    /// A membership change advances.
     Swap,
-    /// Somebody cancels a job at this stage, or looks for one so often again.
+    /// Cancels a job at this stage, with this many retries if there is none.
     Cancel(usize, u32),
     /// Links are cut, for so many microseconds.
     Cut(Vec<(usize, usize)>, u64),
     /// Links are mended, in this order.
     Mend(Vec<(usize, usize)>),
-    /// The network is as good as new.
+    /// All network faults end.
     Clear,
     /// The disk has room again.
     Room(usize),
@@ -78,13 +77,13 @@ pub(super) enum Event {
     Tick,
     /// The log writer has its turn.
     Write,
-    /// The leader tells what is committed.
+    /// The leader sends the commit index.
     TellCommits,
-    /// The log writer says how far it is.
+    /// The log writer reports this group as durable.
     Persisted(u64),
     /// Apply has its turn.
     Apply,
-    /// What apply did is shown, late: a planted fault.
+    /// The applied State is published late, by an injected bug.
     Show,
     /// The history is synced.
     SyncHistory,
@@ -92,21 +91,21 @@ pub(super) enum Event {
     Snapshot(Box<State>, Membership),
     /// A call goes on.
     Call(u64),
-    /// Nobody answered a ticket.
+    /// A ticket times out.
     Expire(u64),
-    /// The scheduler looks because something is due.
+    /// The scheduler runs because work is due.
     Schedule,
-    /// The scheduler looks because time has passed.
+    /// The scheduler's periodic poll.
     Look,
     /// A job's function runs.
     Run(u64),
-    /// The agent looks at its commands.
+    /// The agent polls its commands.
     PollCommands,
-    /// The node says what is to be done.
+    /// The replica's output is processed.
     Settle,
-    /// The member tells the others how far it is.
+    /// The member sends its progress report.
     Report,
-    /// The same, because time has passed.
+    /// The timer for periodic progress reports.
     ReportAgain,
     /// A message to this raft id did not arrive.
     Unreachable(u64),
@@ -114,18 +113,18 @@ pub(super) enum Event {
     Exit(String),
 }
 
-/// Where a run is.
+/// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Clients call, faults happen.
     Load,
-    /// Everything was healed; what is open ends.
+    /// All faults are healed and open work finishes.
     Rest,
     /// Clients read every register once more.
     LastReads,
 }
 
-/// Whose event it is: a machine's, in any life or in one.
+/// The machine that an event belongs to, optionally limited to one process generation.
 type EventOwner = Option<(usize, Option<u64>)>;
 
 /// One run.
@@ -138,7 +137,7 @@ pub(super) struct Simulation {
     events: u64,
     pub(super) phase: Phase,
     healed_us: u64,
-    /// What is tried while everything is well.
+    /// Progress of the final checks.
     pub(super) last: FinalCheck,
     pub(super) machines: Vec<Machine>,
     pub(super) net: Net,
@@ -240,20 +239,20 @@ impl Simulation {
         })
     }
 
-    /// A number that was never given before.
+    /// Returns a new unique number.
     pub(super) fn next_number(&mut self) -> u64 {
         self.numbers += 1;
         self.numbers
     }
 
-    /// Notes a line of the trace, if somebody wants it.
+    /// Adds a trace line if tracing is enabled.
     pub(super) fn trace(&mut self, line: impl FnOnce() -> String) {
         if self.settings.trace {
             self.lines.push(format!("{:>10} {}", self.now_us, line()));
         }
     }
 
-    /// Notes what a machine does.
+    /// Adds a trace line for one machine.
     pub(super) fn trace_node(&mut self, at: usize, line: impl FnOnce() -> String) {
         if self.settings.trace {
             let node = self.machines[at].identity.node;
@@ -266,17 +265,17 @@ impl Simulation {
         self.queue.insert((self.now_us + delay_us, number), (whose, event));
     }
 
-    /// Lets something happen later, whatever becomes of the nodes.
+    /// Schedules an event that is independent of any node.
     pub(super) fn schedule(&mut self, delay_us: u64, event: Event) {
         self.enqueue_event(delay_us, None, event);
     }
 
-    /// Lets something happen later on a machine, whichever life its process is in.
+    /// Schedules an event on a machine. The event survives process restarts.
     pub(super) fn schedule_on(&mut self, at: usize, delay_us: u64, event: Event) {
         self.enqueue_event(delay_us, Some((at, None)), event);
     }
 
-    /// Lets something happen later, in this life of a machine's process.
+    /// Schedules an event that is dropped if the machine's process exits first.
     pub(super) fn schedule_local(&mut self, at: usize, delay_us: u64, event: Event) {
         let life = self.machines[at].life;
         self.enqueue_event(delay_us, Some((at, Some(life))), event);
@@ -345,7 +344,7 @@ impl Simulation {
         Ok(true)
     }
 
-    /// A process that cannot go on is gone; a broken invariant ends the run.
+    /// Handles crashes and exits after an event. Returns an invariant violation as an error.
     fn handle_halt(
         &mut self,
         at: Option<usize>,
@@ -363,7 +362,8 @@ impl Simulation {
             }
         }
         if let (Some(at), Some(Halt::Exits(why))) = (at, halt) {
-            // Others still find it alive for a moment: it must be silent already.
+            // The process stays reachable for a moment, and must not acknowledge anything in that
+            // time.
             self.drive_replica(at);
             let delay = 500 + self.rng.below(5_000);
             self.schedule_local(at, delay, Event::Exit(why));
@@ -436,7 +436,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// From load to rest to the last reads; true at the end.
+    /// Advances through the phases of the run. Returns true when the run is over.
     fn advance_phase(&mut self) -> Result<bool, Violation> {
         let minutes = self.settings.pace.load_us / 60_000_000;
         if self.events / EVENTS_A_MINUTE > minutes.max(1) {
@@ -506,7 +506,7 @@ impl Simulation {
             && self.course.is_none()
     }
 
-    /// No more faults: the network is whole, the power is cut once more, every node is started.
+    /// Ends all faults, cuts the power one last time, and restarts every node.
     pub(super) fn heal(&mut self) {
         self.phase = Phase::Rest;
         self.healed_us = self.now_us;
@@ -527,7 +527,7 @@ impl Simulation {
         }
     }
 
-    /// The last look at everything.
+    /// Runs the final invariant checks and returns the summary.
     pub(super) fn finish(&mut self) -> Result<Summary, Violation> {
         let broken = |halt: Halt| match halt {
             Halt::Broken(violation) => violation,

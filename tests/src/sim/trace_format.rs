@@ -1,4 +1,4 @@
-//! What the trace says of proposals and answers, in short.
+//! Short descriptions of proposals and their results, for the trace.
 
 use super::process::TicketResult;
 use std::sync::Arc;
@@ -7,7 +7,6 @@ use tiebeam_core::proposal::Body;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 
-/// What is proposed.
 pub(super) fn describe_proposal(body: &Body) -> String {
     match body {
         Body::Submit(submission) => format!("Submit {}", submission.name),
@@ -36,7 +35,6 @@ pub(super) fn describe_proposal(body: &Body) -> String {
     }
 }
 
-/// What who asked is told.
 pub(super) fn describe_result(response: &TicketResult) -> String {
     match response {
         TicketResult::Applied(index, ApplyResult::Job { id, record }) => {

@@ -1,9 +1,8 @@
-//! What is fetched from a peer: the chunks of a leader's snapshot, and records of the history that
-//! a node lacks after it.
+//! Fetches a leader's snapshot in chunks, and then the history records that the node lacks.
 //!
-//! A snapshot's chunks come before the message that offers it is given to raft: what is there
-//! already is not fetched again, each piece is verified, and a node that cannot get it says so.
-//! Gaps of the history are filled from above, verified by the chain.
+//! All chunks are fetched before raft receives the snapshot message. Each chunk is verified, chunks
+//! already present are not fetched again, and a failed fetch is reported to the sender. History
+//! gaps are filled from newest to oldest and verified against the hash chain.
 
 use super::injected_bugs::InjectedBug;
 use super::manifest::{Chunk, ChunkRequest, Manifest, Range, RangeRequest};
@@ -14,7 +13,7 @@ use std::collections::BTreeSet;
 use tiebeam_replica::Input;
 use tiebeam_replica::env::mem::SeededRng;
 
-/// Ticks after which a wish is repeated.
+/// Ticks after which a request is repeated.
 const REQUEST_TICKS: u64 = 3;
 /// Ticks without a new chunk after which a snapshot is given up.
 const GIVE_UP_TICKS: u64 = 60;
@@ -33,7 +32,7 @@ struct Fetch {
     moved_tick: u64,
 }
 
-/// What a node fetches; gone with its process.
+/// A node's transfers in progress, lost when its process exits.
 #[derive(Default)]
 pub(super) struct Transfers {
     fetch: Option<Fetch>,
@@ -56,7 +55,7 @@ impl Simulation {
         self.send(at, to, Frame::Offer(message, manifest));
     }
 
-    /// A snapshot is offered: what is there of it is kept, the rest is asked for.
+    /// Handles a snapshot offer: reuses the chunks already fetched and requests the rest.
     pub(super) fn on_offer(
         &mut self,
         at: usize,
@@ -125,7 +124,7 @@ impl Simulation {
             return Ok(());
         }
         let Some(bytes) = chunk.bytes else {
-            // The giver has a newer one by now and will offer that.
+            // The sender has a newer snapshot and will offer that one.
             return self.finish_fetch(at, false);
         };
         if fetch.manifest.is_valid_chunk(chunk.nth, &bytes) {
@@ -140,7 +139,8 @@ impl Simulation {
         Ok(())
     }
 
-    /// A fetch came to its end: raft gets the message, the giver is told.
+    /// Ends a fetch and notifies the sender. If the snapshot is complete, passes its message to
+    /// raft.
     fn finish_fetch(&mut self, at: usize, complete: bool) -> Result<(), Halt> {
         let Some(fetch) = self.machines[at].transfers.fetch.take() else { return Ok(()) };
         let giver = self.machines[fetch.from].identity.raft;
@@ -157,7 +157,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Repeats what was not answered and gives up what does not come.
+    /// Retries unanswered requests and abandons stalled transfers.
     pub(super) fn transfers_tick(&mut self, at: usize) {
         let transfers = &mut self.machines[at].transfers;
         transfers.ticks += 1;
@@ -170,7 +170,7 @@ impl Simulation {
         let late_offers: Vec<(usize, u64)> = late_offers;
         if let Some(fetch) = &transfers.fetch {
             if late(fetch.moved_tick, GIVE_UP_TICKS) {
-                // Told that it failed, the leader offers it again.
+                // The leader offers the snapshot again after the failure is reported.
                 let _ = self.finish_fetch(at, false);
             } else if late(fetch.asked_tick, REQUEST_TICKS) {
                 self.request_chunks(at);
@@ -237,7 +237,7 @@ impl Simulation {
                 process.update_electable();
             }
             self.drive_replica(at);
-            // Who waits for the end of a job may find it now.
+            // A waiting call may find its job's record in the fetched range.
             self.applied_changed(at)?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The outside of job functions in the simulation: the real jobs run against this.
+//! The simulated environment that the real job functions run against.
 //!
 //! Nothing waits here and nothing is random: hashes, seals and nonces are functions of what they
 //! are made from. The seal hides its content from a search of the disk; it is no cipher.
@@ -25,7 +25,7 @@ use tiebeam_proto::timeline::Seen;
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// What a run of a job function came to.
+/// The result of running a job function once.
 pub(super) enum PlanOutcome {
     /// It ended.
     Ended(Box<Plan>),
@@ -33,23 +33,24 @@ pub(super) enum PlanOutcome {
     Waits(Vec<RequiredEntry>),
 }
 
-/// What a job function needs in the log before it goes on.
+/// An entry that a job function needs in the log before it can continue.
 pub(super) enum RequiredEntry {
     /// The intent of a command.
     Intent(CommandRequest),
-    /// That the node of this command stayed away, under the second key.
+    /// A record that a command's node stayed offline: the command's key and the key to record
+    /// under.
     Absence(String, String),
 }
 
-/// Since when a function has asked for each of its commands.
+/// The time at which a job function first requested each command.
 pub(super) type RequestTimes = Arc<Mutex<BTreeMap<String, u64>>>;
 
 /// A job on the long path.
 pub(super) struct LiveJobContext {
     pub(super) job: Arc<job::Job>,
-    /// Commands that its function cannot have.
+    /// Refused commands, by key.
     pub(super) refused: BTreeMap<String, CommandRefusal>,
-    /// Its function is not waited for any more.
+    /// The master has stopped waiting for the job function.
     pub(super) given_up: bool,
     /// Members that do not answer; none for a job that is to stop.
     pub(super) offline: BTreeSet<u32>,
@@ -59,7 +60,7 @@ pub(super) struct LiveJobContext {
 }
 
 impl LiveJobContext {
-    /// How the node of a command is seen.
+    /// The online status of a command's node.
     fn presence(&self, request: &CommandRequest) -> NodePresence {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         let since_us = *asked.entry(request.key.clone()).or_insert(self.now_us);
@@ -68,7 +69,7 @@ impl LiveJobContext {
     }
 }
 
-/// The outside of one run of a job function.
+/// The environment of one run of a job function.
 pub(super) struct SimWorld {
     /// The node and its term.
     pub(super) master: (u32, u64),
@@ -82,18 +83,18 @@ pub(super) struct SimWorld {
     pub(super) caught_up: BTreeSet<u32>,
     /// Archived records of jobs that made a revision.
     pub(super) revisions: Arc<BTreeMap<u64, Arc<JobRecord>>>,
-    /// What is derived depends on it.
+    /// Input for derived secrets.
     pub(super) nonce: String,
     /// The job, on the long path.
     pub(super) live: Option<LiveJobContext>,
-    /// The node's jobs have other code than they had.
+    /// Simulates changed job code on this node.
     pub(super) upgraded: bool,
-    /// What the run needs in the log.
+    /// Entries that the run needs in the log.
     pub(super) wanted: Arc<Mutex<Vec<RequiredEntry>>>,
 }
 
-/// Runs a job function from its start: recorded results come back at once, and where there is none
-/// the run stands still.
+/// Runs a job function from its start. Recorded results return at once, and the run is suspended at
+/// the first missing one.
 pub(super) fn plan(job: &Job, user: &str, params: &Params, world: SimWorld) -> PlanOutcome {
     let (state, wanted) = (world.state.clone(), world.wanted.clone());
     let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(world));
@@ -124,7 +125,7 @@ pub(super) fn seal(plain: &[u8]) -> String {
     canonical::hex(&turned)
 }
 
-/// What [`seal`] hid.
+/// Reverses [`seal`].
 pub(super) fn open(sealed: &str) -> Option<Vec<u8>> {
     let mut bytes = canonical::parse_hex(sealed)?;
     bytes.iter_mut().for_each(|byte| *byte ^= 0xA5);
@@ -216,7 +217,7 @@ impl stub::StubClock for SimWorld {
         self.now
     }
 
-    /// The run stands still; the scheduler runs it again from its start, later.
+    /// Suspends the run. The scheduler later reruns it from the start.
     fn sleep(&self, _milliseconds: u64) -> BoxFuture<()> {
         Box::pin(std::future::pending())
     }

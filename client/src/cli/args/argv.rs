@@ -1,11 +1,12 @@
 //! Normalises the argument list before clap parses it.
 //!
-//! Three things clap cannot say: the program is `tiebeam exec` if it is called `confd_client`; a
-//! job may stand in a command's place (`tiebeam node_list`); and after `exec` and `start` options
-//! may stand between the words of inline YAML (`-j` at any position). So the options of these
-//! commands are moved in front, and the words behind a `--`. A word right after `name:` is always a
-//! value, unless it is `-j` or `--json`; so is every word within brackets or quotes that the value
-//! opened: `argv: [/bin/sh, -c, date]`.
+//! Handles three cases that clap cannot express. The program acts as `tiebeam exec` if it is
+//! invoked as `confd_client`. A job name may replace the subcommand (`tiebeam node_list`). After
+//! `exec` and `start`, options may appear between the words of inline YAML (`-j` at any position).
+//!
+//! The options of these two commands are therefore moved to the front, and the other words after a
+//! `--`. A word right after `name:` is always a value, unless it is `-j` or `--json`. So is every
+//! word inside brackets or quotes that the value opened: `argv: [/bin/sh, -c, date]`.
 
 use super::params::{is_key_word, is_within_value};
 use crate::cli::output::failure::Failure;
@@ -17,7 +18,7 @@ const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
 /// The name under which the program behaves as `exec`.
 const CONFD_CLIENT: &str = "confd_client";
 
-/// The arguments as clap is to see them.
+/// Rewrites the arguments into the form that clap parses.
 ///
 /// # Errors
 /// An argument is no UTF-8.
@@ -37,7 +38,7 @@ pub fn normalise(
         words.insert(1, "exec".to_owned());
     }
     let Some(at) = command_position(&words, root) else { return Ok(words) };
-    // Every job has an underscore in its name, and no command has.
+    // Every job name contains an underscore, and no command name does.
     let is_job = |word: &String| word.contains('_') && root.find_subcommand(word).is_none();
     if words.get(at).is_some_and(is_job) {
         words.insert(at, "exec".to_owned());
@@ -98,7 +99,7 @@ fn split_options(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, V
                 options.extend(rest.next());
             }
             Some(OptionArity::Nothing) => options.push(word),
-            // An unknown long option is clap's to refuse; `-5` or `-x` belongs to a value.
+            // Leave an unknown long option for clap to reject. `-5` or `-x` is part of a value.
             None if word.starts_with("--") || inline.is_empty() => options.push(word),
             None => inline.push(word),
         }
@@ -106,7 +107,7 @@ fn split_options(rest: Vec<String>, known: &[&clap::Command]) -> (Vec<String>, V
     (options, inline)
 }
 
-/// Whether a word is a known option, and whether its value is the next word.
+/// Looks up `word` among the known options, and returns whether it consumes the next word.
 fn option_arity(word: &str, known: &[&clap::Command]) -> Option<OptionArity> {
     let arguments = || known.iter().flat_map(|command| command.get_arguments());
     let takes = |argument: &clap::Arg, attached: bool| {
@@ -133,7 +134,8 @@ fn option_arity(word: &str, known: &[&clap::Command]) -> Option<OptionArity> {
     Some(takes(argument, !letters.as_str().is_empty()))
 }
 
-/// Scripts have `-o` among the words of a value, so only `--output` is an option there.
+/// Whether `word` is a `-o` inside a parameter value. Scripts pass `-o` in values, so only
+/// `--output` counts as an option there.
 fn continues_value(word: &str, inline: &[String]) -> bool {
     word.starts_with("-o") && inline.iter().any(|word| is_key_word(word) || word.contains(": "))
 }

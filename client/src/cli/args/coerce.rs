@@ -1,8 +1,8 @@
 //! Converts typed values to the types that the job declares for its parameters.
 //!
-//! People type `version: 8.10` for a text and `enabled: yes` for a boolean; YAML reads a number
-//! and a text. With the job's declaration at hand the value becomes what was meant. What fits no
-//! declared type is left as it is: the daemon's refusal names field and type better than we could.
+//! Users type `version: 8.10` for a string and `enabled: yes` for a boolean, but YAML may read
+//! other types. The job's declaration decides which type was meant. A value that fits no declared
+//! type is sent unchanged, because the daemon's error names the field and the type more precisely.
 
 use super::params::{ParamValue, Parameters};
 use crate::cli::output::failure::Failure;
@@ -12,8 +12,8 @@ use serde_json::{Map, Value, json};
 /// The position of the JSON Schema among a job's details.
 const SCHEMA_INDEX: usize = 9;
 
-/// Keeps words as they were typed wherever the job wants strings inside a list or map. Returns
-/// warnings for words whose type nothing decides.
+/// Preserves the typed spelling wherever the job expects strings inside a list or map. Returns
+/// warnings for ambiguous words whose type is not declared.
 pub fn keep_strings(parameters: &mut Parameters, job: &JobDescription) -> Vec<String> {
     let mut warnings = Vec::new();
     for (name, given) in parameters {
@@ -38,10 +38,10 @@ fn string_pointers(job: &JobDescription, name: &str, declared: &Parameter) -> Ve
     serde_json::from_value(schema["properties"][name]["x-strings"].clone()).unwrap_or_default()
 }
 
-/// The `params` to send.
+/// Converts the parameters to their declared types, and returns the JSON `params` to send.
 ///
 /// # Errors
-/// A value cannot be kept as it was typed, and the job wants no text.
+/// A value cannot be represented as typed, and the job does not accept a string for it.
 pub fn coerce_params(given: Parameters, job: &JobDescription) -> Result<Value, Failure> {
     let mut params = Map::new();
     for (name, given) in given {
@@ -74,7 +74,7 @@ fn is_string_type(wanted: &str) -> bool {
     matches!(wanted, "str" | "string")
 }
 
-/// A secret read from a file mostly ends with a line end that is not part of it.
+/// Strips one trailing newline from a secret, because a secret read from a file usually has one.
 fn trim_secret_newline(value: Value, declared: &Parameter) -> Value {
     match value {
         Value::String(text) if declared.secret => {
@@ -94,7 +94,7 @@ fn matches_type(value: &Value, wanted: &str) -> bool {
         "list" | "tuple" | "array" => value.is_array(),
         "dict" => value.is_object(),
         "bytes" => value.is_string() || value.get("base64").is_some(),
-        // `object` means anything to ConfD, and a newer daemon's type is not ours to judge.
+        // In ConfD, `object` means any type. Unknown types from a newer daemon are accepted too.
         _ => true,
     }
 }

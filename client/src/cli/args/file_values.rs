@@ -1,8 +1,9 @@
 //! Replaces `{< file}` and `{< -}` in a value with the content of a file or of standard input.
 //!
-//! A value that is nothing else becomes the content, byte for byte; content that is no UTF-8
-//! becomes `{base64: …}`, as parameters of type `bytes` take it. Within a longer text the content
-//! is put in its place. Standard input is read once, however often it is named.
+//! A value that consists only of the placeholder becomes the content, byte for byte. Content that
+//! is not UTF-8 becomes `{base64: …}`, the form that `bytes` parameters accept. Inside a longer
+//! string, the content replaces the placeholder. Standard input is read only once, even if it is
+//! named several times.
 
 use super::params::{ParamValue, Parameters};
 use crate::cli::output::failure::Failure;
@@ -18,11 +19,11 @@ pub trait FileSource {
     /// The bytes of a file; `-` is standard input.
     ///
     /// # Errors
-    /// It cannot be read, or is larger than a request may be.
+    /// The file cannot be read, or exceeds the size limit of a request.
     fn read(&mut self, name: &str) -> Result<Vec<u8>, Failure>;
 }
 
-/// The process's files and standard input. Each is read once, because it may be a pipe.
+/// Reads real files and standard input. Contents are cached, because a pipe can be read only once.
 #[derive(Debug, Default)]
 pub struct CachedFiles {
     cache: BTreeMap<String, Vec<u8>>,
@@ -39,7 +40,8 @@ impl FileSource for CachedFiles {
     }
 }
 
-/// The bytes of a file; `-` is standard input. `limited` names the thing that `bytes_max` limits.
+/// Reads a file, or standard input for `-`. `limited` names the thing that `bytes_max` limits, for
+/// the error message.
 ///
 /// # Errors
 /// The file cannot be read, or is too large.
@@ -64,10 +66,10 @@ pub fn read_limited(name: &str, bytes_max: usize, limited: &str) -> Result<Vec<u
     })
 }
 
-/// Puts contents in place in all values.
+/// Replaces the `{< file}` placeholders in all parameter values.
 ///
 /// # Errors
-/// A file cannot be read, or is no text and stands within a text.
+/// A file cannot be read, or it is not UTF-8 and its placeholder is inside a longer string.
 pub fn expand_files(into: &mut Parameters, contents: &mut dyn FileSource) -> Result<(), Failure> {
     for given in into.values_mut() {
         if expand_value(&mut given.value, contents)? {
@@ -88,7 +90,8 @@ fn expand_value(value: &mut Value, contents: &mut dyn FileSource) -> Result<bool
             items.iter_mut().try_fold(false, |any, item| Ok(expand_value(item, contents)? || any))
         }
         Value::Object(map) => {
-            // An unquoted {< file} within YAML reads as a mapping of `< file` to nothing.
+            // YAML parses an unquoted `{< file}` as a mapping with the key `< file` and a null
+            // value.
             if let Some(name) = unquoted_file_name(map) {
                 *value = content_to_json(contents.read(&name)?);
                 return Ok(true);
@@ -126,7 +129,7 @@ fn expand_string(text: &str, contents: &mut dyn FileSource) -> Result<Option<Val
     Ok(any.then_some(Value::String(filled)))
 }
 
-/// The text before the next mark, the name in it, the text after it.
+/// Finds the next `{< file}`. Returns the text before it, the file name and the text after it.
 fn next_placeholder(text: &str) -> Option<(&str, &str, &str)> {
     let (before, from) = text.split_once("{<")?;
     let (name, after) = from.split_once('}')?;

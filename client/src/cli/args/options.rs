@@ -48,9 +48,10 @@ pub struct Options {
 }
 
 impl Options {
-    /// Reads them from what clap matched.
+    /// Extracts the global options from clap's matches.
     pub fn from_matches(matches: &clap::ArgMatches) -> Options {
-        // Global options are on the innermost command's matches too, where they were given.
+        // The innermost subcommand's matches hold the global options, at whichever level they were
+        // given.
         let mut innermost = matches;
         while let Some((_, sub)) = innermost.subcommand() {
             innermost = sub;

@@ -1,7 +1,7 @@
 //! Parses a job's parameters: inline YAML, `-a '<yaml mapping>'` or `-A '<json object>'`.
 //!
-//! `confd_client` lets people write `user_create username: alice userid: 1001`, which is no YAML
-//! (two pairs on one line). The rule here:
+//! `confd_client` accepts `user_create username: alice userid: 1001`, which is not valid YAML
+//! because it has two pairs on one line. These rules apply:
 //!
 //! * If the first word begins with `{`, or holds several lines, all words together are one YAML
 //!   mapping.
@@ -14,8 +14,8 @@
 //!   certificate) is taken as it is; give it as one word.
 //! * A name without a value is null; an empty word is the empty text.
 //!
-//! Parsing never looks at files and never asks the cluster; `file_values` and `coerce` come after
-//! it.
+//! Parsing reads no files and does not contact the cluster. `file_values` and `coerce` run
+//! afterwards.
 
 use crate::cli::output::failure::Failure;
 use serde_json::Value;
@@ -26,18 +26,18 @@ use tiebeam_proto::yaml::{self, Content, Node};
 /// A parameter's value.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParamValue {
-    /// As YAML or JSON reads it.
+    /// The value as parsed from YAML or JSON.
     pub value: Value,
-    /// A plain scalar as it was typed: `8.10` is the number 8.1, and the text `8.10`.
+    /// The spelling of a plain scalar. For `8.10`, `value` is the number 8.1 and this is `8.10`.
     pub text: Option<String>,
-    /// The value with its spelling, and the text that it was read from.
+    /// The parsed YAML node, which keeps the spelling, and its source text.
     source: Option<(Node, Rc<str>)>,
-    /// The error to report unless the parameter is a string, as for an integer of 25 digits.
+    /// The error to report unless the parameter is a string, such as an integer with 25 digits.
     pub error: Option<String>,
 }
 
 impl ParamValue {
-    /// A value that is no more than that.
+    /// Wraps a JSON value that has no source text.
     pub fn plain(value: Value) -> ParamValue {
         ParamValue { value, text: None, source: None, error: None }
     }
@@ -51,7 +51,7 @@ impl ParamValue {
         ParamValue { value, text, source: Some((node, source)), error: wrong }
     }
 
-    /// Takes the words at and below these JSON pointers as strings, as they were typed.
+    /// Converts the scalars at and below these JSON pointers to strings, with their typed spelling.
     pub fn keep_strings(&mut self, pointers: &[String]) {
         if let Some((mut node, source)) = self.source.take_if(|_| !pointers.is_empty()) {
             node.keep_strings(pointers);
@@ -65,10 +65,10 @@ impl ParamValue {
         self.source.as_ref().map(warnings).unwrap_or_default()
     }
 
-    /// The value for a parameter of any type.
+    /// Returns the value without coercion. `name` is used in the error message.
     ///
     /// # Errors
-    /// It cannot be kept as it was typed.
+    /// The value cannot be represented as it was typed.
     pub fn into_value(self, name: &str) -> Result<Value, Failure> {
         match self.error {
             Some(reason) => Err(Failure::usage(format!("`{name}`: {reason}"))),
@@ -80,16 +80,16 @@ impl ParamValue {
 /// Parameters by name.
 pub type Parameters = BTreeMap<String, ParamValue>;
 
-/// Reads inline words.
+/// Parses inline parameters from command-line words.
 ///
 /// # Errors
-/// What does not follow the rule above.
+/// The words do not follow the rules in the module documentation.
 pub fn parse_words(words: &[String]) -> Result<Parameters, Failure> {
     match words.first() {
         None => Ok(Parameters::new()),
         Some(first) if first.trim_start().starts_with('{') => parse_yaml(&words.join(" ")),
         Some(first) if first.trim_end().contains('\n') => parse_yaml(&words.join("\n")),
-        // Only the first word decides: `nodes: rack=r1` has one value, not two parameters.
+        // Only the first word selects the syntax, so `nodes: rack=r1` is a single parameter.
         Some(first) if split_assignment(first).is_some() => parse_assignments(words),
         Some(_) => parse_pairs(words),
     }
@@ -122,7 +122,8 @@ fn parse_pairs(words: &[String]) -> Result<Parameters, Failure> {
     Ok(parameters)
 }
 
-/// `name:`, or `name: value` in one word (not as the value of a name just before it).
+/// Parses `name:`, or `name: value` in one word. The second form does not apply right after a name,
+/// where the word is that name's value.
 fn parse_pair(word: &str, after_name: bool) -> Option<(String, Option<&str>)> {
     if let Some(name) = word.strip_suffix(':').filter(|name| is_name(name)) {
         return Some((name.to_owned(), None));
@@ -136,8 +137,8 @@ pub fn is_key_word(word: &str) -> bool {
     word.strip_suffix(':').is_some_and(is_name)
 }
 
-/// Whether a bracket or quote that began the last value still stands open: then the next word is
-/// part of it, whatever it looks like.
+/// Whether the last value has an unclosed bracket or quote. If so, the next word always belongs to
+/// that value.
 pub fn is_within_value(words: &[String]) -> bool {
     let mut value: Option<String> = None;
     for word in words {
@@ -157,7 +158,7 @@ fn is_name(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
 }
 
-/// Whether a bracket or quote that began the value still stands open.
+/// Whether the value starts with a bracket or quote that is not closed yet.
 fn is_unclosed(value: &str) -> bool {
     let Some(first) = value.chars().next() else { return false };
     if !matches!(first, '[' | '{' | '"' | '\'') || value.starts_with("{<") {
@@ -185,7 +186,7 @@ fn is_unclosed(value: &str) -> bool {
 /// Reads the words of one value.
 ///
 /// # Errors
-/// It begins like YAML and is none.
+/// The value starts like YAML but is not valid YAML.
 pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, Failure> {
     if words.is_empty() {
         return Ok(ParamValue::plain(Value::Null));
@@ -203,7 +204,7 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, Failure> 
     if typed != text {
         return Ok(ParamValue::from_node(node, text.into()));
     }
-    // A bare word keeps its spelling, for a job that wants a text.
+    // A bare word keeps its spelling, in case the job expects a string.
     let given = ParamValue::from_node(node, text.as_str().into());
     Ok(ParamValue { text: Some(text), error: value.err(), ..given })
 }
@@ -211,7 +212,7 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, Failure> 
 /// Reads one YAML mapping.
 ///
 /// # Errors
-/// It is no YAML, no mapping, or names a parameter twice.
+/// The input is not valid YAML, is not a mapping, or names a parameter twice.
 pub fn parse_yaml(text: &str) -> Result<Parameters, Failure> {
     let bad = |error: String| {
         Failure::usage_hint(
@@ -239,14 +240,14 @@ fn mapping_to_params(node: Node, source: &str) -> Option<Parameters> {
 /// Reads one JSON object.
 ///
 /// # Errors
-/// It is no JSON object.
+/// The input is not a JSON object.
 pub fn parse_json(text: &str) -> Result<Parameters, Failure> {
     let bad = |error: &str| Failure::usage(format!("-A takes a JSON object: {error}"));
     let node = yaml::read_json(text).map_err(|error| bad(&error.to_string()))?;
     mapping_to_params(node, text).ok_or_else(|| bad("this is something else"))
 }
 
-/// Puts further parameters to those that are there.
+/// Adds the parameters in `more` to `into`.
 ///
 /// # Errors
 /// A parameter is given twice.
@@ -266,7 +267,7 @@ fn split_assignment(word: &str) -> Option<(&str, &str)> {
     word.split_once('=').filter(|(name, _)| is_name(name))
 }
 
-/// Reads `name=value name=value`, with `name: value` among them.
+/// Parses `name=value name=value`. Pairs of the form `name: value` may be mixed in.
 fn parse_assignments(words: &[String]) -> Result<Parameters, Failure> {
     let mut pairs: Vec<String> = Vec::new();
     for word in words {

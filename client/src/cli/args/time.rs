@@ -4,13 +4,13 @@ use crate::cli::output::failure::Failure;
 use jiff::civil::{Date, DateTime};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
-/// Seconds of a unit.
+/// Unit suffixes and their lengths in seconds.
 const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400), ("w", 604_800)];
 
-/// Parses `--since` or `--until` into a wire time.
+/// Parses `--since` or `--until` into an RFC 3339 timestamp.
 ///
 /// # Errors
-/// It is no time.
+/// The input is not a recognised time.
 pub fn parse_time(text: &str) -> Result<String, Failure> {
     match resolve_time(text, &Zoned::now()) {
         Some(time) => Ok(time),
@@ -40,7 +40,7 @@ fn resolve_time(text: &str, now: &Zoned) -> Option<String> {
     time.map(|time| time.timestamp().to_string())
 }
 
-/// `90s`, `15m`, `2h`, `3d`, `1w`, also with `ago` behind it.
+/// Parses a duration such as `90s`, `15m`, `2h`, `3d` or `1w`, optionally followed by `ago`.
 fn parse_duration(text: &str) -> Option<SignedDuration> {
     let text = text.strip_suffix("ago").unwrap_or(text).trim_end();
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic()).trim_end();

@@ -33,7 +33,7 @@ impl Execute for Cancel {
     }
 }
 
-/// The word of the wire.
+/// Renders the result with the same string that the API uses.
 pub fn render(answer: Cancelled, screen: &Screen) -> String {
     screen.render_value(&json!(match answer {
         Cancelled::Cancelled => "cancelled",

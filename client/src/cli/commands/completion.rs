@@ -1,5 +1,6 @@
-//! `tiebeam completion`: scripts for shells. Commands and options are in the script; jobs and
-//! their parameters are asked of the cluster while typing, by the hidden command `__complete`.
+//! `tiebeam completion`: prints shell completion scripts. A script lists commands and options
+//! statically. It fetches jobs and their parameters from the cluster through the hidden command
+//! `__complete`.
 
 use super::exec;
 use super::execute::Execute;
@@ -13,7 +14,7 @@ use crate::cli::session::Session;
 use clap::{ArgAction, Args, CommandFactory};
 use clap_complete::Shell;
 
-/// Seconds that completion may take: a person is typing.
+/// Retry limit for completion, in seconds. It is short because the user is typing.
 const RETRY_SECS: u64 = 1;
 
 /// Print a completion script for a shell
@@ -49,13 +50,15 @@ impl Execute for Completion {
     }
 }
 
-/// A shell's script: what clap makes of commands and options, and our part about jobs behind it.
+/// The completion script for a shell: clap's output for commands and options, followed by the
+/// completion of jobs.
 pub fn completion_script(shell: Shell) -> String {
     let mut bytes = Vec::new();
     clap_complete::generate(shell, &mut commands::visible_root_command(), "tiebeam", &mut bytes);
     let mut script = String::from_utf8_lossy(&bytes).into_owned();
     if shell == Shell::Zsh {
-        // The file is the function `_tiebeam`; what it does when it is called stands at its end.
+        // The file is the body of the function `_tiebeam`. Cut off clap's dispatch code at its end,
+        // because `ZSH` brings its own.
         script = script.replacen("#compdef tiebeam\n", "#compdef tiebeam confd_client\n", 1);
         if let Some((functions, _)) = script.rsplit_once("\nif [ \"$funcstack[1]\"") {
             script.truncate(functions.len());
@@ -65,7 +68,7 @@ pub fn completion_script(shell: Shell) -> String {
     script
 }
 
-/// Our part of a shell's script.
+/// The part of a shell's script that completes job and parameter names.
 pub fn job_script(shell: Shell) -> &'static str {
     match shell {
         Shell::Bash => BASH,
@@ -75,7 +78,8 @@ pub fn job_script(shell: Shell) -> &'static str {
     }
 }
 
-/// Behind `exec`, `start` and `help`, words are jobs and parameters: ask the program.
+/// Bash completion for the words after `exec`, `start` and `help`. These are jobs and parameters,
+/// so the script calls `tiebeam __complete`.
 const BASH: &str = r#"
 _tiebeam_words() {
     local at word
@@ -96,7 +100,7 @@ _tiebeam_words() {
 complete -F _tiebeam_words -o bashdefault -o default tiebeam confd_client
 "#;
 
-/// The same for zsh.
+/// Zsh completion for job and parameter names.
 const ZSH: &str = r#"
 _tiebeam_words() {
     local at=0 word
@@ -119,7 +123,7 @@ else
 fi
 "#;
 
-/// The same for fish.
+/// Fish completion for job and parameter names.
 const FISH: &str = r#"
 function __fish_tiebeam_words
     set -l typed (commandline -ct)
@@ -168,7 +172,7 @@ impl Execute for Complete {
     }
 }
 
-/// `name` and `:`, split by bash, are one word.
+/// Rejoins `name` and `:`, which bash splits into two words.
 fn rejoin_colons(words: &[String]) -> Vec<String> {
     let mut joined: Vec<String> = Vec::new();
     for word in words {
@@ -180,8 +184,8 @@ fn rejoin_colons(words: &[String]) -> Vec<String> {
     joined
 }
 
-/// The job, its parameters and the word that is being typed, without options between them; `None`
-/// if that word is an option's value.
+/// Removes options, and returns the job, its parameters and the word being typed. Returns `None` if
+/// that word is an option's value.
 fn without_options(words: Vec<String>) -> Option<Vec<String>> {
     let known = options::Options::augment_args(exec::Exec::command());
     let takes_value = |flag: &str| {
@@ -206,7 +210,7 @@ fn without_options(words: Vec<String>) -> Option<Vec<String>> {
     Some(job.into_iter().chain(kept).chain([typed.clone()]).collect())
 }
 
-/// Whether a parameter's value is next: one may begin with a minus.
+/// Whether the last word is `name:`. The next word is then a value, even if it starts with a minus.
 fn ends_with_key(words: &[String]) -> bool {
     words.last().is_some_and(|word| is_key_word(word))
 }
@@ -215,7 +219,8 @@ fn complete_jobs(jobs: &[String], typed: &str) -> Vec<String> {
     jobs.iter().filter(|job| job.starts_with(typed)).cloned().collect()
 }
 
-/// Parameters that are not given yet, mandatory ones first; nothing in a value's place.
+/// Lists the matching parameters that are not given yet, mandatory ones first. Returns none where a
+/// value is expected.
 fn complete_parameters(job: &JobDescription, before: &[String], typed: &str) -> Vec<String> {
     if ends_with_key(before) {
         return Vec::new();

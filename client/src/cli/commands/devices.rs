@@ -10,7 +10,7 @@ use crate::cli::session::Session;
 use serde_json::{Value, json};
 use tiebeam_proto::rows::{self, Concern};
 
-/// Devices that a line below the table names; the others are counted.
+/// The most devices that an explanation line lists by name. The rest are only counted.
 const NAMED_MAX: usize = 4;
 
 /// Show the state of devices, the worst first
@@ -76,7 +76,7 @@ impl Execute for Devices {
     }
 }
 
-/// The rows; on a terminal with the explanations below them.
+/// Renders the device table. On a terminal, the explanations follow below it.
 pub fn render(table: &Value, is_overview: bool, screen: &Screen) -> String {
     if screen.json {
         return screen.render_value(&table["rows"]);
@@ -109,7 +109,7 @@ fn styled_cell(value: &Value) -> (String, Tone) {
     (text, tone)
 }
 
-/// One line for all devices that have the same trouble.
+/// Renders one line per distinct explanation, with the devices that it applies to.
 fn explanations(rows: &[Value], screen: &Screen) -> String {
     let mut lines: Vec<(&str, Vec<&str>)> = Vec::new();
     for (why, name) in rows.iter().filter_map(|r| r["why"].as_str().zip(r["device"].as_str())) {

@@ -1,7 +1,8 @@
 //! `tiebeam devices import FILE`: the job `device_import` for a file of any encoding and size.
 //!
-//! A file that fits into one request is one job. A larger one is read here and sent in pieces. Each
-//! piece has a dry run before the first is imported, so that bad input registers nothing.
+//! A file that fits into one request is imported by one job. A larger file is parsed here and sent
+//! in chunks. Every chunk has a dry run before the first is imported, so that bad input registers
+//! nothing.
 
 use super::job_result;
 use crate::cli::args::file_values;
@@ -14,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_inventory::{Inventory, hostlist};
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 
-/// Far more than a file needs whose devices fill the configuration.
+/// Size limit of an inventory file. The configuration would be full long before a file reaches it.
 const FILE_BYTES_MAX: usize = 32 << 20;
-/// The text of one request, as a JSON string. The rest of the limit is for the other parameters.
+/// Size limit of one chunk, encoded as a JSON string. The rest of the request is left for the other
+/// parameters.
 const CHUNK_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
 
 /// The options of an import.
@@ -40,12 +42,12 @@ pub struct Import {
     dry_run: bool,
 }
 
-/// The devices of all pieces by what became of them: `added`, `changed` or `kept`.
+/// Device names from all chunks, grouped by result: `added`, `changed` or `kept`.
 type ImportResults = BTreeMap<&'static str, BTreeSet<String>>;
 
 impl Import {
-    /// The file, if the words are `import FILE`. Without such a file, a device that is called
-    /// `import` is meant, if there is one.
+    /// Returns the file name if the arguments are `import FILE`. Returns `None` if that file does
+    /// not exist and a device is named `import`, because the arguments then select devices.
     ///
     /// # Errors
     /// An option of the import is given without a file.
@@ -130,7 +132,8 @@ impl Import {
         Ok(Exit::Ok)
     }
 
-    /// Removes what the earlier pieces added. Only together can pieces collide, or be too large.
+    /// Removes the devices that earlier chunks added. A chunk can fail despite its dry run, because
+    /// chunks may collide or be too large in total.
     fn roll_back(&self, results: &ImportResults, session: &mut Session) {
         let folded =
             |key| results.get(key).map(|all| hostlist::fold(all.iter().map(String::as_str)));
@@ -157,8 +160,8 @@ fn is_device(name: &str, session: &mut Session) -> bool {
     session.client().is_ok_and(list)
 }
 
-/// JSON texts that each fit into a request. A piece repeats the PDUs that its outlets name, because
-/// its dry run sees no other piece.
+/// Splits the devices into JSON strings that each fit into a request. A chunk repeats the PDUs that
+/// its outlets refer to, because its dry run does not see the other chunks.
 fn split_into_chunks(devices: BTreeMap<String, Value>) -> Vec<String> {
     let mut pieces = Vec::new();
     let mut piece = Map::new();
@@ -184,7 +187,7 @@ fn split_into_chunks(devices: BTreeMap<String, Value>) -> Vec<String> {
     pieces
 }
 
-/// Adds a piece's result. A repeated PDU keeps the result that it had first.
+/// Adds a chunk's result to `results`. A repeated PDU keeps its first result.
 fn add_result(results: &mut ImportResults, output: &Value) {
     for key in ["added", "changed", "kept"] {
         let names = hostlist::expand(output[key].as_str().unwrap_or_default()).unwrap_or_default();
@@ -196,7 +199,7 @@ fn add_result(results: &mut ImportResults, output: &Value) {
     }
 }
 
-/// The results in the form that one job gives.
+/// Formats the merged results like the output of a single `device_import` job.
 fn merged_output(results: &ImportResults) -> Value {
     let counts = results.iter().map(|(key, names)| format!("{key} {}", names.len()));
     let mut output = json!({"summary": Vec::from_iter(counts).join(", ")});

@@ -1,4 +1,4 @@
-//! `tiebeam exec`: run a job, wait, print its output. Also what `confd_client` does.
+//! `tiebeam exec`: runs a job, waits for it and prints its output. `confd_client` does the same.
 
 use super::execute::Execute;
 use super::invocation::JobInvocation;
@@ -13,7 +13,8 @@ use std::time::Duration;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
 
-/// Time in which most jobs end; of one that goes on, the id is known from then on.
+/// The time that the first call waits. Most jobs finish within it. For a longer job the call
+/// returns the id, which the Ctrl-C handler and the progress bar need.
 const INITIAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Run a job, wait for its last stage, print its output
@@ -45,7 +46,7 @@ pub struct Exec {
 impl Execute for Exec {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
         let (name, words) = self.invocation.split_job_name()?;
-        // Two words that confd_client takes in a job's place.
+        // `confd_client` accepts `list` and `help` in place of a job name.
         match name {
             "list" => return help::print_list(session),
             "help" => {
@@ -66,7 +67,7 @@ impl Execute for Exec {
             interrupt.set_job(&result.result_jobid);
             match wait_for_result(&client, &result.result_jobid, &interrupt) {
                 Ok(ended) => result = ended,
-                // As an error it would look like a call that made no job.
+                // Report a warning, because an error would suggest that no job was started.
                 Err(error) => result.result_warnings.push(format!("cannot wait for it: {error}")),
             }
         }
@@ -75,7 +76,7 @@ impl Execute for Exec {
     }
 }
 
-/// Waits for a job's end: with a bar if somebody looks on.
+/// Waits for a job's result. Shows a progress bar on a terminal.
 fn wait_for_result(
     client: &blocking::Client,
     job: &str,

@@ -7,9 +7,9 @@ use clap::{CommandFactory, FromArgMatches};
 
 /// A subcommand that can run.
 pub trait Execute: CommandFactory + FromArgMatches {
-    /// Asks, renders, prints.
+    /// Runs the command: calls the cluster, renders the response and prints it.
     ///
     /// # Errors
-    /// Whatever kept it from doing so.
+    /// The arguments are invalid, a call fails, or local I/O fails.
     fn run(self, session: &mut Session) -> Result<Exit, Failure>;
 }

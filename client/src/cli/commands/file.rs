@@ -38,7 +38,7 @@ impl Execute for File {
     }
 }
 
-/// Prints the bytes piece by piece: they may be more than fits into memory.
+/// Prints a command's output. A pipe receives it in chunks, because it may not fit into memory.
 fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit, Failure> {
     let client = session.client()?;
     let is_raw = !session.screen.json && !session.screen.terminal;
@@ -47,7 +47,7 @@ fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit,
     while let Some(at) = from {
         let piece = match client.output_piece(job, command, at) {
             Ok(piece) => piece,
-            // An older master knows the text only.
+            // An older master can only return the output as one string.
             Err(error) if at == 0 && error.code() == Some(ErrorCode::UnknownMethod) => {
                 let text = client.command_output(job, command)?;
                 session.print(&render_output(&text, &session.screen))?;
@@ -75,7 +75,7 @@ fn print_output(job: &str, command: &str, session: &mut Session) -> Result<Exit,
     Ok(Exit::JobFailed)
 }
 
-/// The text as it is; harmless on a terminal.
+/// Renders a job file, with control characters escaped on a terminal.
 pub fn render(text: &str, screen: &Screen) -> String {
     screen.render_value(&json!(text))
 }

@@ -63,7 +63,7 @@ fn follow_job(
     let client = session.client()?;
     let bar = progress::is_interactive().then(JobProgressBar::new);
     let mut previous = Value::Null;
-    // The first look is at once, so that there is something to see from the beginning.
+    // The first poll does not wait, so that the user sees the job's state immediately.
     let mut poll_wait = Duration::ZERO;
     loop {
         let done = client.wait(job, Some(poll_wait))?;
@@ -83,7 +83,7 @@ fn follow_job(
         if done {
             break;
         }
-        // A job that ended since it was waited for needs no bar any more.
+        // Skip the bar if the job finished after the wait returned.
         if let Some(bar) = bar.as_ref().filter(|_| info["outcome"].is_null()) {
             bar.update(job, &info);
         }
@@ -116,7 +116,7 @@ impl Follow {
     }
 }
 
-/// One event as a line.
+/// Renders one event as a line.
 pub fn render_event(event: &Value, screen: &Screen) -> String {
     if screen.json {
         return screen.safe_text(&format!("{event}\n")).into_owned();
@@ -147,7 +147,8 @@ pub fn render_event(event: &Value, screen: &Screen) -> String {
     }
 }
 
-/// The members of an event of another kind, but for those that every line shows.
+/// Formats an event of any other kind as `key value` pairs, without the fields that every line
+/// already shows.
 fn format_other_event(event: &Value) -> String {
     let rest = event.as_object().into_iter().flatten();
     let shown = ["cursor", "kind", "time"];

@@ -57,7 +57,8 @@ pub fn print_help(job: &str, session: &mut Session) -> Result<Exit, Failure> {
     if session.screen.json {
         session.print_value(&json!(client.job_desc(job)?.details))?;
     } else {
-        // job_help of an unknown job may be a text like any other; job_desc says so typed.
+        // Call `job_desc` first, because it returns a typed error for an unknown job. `job_help`
+        // may return an ordinary string.
         client.job_desc(job)?;
         session.print(&render(&client.job_help(job)?, &session.screen))?;
     }
@@ -74,7 +75,7 @@ pub fn print_list(session: &mut Session) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// The help text; on a terminal with its headings in bold.
+/// Renders the help text, with bold headings on a terminal.
 pub fn render(text: &str, screen: &Screen) -> String {
     if screen.json || !screen.colour {
         return screen.render_value(&json!(text));

@@ -11,7 +11,7 @@ use crate::cli::session::Session;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, RpcError, Stage};
 
-/// Records asked for at once.
+/// The most records fetched per call.
 const PAGE_SIZE: u64 = 200;
 
 /// List jobs: those that run, then the others, what ended last first
@@ -105,7 +105,8 @@ impl Execute for History {
 }
 
 impl Filter {
-    /// Adds a hint if `--user` was meant as a filter: that option sets the login.
+    /// Adds a hint to a login error if `--user` was probably meant as a filter. That option sets
+    /// the login.
     fn add_login_hint(&self, error: Error, session: &Session) -> Failure {
         let user = session.options.user.as_deref();
         match (user, &error) {
@@ -142,7 +143,7 @@ impl Filter {
     }
 }
 
-/// The records.
+/// Renders the records as a table, or as JSON.
 pub fn render(records: &[Value], screen: &Screen) -> String {
     if screen.json {
         return screen.render_value(&json!(records));
@@ -152,7 +153,8 @@ pub fn render(records: &[Value], screen: &Screen) -> String {
     screen.render_table(&["job", &submitted, "name", "user", "outcome", "rev", "reason"], &rows)
 }
 
-/// A summary, or a whole record. Audit facts and addenda have no outcome; they say what they are.
+/// Builds the table row for a summary or a full record. Audit records and addenda have no outcome,
+/// so the name column shows their type.
 fn row(record: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     let first = |keys: &[&str]| {
         let found = keys.iter().find_map(|key| record[*key].as_str());

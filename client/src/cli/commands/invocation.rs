@@ -55,10 +55,10 @@ pub struct JobInvocation {
 }
 
 impl JobInvocation {
-    /// The job's name and the words behind it.
+    /// Splits the arguments into the job's name and its inline parameters.
     ///
     /// # Errors
-    /// There is no name.
+    /// No job is named.
     pub fn split_job_name(&self) -> Result<(&str, &[String]), Failure> {
         match (&self.job, self.words.split_first()) {
             (Some(job), _) => Ok((job, &self.words)),
@@ -70,7 +70,7 @@ impl JobInvocation {
         }
     }
 
-    /// The options of the start.
+    /// The options for starting the job.
     pub fn options(&self) -> StartOptions {
         StartOptions {
             reason: self.reason.clone(),
@@ -87,10 +87,10 @@ impl JobInvocation {
         }
     }
 
-    /// The parameters as typed, from all three forms.
+    /// Parses and merges the parameters from inline words, `-a` and `-A`.
     ///
     /// # Errors
-    /// They cannot be read, or one is given twice.
+    /// The parameters cannot be parsed, or one is given twice.
     pub fn parameters(&self) -> Result<Parameters, Failure> {
         let (_, inline) = self.split_job_name()?;
         let mut parameters = params::parse_words(inline)?;
@@ -103,7 +103,8 @@ impl JobInvocation {
         Ok(parameters)
     }
 
-    /// The job's name and the `params` to send: files in place, types as the job declares them.
+    /// Returns the job's name and the `params` to send, with files expanded and values converted to
+    /// their declared types.
     ///
     /// # Errors
     /// As [`parameters`](Self::parameters); a file cannot be read; the job does not exist.
@@ -114,7 +115,8 @@ impl JobInvocation {
             return Ok((name.to_owned(), Value::Null));
         }
         let mut contents = CachedFiles::default();
-        // A file that cannot be read is reported without a cluster.
+        // Read the files first, so that an unreadable one is reported before the cluster is
+        // contacted.
         file_values::expand_files(&mut parameters.clone(), &mut contents)?;
         let job = session.client()?.job_desc(name)?;
         session.warn(coerce::keep_strings(&mut parameters, &job));

@@ -14,7 +14,7 @@ use std::fmt::Write as _;
 use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
 
-/// The text for standard output.
+/// Renders the job's output, or the plan of a dry run, for standard output.
 pub fn render_output(result: &ResultObject, screen: &Screen) -> String {
     match (&result.result_output, &result.result_plan) {
         (Some(output), _) => screen.render_value(output),
@@ -24,7 +24,7 @@ pub fn render_output(result: &ResultObject, screen: &Screen) -> String {
     }
 }
 
-/// The text for standard error.
+/// Renders the warnings, the pending nodes and the job's error for standard error.
 pub fn render_notes(result: &ResultObject, screen: &Screen) -> String {
     let mut text = String::new();
     for warning in &result.result_warnings {
@@ -50,7 +50,7 @@ pub fn render_notes(result: &ResultObject, screen: &Screen) -> String {
     text
 }
 
-/// Prints both and says how the program ends.
+/// Prints the job's output and notes, and returns the exit status.
 ///
 /// # Errors
 /// Standard output cannot be written.
@@ -68,8 +68,8 @@ pub fn print(result: &ResultObject, session: &mut Session) -> Result<Exit, Failu
     Ok(Exit::from_result_code(result.result_code))
 }
 
-/// Notes for a terminal: that a silent job succeeded, and where to find the rest of a truncated
-/// output.
+/// Extra notes for a terminal: a confirmation if a job succeeded without output, or the commands
+/// that fetch a truncated output in full.
 fn terminal_notes(result: &ResultObject, is_silent: bool, session: &mut Session) -> String {
     let job = &result.result_jobid;
     if result.result_code == 0 && is_silent {
@@ -86,7 +86,7 @@ fn terminal_notes(result: &ResultObject, is_silent: bool, session: &mut Session)
     names.map(|name| format!("the whole: tiebeam file {job} --command {name}\n")).collect()
 }
 
-/// Whether some part of an output says that it is not all.
+/// Whether the output has `truncated: true` in any nested object.
 fn is_truncated(output: &Value) -> bool {
     match output {
         Value::Object(members) => {

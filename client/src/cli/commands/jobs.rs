@@ -43,7 +43,7 @@ impl Jobs {
     }
 }
 
-/// The jobs by group and name.
+/// Renders the jobs, sorted by group and name.
 pub fn render(jobs: &[JobDescription], screen: &Screen) -> String {
     let mut jobs: Vec<_> = jobs.iter().collect();
     jobs.sort_by_key(|job| (job.group.as_str(), job.name.as_str()));

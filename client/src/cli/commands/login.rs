@@ -68,7 +68,7 @@ impl Execute for Login {
         };
         // An old token must not be sent, and its file may be gone.
         target.token_file = None;
-        // Who it is says the password, whosever certificate the connection has.
+        // The password identifies the user, regardless of the connection's client certificate.
         target.foreign_cert = false;
         let client = target.clone().client(&options)?;
         let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
@@ -104,7 +104,7 @@ impl Execute for Logout {
             source,
         })?;
         match target.client(&options)?.logout(&token) {
-            // A token that is refused has ended already.
+            // A rejected token is already invalid, so the logout has succeeded.
             Ok(()) | Err(Error::Login { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -118,7 +118,7 @@ impl Execute for Logout {
     }
 }
 
-/// The addresses of all members: the token is good there, too.
+/// Fetches the addresses of all nodes, because the token is valid on each of them.
 fn fetch_node_addresses(client: &blocking::Client) -> Vec<String> {
     let listed = client.run("node_list", json!({}), &StartOptions::volatile());
     member_cache::node_addresses(
@@ -158,7 +158,8 @@ fn save_login(
         ca: target.ca.as_ref().map(absolute),
         user: Some(user.to_owned()),
         token_file: Some(token_file.clone()),
-        // A cluster that wants certificates wants one with the token, too.
+        // Keep the client certificate, because a cluster that requires one also requires it with a
+        // token.
         cert: target.certificate.as_ref().map(|(cert, _)| absolute(cert)),
         key: target.certificate.as_ref().map(|(_, key)| absolute(key)),
         ..ClientFile::default()
@@ -166,7 +167,8 @@ fn save_login(
     let content = serde_json::to_value(&content).map_err(|e| Failure::usage(e.to_string()))?;
     let text = jobfile::yaml(&content);
     if std::fs::read_to_string(&file).ok().as_deref() != Some(text.as_str()) {
-        // Whatever fails from here on, no token stands beside the addresses of another cluster.
+        // Delete the old token first. If a later step fails, it must not be left next to another
+        // cluster's addresses.
         match std::fs::remove_file(&token_file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(failed(&token_file)(error));
@@ -179,7 +181,7 @@ fn save_login(
     Ok(file)
 }
 
-/// Replaces a file by one that only its owner can read; never half of it.
+/// Atomically replaces a file with one that only its owner can read.
 fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{}", std::process::id()));
@@ -191,7 +193,7 @@ fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
     std::fs::rename(&temp_path, path)
 }
 
-/// `{user, expires, file}` as a sentence.
+/// Renders `{user, expires, file}` as a sentence.
 pub fn render(reply: &Value, screen: &Screen) -> String {
     if screen.json {
         return screen.render_value(reply);

@@ -33,7 +33,7 @@ use super::session::Session;
 use clap::{ArgMatches, Args};
 use execute::Execute;
 
-/// A row of the list.
+/// An entry of [`COMMANDS`]: a subcommand's clap definition and its handler.
 pub struct SubcommandEntry {
     clap: fn() -> clap::Command,
     run: fn(&ArgMatches, &mut Session) -> Result<Exit, Failure>,
@@ -83,12 +83,12 @@ unix socket of a local node.\n\n\
 Exit status: 0 ok, 1 job failed, 2 usage or invalid parameter, 3 forbidden or no login, \
 4 unreachable, no master or too busy, 5 unfinished, 6 indeterminate.";
 
-/// The whole program as clap sees it.
+/// The clap definition of the program, with all subcommands.
 pub fn root_command() -> clap::Command {
     build_root(COMMANDS.iter().map(|command| (command.clap)()))
 }
 
-/// The program without the commands that nobody types.
+/// The clap definition of the program, without hidden subcommands.
 pub fn visible_root_command() -> clap::Command {
     let commands = COMMANDS.iter().map(|command| (command.clap)());
     build_root(commands.filter(|command| !command.is_hide_set()))
@@ -109,7 +109,7 @@ fn build_root(commands: impl Iterator<Item = clap::Command>) -> clap::Command {
 /// Runs the command that was matched.
 ///
 /// # Errors
-/// As the command.
+/// Returns the subcommand's error.
 pub fn run(matches: &ArgMatches, session: &mut Session) -> Result<Exit, Failure> {
     let (name, sub_matches) =
         matches.subcommand().ok_or_else(|| Failure::usage("no command is named"))?;

@@ -1,4 +1,4 @@
-//! `tiebeam show`: prints a job's record for people.
+//! `tiebeam show`: prints a job's record in readable form.
 
 use super::execute::Execute;
 use crate::cli::output::diff;
@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 use tiebeam_proto::Stage;
 use tiebeam_proto::time::Time;
 
-/// Lines of a command's output that are shown; `tiebeam file` has all that is kept.
+/// The most lines of a command's output to show. `tiebeam file` prints all stored output.
 const OUTPUT_LINES: usize = 20;
 
 /// Show a job: who, why, stages, commands, changes, result
@@ -40,7 +40,8 @@ impl Execute for Show {
                 &session.client()?,
                 &session.screen,
             );
-            // In a pipe the lines are one more value of the YAML.
+            // In a pipe, print the child jobs as a block scalar, so that the output stays valid
+            // YAML.
             let title = if session.screen.terminal {
                 session.screen.bold("parts")
             } else {
@@ -54,7 +55,7 @@ impl Execute for Show {
     }
 }
 
-/// The record.
+/// Renders a job's record: formatted on a terminal, and otherwise as YAML or JSON.
 pub fn render(info: &Value, screen: &Screen) -> String {
     if screen.json || !screen.terminal {
         return screen.render_value(info);
@@ -140,7 +141,7 @@ fn write_stages(text: &mut String, info: &Value, screen: &Screen) {
     }
 }
 
-/// Microseconds for a person.
+/// Formats a duration in microseconds with a readable unit.
 fn format_micros(micros: i64) -> String {
     match micros.max(0) {
         0..1_000 => format!("{micros} µs"),
@@ -182,7 +183,7 @@ fn write_command(text: &mut String, command: &Value, screen: &Screen) {
     }
 }
 
-/// A titled value, unless there is nothing in it.
+/// Appends a section with a title and a value, unless the value is empty.
 fn write_section(text: &mut String, title: &str, value: &Value, screen: &Screen) {
     let empty = match value {
         Value::Null => true,

@@ -30,7 +30,7 @@ impl Execute for Start {
     }
 }
 
-/// The id, bare or as a JSON string.
+/// Renders the job id, bare or as a JSON string.
 pub fn render(job: &str, screen: &Screen) -> String {
     screen.render_value(&json!(job))
 }

@@ -9,9 +9,9 @@ use crate::cli::session::Session;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
-/// The retry time in seconds, unless `--retry-for` is shorter. A status is wanted at once.
+/// Upper limit for `--retry-for`, in seconds. It is short because `status` should respond quickly.
 const RETRY_SECS: u64 = 3;
-/// Columns of the members' table.
+/// Columns of the node table.
 const COLUMNS: [&str; 6] = ["id", "name", "address", "seat", "state", "version"];
 
 /// Show the cluster: master, revision, members, and which of them answer here
@@ -60,7 +60,7 @@ fn root_cause(error: &crate::Error) -> String {
     deepest.to_string()
 }
 
-/// The members' table: what `cluster_info`, `node_list` and `node_state` say of each.
+/// Builds one row per node from the outputs of `cluster_info`, `node_list` and `node_state`.
 pub fn node_rows(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
     let members = cluster["members"].as_object().into_iter().flatten();
     let row = |(id, role): (&String, &Value)| {
@@ -76,7 +76,8 @@ pub fn node_rows(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
     members.map(row).collect()
 }
 
-/// `cluster_info`'s output (null if it could not be had), the members, and their health.
+/// Renders the output of `cluster_info` (null if that call failed), the node table and the health
+/// checks.
 pub fn render(cluster: &Value, members: &[Value], health: &[Value], screen: &Screen) -> String {
     if screen.json || !screen.terminal {
         return screen.render_value(&json!({"cluster": cluster, "reached": health}));
@@ -133,7 +134,7 @@ fn render_cluster(cluster: &Value, members: &[Value], screen: &Screen) -> String
 /// The number of online voters that may fail before the cluster loses its quorum.
 fn spare_voters(members: &[Value]) -> usize {
     let voters = || members.iter().filter(|member| member["seat"] == "voter");
-    // A suspended node runs no commands and votes all the same.
+    // A suspended node runs no commands, but it still votes.
     let votes = |member: &&Value| member["state"] == "online" || member["state"] == "suspended";
     voters().filter(votes).count().saturating_sub(voters().count() / 2 + 1)
 }

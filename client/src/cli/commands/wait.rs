@@ -31,7 +31,7 @@ impl Execute for Wait {
     }
 }
 
-/// `true` or `false`.
+/// Renders whether the job has finished, as `true` or `false`.
 pub fn render(done: bool, screen: &Screen) -> String {
     screen.render_value(&json!(done))
 }

@@ -58,7 +58,7 @@ impl Execute for WhatHappened {
     }
 }
 
-/// The answers, then the rows.
+/// Renders the summary lines, then the timeline.
 pub fn render(report: &Value, screen: &Screen) -> String {
     if screen.json {
         return screen.render_value(report);
@@ -95,7 +95,8 @@ fn row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     ];
     let more = [cell("job"), cell("reason")];
     match cells.last_mut().filter(|_| screen.terminal) {
-        // People read on; programs want columns.
+        // On a terminal, append the job and the reason to the text. A pipe gets them as separate
+        // columns.
         Some((text, _)) => more.iter().filter(|part| !part.is_empty()).for_each(|part| {
             text.push_str(if text.is_empty() { "" } else { "  " });
             text.push_str(part);
@@ -105,7 +106,7 @@ fn row(row: &Value, screen: &Screen) -> Vec<(String, Tone)> {
     cells
 }
 
-/// A text with its times as the screen shows them.
+/// Reformats every timestamp in `text` for the screen.
 fn localize_times(text: &str, screen: &Screen) -> String {
     let word = |word: &str| {
         let time = word.trim_end_matches(['.', ',', ':', ';', ')']);

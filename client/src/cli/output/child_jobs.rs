@@ -6,7 +6,7 @@ use crate::error::Error;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// Parts that `show` lists.
+/// The most finished child jobs that `show` lists.
 const LISTED_MAX: usize = 100;
 
 /// The depth and the last printed line of each live child job.
@@ -54,7 +54,8 @@ fn live_descendants(parent: &Value, depth: usize) -> Vec<(usize, &Value)> {
 }
 
 impl ChildJobLines {
-    /// A line for each part that has ended or moved on since the last `job_info`.
+    /// Renders a line for each child job that has finished or made progress since the last
+    /// `job_info`.
     pub fn render_updates(
         &mut self,
         info: &Value,
@@ -78,7 +79,7 @@ impl ChildJobLines {
     }
 }
 
-/// The lines of `show`: the newest parts that have ended, then the live ones.
+/// Renders the child jobs for `show`: the newest finished ones, then the running ones.
 pub fn render_child_jobs(info: &Value, client: &Client, screen: &Screen) -> String {
     let mut filter = Map::from_iter([("whole".to_owned(), info["job"].clone())]);
     filter.insert("limit".to_owned(), json!(1000));
@@ -88,7 +89,7 @@ pub fn render_child_jobs(info: &Value, client: &Client, screen: &Screen) -> Stri
     {
         return String::new();
     }
-    // An older master does not know the filter.
+    // Ignore errors, because an older master does not know the `whole` filter.
     let records = client.history_pages(filter).map_while(Result::ok).flat_map(|page| page.records);
     let mut ended =
         Vec::from_iter(records.filter(|part| part["outcome"].is_string()).take(LISTED_MAX + 1));

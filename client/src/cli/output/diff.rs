@@ -4,8 +4,8 @@ use super::screen::{Screen, Tone};
 use serde_json::Value;
 use std::fmt::Write as _;
 
-/// A diff as lines: `+ path: value`, `- path: value`, `~ path: old → new`. What is no list of
-/// changes is shown as a value.
+/// Renders a diff as lines: `+ path: value`, `- path: value`, `~ path: old → new`. Input that is
+/// not a list of changes is rendered as a plain value.
 pub fn render(diff: &Value, screen: &Screen) -> String {
     let Some(changes) = diff.as_array().filter(|list| list.iter().all(is_change)) else {
         return screen.render_value(diff);

@@ -1,4 +1,4 @@
-//! Exit statuses: scripts go by them, so a number never gets another meaning.
+//! Exit statuses. Scripts depend on them, so the meaning of a number must never change.
 
 use crate::error::Error;
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ use tiebeam_proto::outcome::UNFINISHED;
 /// The program's exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// All is well; warnings are still 0.
+    /// Success, with or without warnings.
     Ok = 0,
     /// The job failed, was declined, cancelled, timed out, or conflicted.
     JobFailed = 1,
@@ -16,7 +16,7 @@ pub enum Exit {
     Usage = 2,
     /// Forbidden, or no login.
     Forbidden = 3,
-    /// No member can be reached, there is no master, or it is too busy.
+    /// No node is reachable, there is no master, or the master is too busy.
     Unreachable = 4,
     /// The job still runs.
     Unfinished = 5,
@@ -31,7 +31,7 @@ impl From<Exit> for ExitCode {
 }
 
 impl Exit {
-    /// The status of a job's `result_code`.
+    /// The exit status for a job's `result_code`.
     pub fn from_result_code(code: i64) -> Exit {
         match code {
             0 => Exit::Ok,
@@ -41,7 +41,7 @@ impl Exit {
         }
     }
 
-    /// The status of a failed call.
+    /// The exit status for a failed call.
     pub fn from_error(error: &Error) -> Exit {
         match error {
             Error::Job(result) => Exit::from_result_code(result.result_code),

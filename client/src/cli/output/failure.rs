@@ -1,6 +1,6 @@
 //! The error type of the command line, with its message, hint and exit status.
 //!
-//! The one place where the chain of sources is printed.
+//! Only this module prints an error's chain of sources.
 
 use super::exit::Exit;
 use super::screen::Screen;
@@ -16,20 +16,20 @@ pub enum Failure {
     /// A call failed.
     #[error("{0}")]
     Call(#[from] Error),
-    /// The arguments do not say what is to be done.
+    /// The arguments are invalid or incomplete.
     #[error("{message}")]
     Usage {
-        /// The fault.
+        /// The error message.
         message: String,
-        /// The way out.
+        /// A suggestion for fixing the error.
         hint: Option<String>,
     },
     /// A local file cannot be read or written.
     #[error("cannot {what} {}", path.display())]
     File {
-        /// `read` or `write`.
+        /// The failed operation, such as `read` or `write`.
         what: &'static str,
-        /// Its path.
+        /// The file's path.
         path: PathBuf,
         /// The cause.
         #[source]
@@ -52,7 +52,7 @@ impl Failure {
         Failure::Usage { message: message.into(), hint: None }
     }
 
-    /// A usage failure with the way out.
+    /// A usage error with a hint for fixing it.
     pub fn usage_hint(message: impl Into<String>, hint: impl Into<String>) -> Failure {
         Failure::Usage { message: message.into(), hint: Some(hint.into()) }
     }
@@ -96,7 +96,7 @@ impl Failure {
         }
     }
 
-    /// The key of a call of which nobody knows whether it made a job.
+    /// The request id of a call whose outcome is unknown. The call may have started a job.
     fn request_id(&self) -> Option<&str> {
         match self {
             Failure::Call(error) if error.code() == Some(ErrorCode::OutcomeUnknown) => {
@@ -106,9 +106,9 @@ impl Failure {
         }
     }
 
-    /// The message with every source below it.
+    /// The message, followed by the messages of all its sources.
     fn full_message(&self) -> String {
-        // `Call` is transparent in its text, so the chain begins below the call's own error.
+        // `Call` already displays the inner error, so start with that error's source.
         let mut source = match self {
             Failure::Call(error) => std::error::Error::source(error),
             other => std::error::Error::source(other),
@@ -159,7 +159,7 @@ impl Failure {
     }
 }
 
-/// A hint of the cluster's, which names calls, with the commands that people have for them.
+/// Replaces the RPC method names in a hint from the cluster with the equivalent `tiebeam` commands.
 fn cli_hint(hint: &str) -> String {
     [("job_history", "`tiebeam history`"), ("job_list", "`tiebeam jobs`")]
         .iter()

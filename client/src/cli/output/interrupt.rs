@@ -1,15 +1,15 @@
 //! Handles Ctrl-C while a job runs. The job continues in the cluster, so the handler prints its id.
 //!
-//! One thread waits for the signal. In a pipe it matters as much as at a terminal: a script that is
-//! stopped leaves a job behind that somebody has to find.
+//! One thread waits for the signal. The handler also runs when output is piped, because an
+//! interrupted script leaves a running job that the user must be able to find.
 
 use indicatif::ProgressBar;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Exit status after an interrupt, as shells have it.
+/// Exit status after SIGINT, by shell convention.
 const INTERRUPTED: i32 = 130;
-/// Timeout for the id of a job that is being started when Ctrl-C comes.
+/// The time that the handler waits for the job id if Ctrl-C arrives while the job is being started.
 const ID_WAIT: Duration = Duration::from_secs(2);
 
 /// The state that the Ctrl-C handler needs. Clones share it.
@@ -25,8 +25,8 @@ struct InterruptContext {
 }
 
 impl CtrlCHandler {
-    /// Follows the signal from now on. Without a thread to spare an interrupt ends the program as
-    /// ever, only silently.
+    /// Installs the Ctrl-C handler. If its runtime cannot be created, Ctrl-C still ends the
+    /// program, but prints no job id.
     pub fn install() -> CtrlCHandler {
         let interrupt = CtrlCHandler::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -46,17 +46,17 @@ impl CtrlCHandler {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The job has this id.
+    /// Sets the job id that the handler prints.
     pub fn set_job(&self, id: &str) {
         self.context().job = Some(id.to_owned());
     }
 
-    /// This bar is to go before anything is printed.
+    /// Registers a progress bar, which the handler clears before it prints.
     pub fn set_bar(&self, bar: &ProgressBar) {
         self.context().bar = Some(bar.clone());
     }
 
-    /// The job has ended.
+    /// Marks the job as finished, so that the handler prints nothing.
     pub fn mark_finished(&self) {
         self.context().finished = true;
     }

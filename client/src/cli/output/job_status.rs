@@ -1,25 +1,26 @@
 //! Reduces the response of `job_info` to the status that a person needs.
 //!
-//! Pure. [`current_status`] is the job now, [`new_updates`] what was added since the last look: stages
-//! reached, commands begun and ended; [`new_output`] what the commands that run have printed.
+//! All functions are pure. [`current_status`] summarises the job. [`new_updates`] lists the stages
+//! reached and the commands started or ended since the last poll. [`new_output`] returns the new
+//! output of running commands.
 
 use super::screen::{Screen, Tone, tone_of};
 use serde_json::{Value, json};
 use tiebeam_proto::Stage;
 
-/// A job at one moment.
+/// A job's current status, as the progress bar shows it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct JobStatus {
     /// Progress from 0 to 1, if the job reports it.
     pub fraction: Option<f64>,
-    /// Its name and stage, and what the job says of itself, or else an open command.
+    /// The job's name and stage, followed by its progress message or else a running command.
     pub text: String,
 }
 
-/// Something that happened.
+/// A change in a job between two polls.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobUpdate {
-    /// When, RFC 3339; empty if the record does not say.
+    /// The time in RFC 3339, or empty if the record has none.
     pub time: String,
     /// `stage`, `command` or `output`.
     pub kind: &'static str,
@@ -45,12 +46,12 @@ impl JobUpdate {
     }
 }
 
-/// The last stage that a record has a time for.
+/// The latest stage that has a timestamp in the record.
 pub fn latest_stage(info: &Value) -> Option<Stage> {
     Stage::ALL.into_iter().rev().find(|stage| info["stages"][stage.name()].is_string())
 }
 
-/// The job now.
+/// Summarises a `job_info` response as the job's current status.
 pub fn current_status(info: &Value) -> JobStatus {
     let mut text = info["name"].as_str().unwrap_or_default().to_owned();
     if let Some(stage) = latest_stage(info) {
@@ -72,7 +73,7 @@ pub fn current_status(info: &Value) -> JobStatus {
     JobStatus { fraction: progress_fraction(progress), text }
 }
 
-/// `{done, total}`, `{percent}`, or a percentage.
+/// Converts `{done, total}`, `{percent}` or a bare percentage to a fraction from 0 to 1.
 fn progress_fraction(progress: &Value) -> Option<f64> {
     let share = match (progress["done"].as_f64(), progress["total"].as_f64()) {
         (Some(done), Some(total)) if total > 0.0 => done / total,
@@ -100,7 +101,8 @@ pub fn new_updates(before: &Value, now: &Value) -> Vec<JobUpdate> {
         let known = before["commands"].as_array().into_iter().flatten().find(same);
         updates.extend(command_updates(known.unwrap_or(&Value::Null), command));
     }
-    // At the same time, a command ends before its job does (finished, committed).
+    // For equal timestamps, sort the `finished` and `committed` stages last, because a command ends
+    // before its job does.
     let last = |fact: &JobUpdate| fact.kind == "stage" && fact.text.starts_with(['f', 'c']);
     updates.sort_by(|a, b| (&a.time, last(a)).cmp(&(&b.time, last(b))));
     updates

@@ -5,10 +5,10 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_proto::natural;
 
-/// JSON sorts keys by their names, and people read these first.
+/// Columns that come first, in this order. The others stay in JSON's alphabetical order.
 const LEADING: [&str; 10] =
     ["name", "device", "permit", "id", "devices", "target", "result", "runs", "from", "to"];
-/// A wider cell is read better in YAML.
+/// The widest cell for a default table. Output with a wider cell is printed as YAML.
 const CELL_CHARS_MAX: usize = 200;
 
 /// The value of `--output`.
@@ -27,7 +27,7 @@ struct Listing {
     cells: Vec<Vec<String>>,
     /// The source of the cells.
     rows: Vec<Value>,
-    /// What the output has beside `rows`.
+    /// The output's fields other than `rows`.
     rest: Map<String, Value>,
 }
 
@@ -43,8 +43,8 @@ fn cell(value: &Value) -> String {
     }
 }
 
-/// A cell of RFC 4180. A spreadsheet takes a text for a formula by its first sign, unless `'`
-/// stands before it.
+/// Formats a CSV cell (RFC 4180). A string that a spreadsheet would run as a formula is prefixed
+/// with `'`.
 fn csv_cell(value: &Value) -> String {
     let mut text = cell(value);
     let is_formula =
@@ -59,7 +59,7 @@ fn csv_cell(value: &Value) -> String {
 }
 
 impl Listing {
-    /// A list, a map of maps, or a map with `rows`.
+    /// Builds a listing from a list, a map of maps, or a map with `rows`.
     fn from_output(output: &Value) -> Option<Listing> {
         let named = |row: &Value| if row.is_object() { row.clone() } else { json!({"name": row}) };
         let mut rest = output.as_object().cloned().unwrap_or_default();
@@ -114,7 +114,8 @@ impl Listing {
         lines.filter(|cells| !cells.is_empty()).map(|cells| cells.join(",") + "\n").collect()
     }
 
-    /// A diff, a command's output and a tree of the configuration are no lists to a reader.
+    /// Whether the output suits a table. A diff, a command's output and a configuration tree do
+    /// not.
     fn is_tabular(&self) -> bool {
         let is_short = |cell: &String| cell.len() <= CELL_CHARS_MAX && !cell.contains('\n');
         let is_filled = |at: &usize| self.cells.iter().all(|row| !row[*at].is_empty());
@@ -124,7 +125,8 @@ impl Listing {
     }
 }
 
-/// An output in this format; `None` if the output is to be shown as it is.
+/// Renders a job's output in `format`. Returns `None` if the caller should print the output
+/// unchanged.
 pub fn render(output: &Value, format: Option<ListingFormat>, screen: &Screen) -> Option<String> {
     let effective_format =
         format.or(screen.terminal.then_some(ListingFormat::Table)).filter(|_| !screen.json)?;

@@ -1,7 +1,7 @@
-//! A bar on standard error while a person waits for a job.
+//! A progress bar on standard error, shown while the user waits for a job.
 //!
-//! Polls `job_wait` and `job_info`: both survive a change of the master. In a pipe, and on a
-//! terminal that cannot move its cursor, there is none.
+//! It polls `job_wait` and `job_info`, because both work across a change of master. No bar is shown
+//! in a pipe or on a dumb terminal.
 
 use super::failure::Failure;
 use super::interrupt::CtrlCHandler;
@@ -16,20 +16,21 @@ use std::sync::Once;
 use std::time::Duration;
 use tiebeam_proto::ResultObject;
 
-/// Time between two looks at the job.
+/// Interval between two polls of the job.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The bar's resolution.
 const STEPS: u64 = 1000;
-/// Columns of the bar itself: a fifth of the terminal, and not more than this.
+/// Maximum width of the bar in columns. Up to this limit, the bar takes a fifth of the terminal.
 const BAR_MAX: usize = 24;
-/// Below so many columns the text needs them all, and the share is a number only.
+/// Minimum width of the bar. If it would be narrower, only the percentage is shown, to leave room
+/// for the text.
 const BAR_MIN: usize = 8;
-/// Columns of the time that has passed, such as `59s`, and the space before it.
+/// Width of the elapsed time, such as `59s`, including the space before it.
 const ELAPSED: usize = 4;
 /// Columns of `100%`, and the space before it.
 const PERCENT: usize = 5;
 
-/// Whether a person looks on.
+/// Whether standard error is a terminal that can show a progress bar.
 pub fn is_interactive() -> bool {
     let dumb = std::env::var_os("TERM").is_some_and(|text| text == "dumb");
     std::io::stderr().is_terminal() && !dumb
@@ -38,7 +39,7 @@ pub fn is_interactive() -> bool {
 /// Waits for a job's last stage and returns its result.
 ///
 /// # Errors
-/// As the calls.
+/// A call to the cluster fails.
 pub fn wait_with_progress(
     client: &Client,
     job: &str,
@@ -54,7 +55,7 @@ pub fn wait_with_progress(
     }
 }
 
-/// The bar itself; it goes when it is dropped.
+/// A job's progress bar. Dropping it clears it from the terminal.
 #[derive(Debug)]
 pub struct JobProgressBar {
     bar: ProgressBar,
@@ -62,7 +63,7 @@ pub struct JobProgressBar {
 }
 
 impl JobProgressBar {
-    /// A bar that is not there before there is something to show.
+    /// Creates a bar that stays hidden until its first update.
     pub fn new() -> JobProgressBar {
         let hidden = ProgressDrawTarget::hidden();
         JobProgressBar {
@@ -71,17 +72,17 @@ impl JobProgressBar {
         }
     }
 
-    /// Shows what `job_info` says.
+    /// Updates the bar from a `job_info` response.
     pub fn update(&self, job: &str, info: &Value) {
         let state = job_status::current_status(info);
-        // Asked each time: the window may have become another one.
+        // Query the width on every update, because the window may have been resized.
         let screen = Screen::for_stderr(false);
         let layout = BarLayout::for_width(usize::from(screen.width), state.fraction.is_some());
         if let Ok(style) = ProgressStyle::with_template(&layout.template) {
             self.bar.set_style(style);
         }
         if let Some(fraction) = state.fraction {
-            // In 0..=1 by `state`, so the product fits.
+            // `current_status` clamps the fraction to 0..=1, so the product fits.
             self.bar.set_position((fraction * STEPS as f64) as u64);
         }
         let text = format!("{job} {}", state.text);
@@ -138,7 +139,7 @@ impl BarLayout {
     }
 }
 
-/// The text in so many columns: one that is cut says so.
+/// Truncates `text` to `columns`, and marks a cut with an ellipsis.
 fn truncate_text(text: &str, columns: usize) -> String {
     if text.chars().count() <= columns {
         return text.to_owned();

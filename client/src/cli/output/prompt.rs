@@ -21,7 +21,7 @@ pub fn read_password(question: &str) -> Result<Secret, Failure> {
     tcsetattr(&terminal, OptionalActions::Flush, &silent).map_err(|error| failed(error.into()))?;
     let mut line = zeroize::Zeroizing::new(String::new());
     let read = BufReader::new(&terminal).read_line(&mut line);
-    // The echo comes back whatever reading gave.
+    // Restore the echo even if reading failed.
     let restored = tcsetattr(&terminal, OptionalActions::Flush, &before);
     let _ = writeln!(&terminal);
     read.map_err(failed)?;
@@ -29,10 +29,10 @@ pub fn read_password(question: &str) -> Result<Secret, Failure> {
     Ok(Secret::new(line.trim_end_matches(['\r', '\n'])))
 }
 
-/// Asks whether to go on; only `y` and `yes` mean it.
+/// Asks for confirmation. Only `y` and `yes` confirm.
 ///
 /// # Errors
-/// Nobody is there to be asked.
+/// Standard input is not a terminal, or cannot be read.
 pub fn confirm(question: &str) -> Result<bool, Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage_hint(

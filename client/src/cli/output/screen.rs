@@ -1,8 +1,8 @@
 //! The output device: terminal or pipe, colours, width, JSON. All output passes through it.
 //!
-//! Owns the rules that hold for every command: text of the network never controls the terminal,
-//! colours appear on a terminal only (and not with `NO_COLOR`), a table is aligned on a terminal
-//! and tab-separated in a pipe. It reads the environment in `for_stdout` and `for_stderr` only.
+//! These rules apply to every command. Text from the network is escaped so that it cannot control
+//! the terminal. Colours appear only on a terminal, and not with `NO_COLOR`. Tables are aligned on
+//! a terminal and tab-separated in a pipe. Only `for_stdout` and `for_stderr` read the environment.
 
 use super::times;
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Table, presets};
@@ -12,46 +12,46 @@ use std::fmt::Write as _;
 use std::io::IsTerminal;
 use tiebeam_proto::jobfile;
 
-/// Width if the terminal does not say.
+/// The fallback width, used if the terminal reports none.
 const WIDTH: u16 = 80;
-/// Columns that a text needs to be readable.
+/// The minimum readable width of a text column.
 const TEXT_WIDTH_MIN: u16 = 12;
 
 /// The output settings of one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Screen {
-    /// `-j`.
+    /// Whether to print JSON (`-j`).
     pub json: bool,
     /// Whether the stream is a terminal.
     pub terminal: bool,
-    /// Colours are wanted.
+    /// Whether to use colours.
     pub colour: bool,
-    /// Columns.
+    /// The width in columns.
     pub width: u16,
-    /// Times are shown as this machine's clock has them, not in UTC.
+    /// Whether times are shown in the local time zone instead of UTC.
     pub local: bool,
 }
 
 /// The colour class of a word or a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
-    /// Nothing special.
+    /// No colour.
     Plain,
-    /// Well.
+    /// Success, shown in green.
     Good,
-    /// Not well.
+    /// Failure, shown in red.
     Bad,
-    /// To be looked at.
+    /// Needs attention, shown in yellow.
     Warning,
 }
 
 impl Screen {
-    /// Standard output's.
+    /// The settings for standard output.
     pub fn for_stdout(json: bool) -> Screen {
         Screen::detect(std::io::stdout().is_terminal(), json)
     }
 
-    /// Standard error's.
+    /// The settings for standard error.
     pub fn for_stderr(json: bool) -> Screen {
         Screen::detect(std::io::stderr().is_terminal(), json)
     }
@@ -64,7 +64,7 @@ impl Screen {
         Screen { json, terminal, colour: terminal && !no_colour && !dumb, width, local: terminal }
     }
 
-    /// A pipe.
+    /// The settings for a pipe.
     pub fn plain() -> Screen {
         Screen { json: false, terminal: false, colour: false, width: WIDTH, local: false }
     }
@@ -74,26 +74,29 @@ impl Screen {
         Screen { json: false, terminal: true, colour: true, width: WIDTH, local: false }
     }
 
-    /// A pipe with `-j`.
+    /// The settings for a pipe with `-j`.
     pub fn json_pipe() -> Screen {
         Screen { json: true, ..Screen::plain() }
     }
 
-    /// Text from the network: as it is in a pipe, harmless on a terminal. Line ends and tabs stay.
+    /// Escapes control characters in untrusted text on a terminal, except newlines and tabs. A pipe
+    /// gets the text unchanged.
     pub fn safe_text<'a>(&self, text: &'a str) -> Cow<'a, str> {
         if self.terminal { escape_controls(text, true) } else { Cow::Borrowed(text) }
     }
 
-    /// One line of text from the network: also in a pipe without line ends, tabs, controls.
+    /// Escapes untrusted text to a single line. Newlines, tabs and control characters are escaped
+    /// in a pipe too.
     pub fn safe_line<'a>(&self, text: &'a str) -> Cow<'a, str> {
         escape_controls(text, false)
     }
 
-    /// A value as output: JSON with `-j`; else a bare string, or YAML.
+    /// Renders a value as JSON with `-j`, and otherwise as a bare string or YAML.
     pub fn render_value(&self, value: &Value) -> String {
         let mut text = if self.json {
             let text = serde_json::to_string_pretty(value).unwrap_or_default();
-            // JSON escapes only what is below 0x20; C1 and direction marks are left.
+            // JSON escapes only characters below 0x20, so C1 controls and direction marks still
+            // need escaping.
             if self.terminal { escape_controls(&text, true).into_owned() } else { text }
         } else {
             match value {
@@ -107,7 +110,7 @@ impl Screen {
         text
     }
 
-    /// A value on one line, as YAML would write it within a line.
+    /// Renders a value on one line: a string bare, and anything else as compact JSON.
     pub fn inline(&self, value: &Value) -> String {
         match value {
             Value::String(text) => self.safe_line(text).into_owned(),
@@ -115,7 +118,8 @@ impl Screen {
         }
     }
 
-    /// Rows under a header on a terminal; tab-separated rows without a header in a pipe.
+    /// Renders an aligned table with a header on a terminal, and tab-separated rows without a
+    /// header in a pipe.
     pub fn render_table(&self, header: &[&str], rows: &[Vec<(String, Tone)>]) -> String {
         if !self.terminal {
             let mut text = String::new();
@@ -144,7 +148,7 @@ impl Screen {
             }));
         }
         let wrapped = column_to_wrap(&table.column_max_content_widths(), self.width);
-        // The last column, which is for texts, is always broken into lines.
+        // The last column holds free text and may always wrap.
         let columns = table.column_iter_mut().take(header.len().saturating_sub(1)).enumerate();
         for (_, column) in columns.filter(|(at, _)| Some(*at) != wrapped) {
             column.set_constraint(ColumnConstraint::ContentWidth);
@@ -153,7 +157,7 @@ impl Screen {
         format!("{}\n", lines.join("\n"))
     }
 
-    /// Text in a tone. The text must be harmless already.
+    /// Colours `text` by its tone. The caller must have escaped it already.
     pub fn colourize(&self, text: &str, tone: Tone) -> String {
         match tone {
             Tone::Plain => text.to_owned(),
@@ -163,17 +167,17 @@ impl Screen {
         }
     }
 
-    /// An error's word.
+    /// Styles an error label in bold red.
     pub fn bold_red(&self, text: &str) -> String {
         self.ansi_style(text, "1;31")
     }
 
-    /// A label.
+    /// Styles a label as dim.
     pub fn dim(&self, text: &str) -> String {
         self.ansi_style(text, "2")
     }
 
-    /// A heading.
+    /// Styles a heading as bold.
     pub fn bold(&self, text: &str) -> String {
         self.ansi_style(text, "1")
     }
@@ -186,12 +190,13 @@ impl Screen {
         }
     }
 
-    /// The time zone of the times on a terminal, for the heading above them.
+    /// The name of the time zone in which times are shown, for column headings.
     pub fn time_zone(&self) -> String {
         if self.local { times::zone_name() } else { "UTC".to_owned() }
     }
 
-    /// A wire time: to the second on a terminal, and as its clock has it; whole in a pipe.
+    /// Formats an RFC 3339 time. A terminal gets local time to the second, and a pipe gets the
+    /// value unchanged.
     pub fn format_time(&self, text: &str) -> String {
         if let Some(local) = Some(text).filter(|_| self.local).and_then(times::format_local) {
             return local;
@@ -204,7 +209,7 @@ impl Screen {
     }
 }
 
-/// The tone of an outcome's or stage's word.
+/// The colour class for an outcome or a node state.
 pub fn tone_of(word: &str) -> Tone {
     match word.to_ascii_lowercase().as_str() {
         "ok" | "success" | "online" | "ready" => Tone::Good,
@@ -214,7 +219,8 @@ pub fn tone_of(word: &str) -> Tone {
     }
 }
 
-/// The widest of the columns before the last one, if they leave too little for the last one.
+/// The index of another column to wrap: the widest one before the last, if the last column would be
+/// too narrow otherwise.
 fn column_to_wrap(widths: &[u16], width: u16) -> Option<usize> {
     let (last, before) = widths.split_last()?;
     let taken: usize = before.iter().map(|width| usize::from(*width) + 2).sum();
@@ -223,8 +229,7 @@ fn column_to_wrap(widths: &[u16], width: u16) -> Option<usize> {
     widest.filter(|_| taken + wanted > usize::from(width))
 }
 
-/// Shows every character that could control a terminal, or turn the reading direction, as its
-/// number: `\u{1b}`.
+/// Escapes characters that could control a terminal or change the text direction, as in `\u{1b}`.
 fn escape_controls(text: &str, multiline: bool) -> Cow<'_, str> {
     let harmless = |c: char| (multiline && matches!(c, '\n' | '\t')) || !is_unsafe_char(c);
     if text.chars().all(harmless) {
@@ -249,12 +254,13 @@ fn is_unsafe_char(c: char) -> bool {
         || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Prints on standard error. That nobody reads it is no reason to end otherwise.
+/// Prints on standard error. Write errors are ignored, so that a closed stream does not change the
+/// exit status.
 pub fn print_stderr(text: &str) {
     let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
 }
 
-/// One warning, with its line end.
+/// Renders a warning as one line, including the newline.
 pub fn warning_line(warning: &str, screen: &Screen) -> String {
     format!("{} {}\n", screen.colourize("warning:", Tone::Warning), screen.safe_text(warning))
 }

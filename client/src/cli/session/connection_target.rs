@@ -1,9 +1,9 @@
 //! Finds the cluster and the login: by flags, then `TIEBEAM_*`, then the client file, then the
 //! socket.
 //!
-//! Owns the order and the client file's form. Resolving is pure; what it looks at is handed in as
-//! [`Environment`]. The login that the file names is for the file's addresses and CA: it is not
-//! sent to another cluster.
+//! Defines this order and the format of the client file. Resolution is pure, and takes its inputs
+//! from [`Environment`]. The login in the file is bound to the file's addresses and CA, and is
+//! never sent to another cluster.
 
 use crate::address::Address;
 use crate::cli::args::options::Options;
@@ -27,8 +27,8 @@ pub struct ClientFile {
     /// Members' addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub url: Vec<String>,
-    /// The addresses that all members had at the login: it is good there, too. In a file without
-    /// them the login is for `url` only.
+    /// The addresses of all nodes at login time. The login is valid for these too. If this is
+    /// empty, the login is valid only for `url`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
     /// The cluster's CA.
@@ -46,7 +46,7 @@ pub struct ClientFile {
     /// A client certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cert: Option<PathBuf>,
-    /// Its key.
+    /// The private key of the client certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
 }
@@ -64,7 +64,7 @@ pub struct Environment {
     pub socket: Option<PathBuf>,
 }
 
-/// After this time the program prints what it waits for.
+/// The delay after which a failing call prints why it is waiting.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// The resolved cluster and login.
@@ -84,8 +84,9 @@ pub struct Target {
     pub token_file: Option<PathBuf>,
     /// Client certificate and key.
     pub certificate: Option<(PathBuf, PathBuf)>,
-    /// Whether the certificate is that of the client file's user, and another one asks without a
-    /// password: then it is not shown, for the call would be made as the former.
+    /// Whether the certificate belongs to the client file's user, while another user is named
+    /// without a password. It is then not sent, because the call would run as the certificate's
+    /// owner.
     pub foreign_cert: bool,
     /// The cluster of the client file's login, if that login was ignored because this is another
     /// cluster.
@@ -93,13 +94,14 @@ pub struct Target {
 }
 
 impl Environment {
-    /// The process's own.
+    /// Reads the inputs of this process: its variables, the client file and the local socket.
     ///
     /// # Errors
     /// The client file or a variable cannot be read.
     pub fn from_process(options: &Options) -> Result<Environment, Failure> {
         let mut variables = tiebeam_variables()?;
-        // A path that somebody named is meant, also while the node behind it still starts.
+        // Use an explicitly named socket even if it does not exist yet, because its node may still
+        // be starting.
         let named = variables.get("SOCKET").map(PathBuf::from);
         let socket =
             named.or_else(|| Some(PathBuf::from(DEFAULT_SOCKET)).filter(|path| path.exists()));
@@ -117,11 +119,12 @@ impl Environment {
                 hint,
             ));
         }
-        // A flag outweighs variables, which may be those of another cluster.
+        // `--cluster` overrides the variables, which may describe another cluster.
         if options.cluster.is_some() && !file.url.is_empty() {
             variables.clear();
         }
-        // `tiebeam logout` removes the token. A call without a login is told to log in.
+        // `tiebeam logout` deletes the token file. The call then goes without a login, and its
+        // error asks the user to log in.
         file.token_file = file.token_file.filter(|path| path.exists());
         let named = options.ca.clone().or_else(|| variables.get("CA").map(PathBuf::from));
         let both = named.as_ref().zip(file.ca.as_ref());
@@ -133,7 +136,8 @@ impl Environment {
     }
 }
 
-/// The process's `TIEBEAM_*` variables that are not empty. What else is there may be no text.
+/// The non-empty `TIEBEAM_*` variables of this process. Other variables are skipped, because they
+/// may not be UTF-8.
 fn tiebeam_variables() -> Result<BTreeMap<String, String>, Failure> {
     let mut variables = BTreeMap::new();
     for (key, value) in std::env::vars_os() {
@@ -147,7 +151,7 @@ fn tiebeam_variables() -> Result<BTreeMap<String, String>, Failure> {
     Ok(variables)
 }
 
-/// The addresses that flags name, or else the variables.
+/// The addresses from `--url`, or else from `TIEBEAM_URL`.
 fn named_urls(options: &Options, variables: &BTreeMap<String, String>) -> Vec<String> {
     if !options.url.is_empty() {
         return options.url.clone();
@@ -156,20 +160,20 @@ fn named_urls(options: &Options, variables: &BTreeMap<String, String>) -> Vec<St
     split_urls(text)
 }
 
-/// The addresses in a variable.
+/// Splits a variable's value into addresses, at commas and spaces.
 fn split_urls(text: &str) -> Vec<String> {
     text.split([',', ' ']).filter(|url| !url.is_empty()).map(str::to_owned).collect()
 }
 
-/// Whether two names lead to the same content.
+/// Whether two paths are equal or their files have the same content.
 fn is_same_file(one: &Path, other: &Path) -> bool {
     let read = |path: &Path| std::fs::read(path).ok();
     one == other || read(one).is_some_and(|content| read(other) == Some(content))
 }
 
 impl ClientFile {
-    /// Whether the file is about the cluster with these addresses. They are given as members of
-    /// one, so one of them that it knows tells. Without an address of its own it is about any.
+    /// Whether this file describes the cluster at `urls`. One known address is enough, because all
+    /// of `urls` belong to one cluster. A file without addresses matches any cluster.
     fn matches_cluster(&self, urls: &[String]) -> bool {
         let read = |url: &String| Address::parse(url).ok();
         let known: Vec<Address> = self.url.iter().chain(&self.members).filter_map(read).collect();
@@ -189,8 +193,8 @@ impl ClientFile {
         urls
     }
 
-    /// Takes those of these addresses for members' that lead to one: the cluster mostly tells
-    /// numbers, and people type names.
+    /// Adds each of `urls` to `members` if it resolves to a known node. This is needed because the
+    /// cluster usually reports IP addresses, while users type host names.
     fn add_host_aliases(&mut self, urls: &[String]) {
         if self.login_cluster().is_none() || self.matches_cluster(urls) {
             return;
@@ -203,7 +207,8 @@ impl ClientFile {
         }
     }
 
-    /// The cluster of the file's login, if it has one.
+    /// Describes the cluster that the file's login belongs to. Returns `None` if the file has no
+    /// login.
     fn login_cluster(&self) -> Option<String> {
         let mut parts = self.url.clone();
         parts.extend(self.ca.iter().map(|ca| format!("CA {}", ca.display())));
@@ -212,7 +217,7 @@ impl ClientFile {
     }
 }
 
-/// Explains that the client file's login is for another cluster than this address.
+/// Builds the error for a call to `address` when the stored login belongs to another cluster.
 pub fn wrong_cluster_error(address: &str, login_cluster: &str) -> Failure {
     let text = format!("nobody is logged in at {address}: the kept login is for {login_cluster}");
     let hint = format!("`tiebeam login NAME --url {address} --ca FILE` logs in there");
@@ -227,7 +232,7 @@ pub fn default_client_file() -> Option<PathBuf> {
     Some(folder.or_else(|| Some(home()?.join(".config")))?.join("tiebeam/client.yaml"))
 }
 
-/// The user's home folder: `$HOME`, or what the user database says.
+/// The user's home directory, from `$HOME` or the user database.
 pub fn home() -> Option<PathBuf> {
     std::env::home_dir().filter(|path| path.is_absolute())
 }
@@ -243,12 +248,12 @@ fn read_file(path: &Path) -> Result<ClientFile, Failure> {
     }
 }
 
-/// Finds the target. Each value is taken from the first place that has it; a password and a token
-/// stand for each other, so a password given by flag is not overruled by a token of the file. The
-/// file's login is ignored for another user, a client certificate, or another cluster.
+/// Resolves the target. Each value comes from the first source that has it. Password and token
+/// count as one value, so a token in the file does not override a password from a flag. The file's
+/// login is ignored for another user, with a client certificate, or for another cluster.
 ///
 /// # Errors
-/// No place names an address.
+/// No source names an address.
 pub fn resolve_target(options: &Options, env: &Environment) -> Result<Target, Failure> {
     let variable = |key: &str| env.variables.get(key).cloned();
     let path = |key: &str| variable(key).map(PathBuf::from);
@@ -349,7 +354,7 @@ fn cluster_name(options: &Options) -> Option<String> {
         .or(std::env::var("TIEBEAM_CLUSTER").ok().filter(|name| !name.is_empty()))
 }
 
-/// The client file of the cluster that is named, or else the usual one.
+/// The path of the named cluster's client file, or else of the default one.
 pub fn login_file(options: &Options) -> Result<Option<PathBuf>, Failure> {
     let Some(name) = cluster_name(options) else { return Ok(default_client_file()) };
     if !name.starts_with(char::is_alphanumeric) || name.contains('/') {
@@ -412,7 +417,7 @@ mod tests {
         ));
     }
 
-    /// What the file of a login, with a certificate, gives to who asks this address.
+    /// Resolves the target for `url` against a client file that has a login and a certificate.
     fn target_for(url: &str, user: Option<&str>, other_ca: bool) -> Target {
         let (cert, key) = (Some("/file/cert".into()), Some("/file/key".into()));
         let members = vec!["10.0.0.4:20003".into()];

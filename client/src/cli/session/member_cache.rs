@@ -1,10 +1,10 @@
 //! Caches the cluster's addresses between runs, so that a call works while the configured node is
 //! down.
 //!
-//! `TIEBEAM_URL` may name one member, and that one may be down. So each run keeps the addresses of
-//! all members in the user's cache folder, by the CA and the first address; no login is among them.
-//! Members are verified by the same CA, wherever their address comes from. A failure to write the
-//! cache is ignored.
+//! `TIEBEAM_URL` may name a single node, which may be down. The addresses of all nodes are
+//! therefore stored in the user's cache directory, keyed by the CA and the first address. The cache
+//! holds no credentials. Cached nodes are verified against the same CA as configured ones. A
+//! failure to write the cache is ignored.
 
 use super::connection_target::{Target, home};
 use crate::{StartOptions, blocking};
@@ -14,17 +14,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tiebeam_proto::canonical;
 
-/// The cache's lifetime. It is long, because membership changes by hand.
+/// The cache's lifetime. It can be long, because membership changes are manual and rare.
 const AGE_MAX: Duration = Duration::from_secs(600);
-/// Addresses of a list: 7 voters and 64 learners are all that a cluster can have.
+/// The most addresses read from the cache. A cluster has at most 7 voters and 64 learners.
 const MEMBERS_MAX: usize = 71;
 
-/// The list of one cluster.
+/// The file that caches one cluster's node addresses.
 #[derive(Clone, Debug)]
 pub struct MemberCache(PathBuf);
 
 impl MemberCache {
-    /// The list for a target; none for a socket, or without a home folder.
+    /// The cache for a target. Returns `None` for a unix socket, or without a home directory.
     pub fn for_target(target: &Target) -> Option<MemberCache> {
         let (first, ca) = (target.urls.first()?, std::fs::read(target.ca.as_ref()?).ok()?);
         let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
@@ -35,7 +35,7 @@ impl MemberCache {
         Some(MemberCache(cache?.join("tiebeam/members").join(name)))
     }
 
-    /// The addresses that were there last.
+    /// The cached addresses.
     pub fn addresses(&self) -> Vec<String> {
         let text = std::fs::read_to_string(&self.0).unwrap_or_default();
         text.lines().take(MEMBERS_MAX).map(str::to_owned).collect()
@@ -46,9 +46,9 @@ impl MemberCache {
         changed.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < AGE_MAX))
     }
 
-    /// Asks the cluster for its members and keeps them, unless it was asked just before.
+    /// Fetches the node list from the cluster and caches it, unless the cache is still fresh.
     pub fn refresh(&self, client: &blocking::Client) {
-        // Asked for nothing, a call is one too many in each run.
+        // If the cache cannot be written, fetching would waste a call on every run.
         if self.is_fresh() || !self.is_writable() {
             return;
         }

@@ -31,15 +31,16 @@ impl Session {
         Session { options, screen, client: None, login_cluster: None, members: None }
     }
 
-    /// The client, made at first use from flags, environment and client file.
+    /// Returns the client. The first call builds it from the flags, the environment and the client
+    /// file.
     ///
     /// # Errors
-    /// No target, or one that cannot be used.
+    /// No cluster is configured, or its settings are invalid.
     pub fn client(&mut self) -> Result<blocking::Client, Failure> {
         if self.client.is_none() {
             let environment = connection_target::Environment::from_process(&self.options)?;
             let mut target = connection_target::resolve_target(&self.options, &environment)?;
-            // At a socket nobody can log in.
+            // A unix socket has no login, so the hint about the stored login does not apply.
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
             self.members = MemberCache::for_target(&target);
             target.urls.extend(self.members.iter().flat_map(MemberCache::addresses));
@@ -48,14 +49,15 @@ impl Session {
         self.client.clone().ok_or(Failure::Call(Error::NoAddress))
     }
 
-    /// Keeps the addresses of the members for the next run, in which this one may be down.
+    /// Caches the node addresses for the next run, when the configured node may be down.
     pub fn refresh_member_cache(&self) {
         if let (Some(members), Some(client)) = (&self.members, &self.client) {
             members.refresh(client);
         }
     }
 
-    /// A command's failure; one for the lack of a login says where the login is that is kept.
+    /// Extends a login error with the cluster that the stored login belongs to, if that is another
+    /// one. Other errors are returned unchanged.
     pub fn add_login_hint(&self, failure: Failure) -> Failure {
         let Some(login_cluster) = &self.login_cluster else { return failure };
         match failure {
@@ -69,7 +71,7 @@ impl Session {
     /// Prints text that is already rendered.
     ///
     /// # Errors
-    /// Standard output cannot be written, e.g. as its reader went away.
+    /// Standard output cannot be written, for example because the pipe is closed.
     pub fn print(&self, text: &str) -> Result<(), Failure> {
         self.print_bytes(text.as_bytes())
     }

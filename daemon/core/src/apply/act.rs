@@ -12,8 +12,8 @@ use tiebeam_proto::Outcome;
 use tiebeam_proto::time::Time;
 
 impl State {
-    /// Checks the rights once more before a job's first request, because a drain may have taken
-    /// days, and counts the use of a permit.
+    /// Rechecks the job's rights before its first request, and consumes one use of its permit. The
+    /// recheck is needed because a drain may have taken days.
     pub(super) fn begin_act(&mut self, sequence: u64) -> Result<(), AccessDenied> {
         let job = self.jobs[&sequence].clone();
         let rule = self.reauthorize(&job)?;
@@ -62,12 +62,13 @@ impl State {
         ApplyResult::Done
     }
 
-    /// Notes a job that has sent something among the last acts of its device.
+    /// Adds the job to its device's past actions, if it has sent a request.
     pub(super) fn record_past_act(&mut self, job: &Job, outcome: Outcome, time: Time) {
         let Some(aim) = job.act_target().filter(|_| job.has_acted()) else { return };
         let mut acts = self.acts_on(&aim.device).to_vec();
         if acts.len() >= PAST_ACTS_MAX {
-            // Other acts must not push out those that a rule still counts.
+            // Evict the least important action, so that those which a rule still counts are
+            // retained.
             let weight = |act: &PastAct| {
                 (act.member_at_risk(self.clock_us), act.is_recent_restart(self.clock_us))
             };
@@ -85,7 +86,7 @@ impl State {
         self.acts.insert(Arc::from(aim.device.as_str()), acts);
     }
 
-    /// Drops the acts of devices that are not registered any more.
+    /// Drops the past actions of devices that are not registered.
     pub(super) fn prune_past_acts(&mut self) {
         let gone = self.acts.keys().filter(|name| self.config.at(&["devices", name]).is_none());
         for name in gone.cloned().collect::<Vec<_>>() {
@@ -102,7 +103,7 @@ mod tests {
     use crate::permit::Permit;
     use crate::proposal::{Body, Finish, Intent, Plan, RequiredRights, Schedule, Submission};
 
-    /// A State in which only a permit with so many uses allows acts.
+    /// Builds a State in which actions are allowed only by one permit with `uses` uses.
     fn state_with_permit(uses: u64) -> State {
         let mut state = fixture::state();
         let to = fixture::submission(&state).user.to_string();
@@ -170,7 +171,7 @@ mod tests {
         let state = &mut state_with_permit(99);
         for nth in 0..2 * PAST_ACTS_MAX {
             let job = start_act(state, "n1", nth == 0);
-            // Node 12 is no member, so the request has ended at once.
+            // Node 12 is not a member, so the request ends immediately.
             try_send_intent(state, job, 12);
             fail(state, job);
         }

@@ -24,7 +24,8 @@ impl State {
         entry: &mut ApplyContext,
         revoke: &RevokeToken,
     ) -> ApplyResult {
-        // Sockets that were opened with the token end now, not with the next change.
+        // Wake the waiters, so that sockets opened with this token close immediately instead of at
+        // the next change.
         entry.wake_loops();
         if self.revoked.len() < REVOKED_MAX {
             self.revoked.insert(Arc::from(revoke.token.as_str()), revoke.expires_us);

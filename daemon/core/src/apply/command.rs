@@ -12,7 +12,7 @@ use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::{AddendumRecord, CommandRecord, FORMAT};
 use tiebeam_proto::{ErrorCode, RpcError, Stage};
 
-/// Bytes of output that all commands of a job may keep in its record.
+/// Limit on the total command output in one job's record, in bytes.
 const JOB_OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 impl State {
@@ -23,7 +23,8 @@ impl State {
         self.jobs.get_mut(&sequence).map(Arc::make_mut)
     }
 
-    /// The answer to an intent that makes no new command.
+    /// Checks an intent. Returns the result for a duplicate or refused one, or `None` if it creates
+    /// a new command.
     fn admit_intent(&mut self, intent: &Intent) -> Option<ApplyResult> {
         let conflict = |text: &str| Some(refused(ErrorCode::Conflict, text));
         let Some(job) = self.jobs.get(&intent.job).filter(|_| self.running.contains(&intent.job))
@@ -70,7 +71,8 @@ impl State {
             lost: false,
             terms: intent.terms,
         });
-        // A node that was removed meanwhile would never report the command's result.
+        // Refuse the command if its node was removed meanwhile, because that node would never
+        // report a result.
         let result = if is_member { "open" } else { "refused" };
         let evidence = "its node was no member any more when it was to begin".to_owned();
         job.record_mut().commands.push(Arc::new(CommandRecord {
@@ -112,9 +114,9 @@ impl State {
         ApplyResult::Done
     }
 
-    /// A command of a job in doubt ended after all: an addendum, and its locks go with the last.
-    /// A report that it is still not known how the command ended says nothing new, so it leaves
-    /// the doubt as it is and no record.
+    /// Archives the late result of a job in doubt as an addendum. The job's locks are all released
+    /// once its last open command has a result. A report without a definite result adds no
+    /// information, so it leaves the doubt unchanged and creates no record.
     fn apply_late_result(&mut self, entry: &mut ApplyContext, ended: &CommandEnded) -> ApplyResult {
         if !ended.record.is_definite() {
             return ApplyResult::Done;
@@ -122,7 +124,7 @@ impl State {
         let mut doubt = self.doubts.get(&ended.job).cloned().expect("the caller looked");
         let is_reported =
             |(key, node): &(String, u32)| *key == ended.key && *node == ended.record.node;
-        // A node of the same id that joined since has no journal of it.
+        // Ignore a node that rejoined under the same id, because it has no journal of this command.
         let lost = doubt.gone.contains(&ended.record.node);
         if lost || !doubt.commands.iter().any(is_reported) {
             return ApplyResult::Done;
@@ -175,7 +177,7 @@ mod tests {
         archived_records(apply(state, command_ended(result)).1)
     }
 
-    /// A job that holds `locks` and runs a command on `node`.
+    /// Builds a State with a job that holds `locks` and runs a command on `node`.
     fn state_with_command(node: u32, locks: Vec<Lock>) -> State {
         let mut state = state();
         let mut call = submission(&state);
@@ -186,7 +188,7 @@ mod tests {
         state
     }
 
-    /// A job that holds `locks` and ended without knowing of its command.
+    /// Builds a State with a job that holds `locks` and ended without its command's result.
     fn state_in_doubt(locks: Vec<Lock>) -> State {
         let mut state = state_with_command(11, locks);
         let plan = Plan::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
@@ -216,7 +218,7 @@ mod tests {
         assert_eq!(ends_as(false), Some(Outcome::Timeout), "a node's deadline came first");
     }
 
-    /// How a job without a cancel, whose only command ended well, ends if its plan says `outcome`.
+    /// Finishes job 1 with a plan that claims `outcome`. Returns the recorded outcome and error.
     fn finish_as(state: &mut State, outcome: Outcome) -> (Option<Outcome>, String) {
         let plan = Plan::unsuccessful(state.revision, outcome, "node 13: its job was cancelled");
         let finish = Finish { job: 1, plan, executed: None, finished: Time(4) };

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
-/// A plan's writes, tried out on State but not yet kept.
+/// The result of evaluating a plan's writes, before it is committed to State.
 pub(crate) struct PendingWrites {
     pub config: Tree,
     pub credentials: OrdMap<Arc<str>, Credential>,
@@ -30,22 +30,23 @@ pub(crate) struct PendingWrites {
 }
 
 impl PendingWrites {
-    /// Whether there is a new revision in it.
+    /// Whether the writes change the configuration, and so create a revision.
     pub(crate) fn makes_revision(&self) -> bool {
         !self.changes.is_empty()
     }
 }
 
 impl State {
-    /// Whether everything that the plan looked at is as it saw it.
+    /// Whether every path that the plan read is unchanged since.
     pub fn reads_are_current(&self, reads: &[PlanRead]) -> bool {
         reads.iter().all(|read| {
-            // A path that is none was never read: the plan is to be made again.
+            // An invalid path cannot have been read, so treat the plan as stale.
             Path::parse(&read.path).is_ok_and(|path| self.config.revision_at(&path) == read.seen)
         })
     }
 
-    /// Tries a plan's writes on the newest configuration, under the next revision.
+    /// Evaluates a plan's writes against the newest configuration, as the next revision. State is
+    /// not changed.
     pub(crate) fn try_writes(&self, writes: &[Write]) -> Result<PendingWrites, ConfigViolation> {
         let mut pending = self.empty_pending(self.config.clone());
         let mut touched = BTreeSet::new();
@@ -79,7 +80,8 @@ impl State {
         }
     }
 
-    /// Notes what changed at the paths that were written, and checks it.
+    /// Computes the diff at the written paths, drops the data of deleted accounts, and validates
+    /// the result against the schema.
     fn diff_and_validate(
         &self,
         pending: &mut PendingWrites,
@@ -187,7 +189,7 @@ impl State {
         Ok(())
     }
 
-    /// Keeps what was tried. Returns the revision, if there is a new one.
+    /// Commits evaluated writes to State. Returns the new revision, if there is one.
     pub(crate) fn commit_writes(&mut self, pending: &PendingWrites) -> Option<u64> {
         for sequence in &pending.released {
             let doubt = self.doubts.remove(sequence).expect("it was there when it was tried");
@@ -216,8 +218,8 @@ impl State {
     }
 }
 
-/// The topmost path at which setting `at` shows: maps that are made on the way are a part of the
-/// change, or undoing it would leave them behind.
+/// The topmost path that changes when `at` is set. Parent maps that the write creates belong to the
+/// change, because an undo would otherwise leave them behind.
 fn topmost_change(config: &Tree, at: &Path) -> Path {
     let (mut top, mut node) = (Path::root(), Some(config.root()));
     for name in at.names() {
@@ -227,7 +229,8 @@ fn topmost_change(config: &Tree, at: &Path) -> Path {
     top
 }
 
-/// Drops what belongs to accounts that end, also where a rollback gives the name to another one.
+/// Drops the credentials, join tokens and permits of deleted accounts. This includes an account
+/// whose name a rollback gives to another.
 fn purge_ended_accounts(before: &Tree, pending: &mut PendingWrites) {
     let touches_users =
         |change: &Change| change.path.is_empty() || change.path.starts_with("users");
@@ -245,8 +248,8 @@ fn purge_ended_accounts(before: &Tree, pending: &mut PendingWrites) {
     }
 }
 
-/// A user who goes takes the password along, whichever job it was: one who comes back by a rollback
-/// has none.
+/// Drops the credentials of removed users, whichever job removed them. A user restored by a
+/// rollback therefore has no password.
 fn drop_orphan_credentials(pending: &mut PendingWrites) {
     let touches_users = |change: &Change| {
         change.op != ChangeOp::Add && (change.path.is_empty() || change.path.starts_with("users"))

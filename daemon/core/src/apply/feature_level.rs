@@ -1,7 +1,7 @@
 //! Applies cluster-wide switches: a higher feature level, or a new cluster key.
 //!
-//! Both are announced by the master and decided here: an announcement that does not fit State any
-//! more changes nothing.
+//! The master proposes both, and apply validates them against State. An outdated proposal changes
+//! nothing.
 
 use super::ApplyContext;
 use crate::effect::{ApplyResult, EventBody};
@@ -9,7 +9,7 @@ use crate::proposal::{KeyStep, RaiseLevel};
 use crate::state::State;
 
 impl State {
-    /// A level is refused unless every member supports it.
+    /// Raises the feature level, but only if every member supports the new one.
     pub(super) fn apply_raise_level(
         &mut self,
         entry: &mut ApplyContext,
@@ -43,8 +43,8 @@ impl State {
         let key = &mut self.shared_key;
         match step {
             KeyStep::Made { number, print } => {
-                // A new key that is not in use yet may be lost with the node that made it, so it
-                // may be replaced.
+                // An unused new key may be replaced, because it may have been lost with the node
+                // that generated it.
                 if *number > key.number && (key.due || (key.number > 0 && !key.used)) {
                     (key.number, key.print) = (*number, print.clone());
                     (key.used, key.due) = (false, false);

@@ -11,10 +11,10 @@ use tiebeam_proto::outcome::Move;
 use tiebeam_proto::record::NodesApplied;
 use tiebeam_proto::{Outcome, Stage};
 
-/// Doubts without locks that State keeps at once.
+/// The most in-doubt jobs without locks that State retains.
 const UNLOCKED_DOUBTS_MAX: usize = 1_000;
 
-/// The nodes of commands, each once.
+/// The distinct nodes of these commands.
 pub(super) fn command_nodes(commands: &[(String, u32)]) -> Vec<u32> {
     let nodes: BTreeSet<u32> = commands.iter().map(|(_, node)| *node).collect();
     nodes.into_iter().collect()
@@ -64,10 +64,11 @@ impl State {
         job
     }
 
-    /// Compares how a plan says that the job ended with what State knows of it. A job that nobody
-    /// cancelled is not said to be: it is late if the clock says so, here or on a node that stopped
-    /// a command of it for that. And none but one that ended well has a known end while the end of
-    /// a command is not known.
+    /// Corrects the plan's outcome against State.
+    ///
+    /// A job that was never cancelled cannot end as cancelled. It times out if its deadline has
+    /// passed, by cluster time or on a node that stopped one of its commands, and fails otherwise.
+    /// Any outcome other than ok becomes indeterminate while a command's result is unknown.
     fn correct_outcome(&self, job: &Job, plan: &mut Plan) {
         if plan.outcome == Outcome::Cancelled && job.cancel.is_none() {
             let late = job.was_stopped() || self.clock_us >= job.deadline_us;
@@ -85,7 +86,7 @@ impl State {
         }
     }
 
-    /// Gives a job's locks back, or keeps them in doubt while the end of a command is not known.
+    /// Releases a job's locks, or keeps them in doubt while a command's result is unknown.
     fn release_or_retain_locks(&mut self, job: &mut Job, finish: &Finish) {
         let open: Vec<_> = job.open_commands().map(|c| (c.key.clone(), c.node)).collect();
         let unknown = job
@@ -128,9 +129,9 @@ impl State {
         self.prune_doubts();
     }
 
-    /// Ends doubts that hold no locks and whose late evidence can matter to nobody any more: the
-    /// job's record is given up, or there are too many of them; then the oldest go. Doubts that
-    /// hold locks end by evidence or by `lock_release` only.
+    /// Drops doubts without locks whose late results are of no use: those whose job record was
+    /// truncated, and the oldest ones beyond the limit. A doubt with locks ends only through a late
+    /// result or `lock_release`.
     pub(super) fn prune_doubts(&mut self) {
         let floor = self.chain.floor_index;
         let unlocked = self.doubts.iter().filter(|(_, doubt)| doubt.locks.is_empty());
@@ -144,8 +145,8 @@ impl State {
         }
     }
 
-    /// Whether a job ends in doubt although State now has all its commands' results. Its master
-    /// missed the last one, and must decide again.
+    /// Whether the plan ends the job in doubt although State has all its commands' results. The
+    /// master then missed the last result, and must decide again.
     fn is_doubt_outdated(&self, finish: &Finish) -> bool {
         let Some(job) = self.jobs.get(&finish.job).filter(|_| !finish.plan.open.is_empty()) else {
             return false;
@@ -166,7 +167,7 @@ impl State {
             }
             let job = self.jobs.remove(sequence).expect("an uncommitted job is live");
             job.stage.next(Move::Commit).expect("a finished job commits");
-            // The State that is shown still has the job: its record alone is made anew.
+            // The published State still shares this job, so copy only its record.
             let mut record = job.record.clone();
             let stamped = Arc::make_mut(&mut record);
             stamped.stages.committed = Some(committed.time);

@@ -1,11 +1,11 @@
 //! Starts a new incarnation of a cluster, from the State of the last voter (`tiebeamd recover`) or
 //! of a backup (`tiebeamd restore`).
 //!
-//! It is a step like an entry, taken once and outside of any log: the caller puts the State that
-//! comes out into the first snapshot of a new log. Ids and revisions go on at the next multiple of
-//! [`GAP`], because nobody can know which ones were given away by members that are gone or after
-//! the backup was made. A job record says what was done, and its change leads from the last
-//! revision before the gap to the first one after it, so that old revisions stay readable.
+//! This step resembles applying an entry, but runs once and outside any log. The caller writes the
+//! resulting State into the first snapshot of a new log. Ids and revisions continue at the next
+//! multiple of [`GAP`], because lost members, or the cluster after the backup, may have issued any
+//! number of them. A job record documents the step. Its diff leads from the last revision before
+//! the gap to the first one after it, so that old revisions stay readable.
 
 use super::ApplyContext;
 use crate::diff;
@@ -30,38 +30,38 @@ pub const GAP: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IncarnationCause {
-    /// The quorum is lost for good; the node goes on alone with everything that it has. Its jobs
-    /// are still its own, so the next master resumes them.
+    /// The quorum is permanently lost, and this node continues alone with all its data. The live
+    /// jobs still belong to it, so the next master resumes them.
     Recovered,
     /// A backup was restored on another machine, so the fate of its running commands is unknown.
     Restored,
 }
 
-/// The only member of the new incarnation, and what the record says.
+/// The parameters of a new incarnation: its only member, and the details for its record.
 #[derive(Clone, Debug)]
 pub struct Incarnation {
     pub cause: IncarnationCause,
-    /// A term above every one that the log knows.
+    /// A term higher than any in the log.
     pub term: u64,
     /// The member's node id.
     pub node: u32,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its advertised `host:port`.
+    /// The member's advertised `host:port`.
     pub address: String,
-    /// SHA-256 of its public key.
+    /// SHA-256 of the member's public key.
     pub key_hash: String,
-    /// The user of the operating system who did it.
+    /// The operating system user who ran the recovery or restore.
     pub by: String,
-    /// The wall clock.
+    /// The current wall-clock time.
     pub wall: Time,
-    /// A sentence for people.
+    /// The reason to store in the record.
     pub reason: String,
-    /// Further facts for the record.
+    /// Additional parameters for the record.
     pub facts: Map<String, Value>,
     /// A new floor of the history, and the hash before it, if records below it are lost.
     pub floor: Option<(u64, Hash)>,
-    /// Whether sealed secrets are taken out: the keys that open them are not at hand.
+    /// Whether to remove encrypted secrets, because their keys are not available.
     pub drop_secrets: bool,
 }
 
@@ -75,17 +75,17 @@ impl IncarnationCause {
     }
 }
 
-/// The first number behind the gap.
+/// The next multiple of [`GAP`] above `last`.
 fn next_after_gap(last: u64) -> u64 {
     (last / GAP + 1) * GAP
 }
 
 impl State {
-    /// Makes this State the first one of a new incarnation with one member, and gives the records
-    /// that follow the newest one in the history.
+    /// Turns this State into the first State of a new incarnation with one member. Returns the
+    /// records to append to the history.
     ///
     /// # Errors
-    /// The configuration does not take the member's entry; State is unchanged then.
+    /// The member's entry cannot be written to the configuration. State is then unchanged.
     pub fn begin_incarnation(&mut self, new: &Incarnation) -> Result<Vec<Archived>, TreeError> {
         let revision = next_after_gap(self.revision);
         let config = self.incarnation_config(new, revision)?;
@@ -115,7 +115,7 @@ impl State {
         Ok(entry.effects.into_iter().filter_map(archived).collect())
     }
 
-    /// The configuration with this one member.
+    /// Builds the new incarnation's configuration, which lists only this node.
     fn incarnation_config(&self, new: &Incarnation, revision: u64) -> Result<Tree, TreeError> {
         let mut config = self.config.clone();
         for node in
@@ -146,7 +146,8 @@ impl State {
             }
         }
         if new.cause == IncarnationCause::Restored {
-            // A backup does not know later logouts. A token ends with a change of its user's entry.
+            // Touch every user, which invalidates their tokens. The backup does not contain later
+            // logouts.
             for user in self.section_keys("users") {
                 config = config.touch(&path(&["users", &user]), revision)?;
             }
@@ -159,8 +160,8 @@ impl State {
         entries.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
     }
 
-    /// The members that are dropped take along what they know of their commands; a node that joins
-    /// anew under such an id knows nothing. In another cluster's backup nobody knows anything.
+    /// Marks the commands of dropped members as lost, because a node that rejoins under the same id
+    /// has no journal of them. After a restore, the commands of all nodes are lost.
     fn mark_dropped_commands(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
         let jobs = self.running.iter().filter_map(|job| self.jobs.get(job));
         let running = jobs.flat_map(|job| job.commands.iter().map(|command| command.node));
@@ -174,8 +175,8 @@ impl State {
         }
     }
 
-    /// Ends the jobs that cannot continue. An applied change waits for no node any more. After a
-    /// restore, commands on other machines become indeterminate.
+    /// Ends the jobs that cannot continue. Applied changes are committed without waiting for other
+    /// nodes. After a restore, waiting jobs are cancelled and running jobs become indeterminate.
     fn end_live_jobs(&mut self, entry: &mut ApplyContext, new: &Incarnation) {
         let time = new.wall;
         let jobs = self.uncommitted.iter().copied().collect();
@@ -245,8 +246,8 @@ impl State {
         job
     }
 
-    /// Makes the node the only voter. Every other member keeps its incarnation for ever, so that it
-    /// never comes back under the raft id that it had.
+    /// Makes the node the only voter. The incarnation of every other member is retained
+    /// permanently, so that none can rejoin under its old raft id.
     fn make_only_voter(&mut self, new: &Incarnation, index: u64) {
         let raft_id = self.next_raft_id(new.node);
         for (node, member) in &self.members {
@@ -257,36 +258,38 @@ impl State {
         let key_hash = new.key_hash.clone();
         let member = Member { raft_id, key_hash, voter: true, joining: false, since: index };
         self.members = std::iter::once((new.node, member)).collect();
-        // Join tokens pin the CA's certificate, which may be another one now.
+        // Drop the join tokens, because they pin a CA certificate that may have changed.
         self.join_tokens = imbl::OrdMap::new();
         if new.cause == IncarnationCause::Restored {
-            // A one-time secret may have been used after the backup.
+            // Drop one-time secrets, because they may have been used after the backup.
             let used = |(user, credential): (Arc<str>, Credential)| {
                 (user, Credential { hash: credential.hash, ..Credential::default() })
             };
             self.credentials = self.credentials.clone().into_iter().map(used).collect();
             self.derived = imbl::OrdMap::new();
         }
-        // Cluster time stood still since, and uses may have been spent.
+        // Drop permits with an expiry or a use limit. Cluster time has been stopped, and uses may
+        // have been consumed meanwhile.
         let is_unlimited = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
         self.permits.issued =
             self.permits.issued.clone().into_iter().filter(is_unlimited).collect();
-        // The former members' feature levels and keys no longer count. Only this disk does.
+        // Reset the former members' feature levels, clock notes and key state. Only this node's
+        // data counts.
         self.supported = imbl::OrdMap::new();
         self.clocks = imbl::OrdMap::new();
         self.shared_key = crate::state::SharedKey::default();
         // This node's cursor is kept, so that the rows in its spool are not recorded twice.
         let own = self.told.get(&new.node).cloned();
         self.told = own.into_iter().map(|cursor| (new.node, cursor)).collect();
-        // The cluster's id stays: users' certificates name it. Old members are kept out by their
-        // keys and raft ids.
+        // Keep the cluster id, because users' certificates contain it. Old members are rejected by
+        // their keys and raft ids.
         self.cluster.incarnation += 1;
     }
 }
 
 impl State {
-    /// An entry that no node could apply is passed over, and a record says so. It is made from the
-    /// entry alone, so it is the same on all nodes.
+    /// Records that an entry was skipped because no node could apply it. The record depends only on
+    /// the entry, so it is the same on all nodes.
     pub(super) fn apply_skipped(
         &mut self,
         entry: &mut ApplyContext,
@@ -307,8 +310,8 @@ impl State {
     }
 }
 
-/// The paths of encrypted secrets. A certificate counts with its key, because it cannot be served
-/// without it.
+/// The paths of all encrypted secrets. The TLS certificate is included with its key, because it
+/// cannot be served without the key.
 fn secret_paths(config: &Tree) -> Vec<Path> {
     let mut found = Vec::new();
     collect_secrets(&Path::root(), config.root(), &mut found);
@@ -355,7 +358,8 @@ mod tests {
         }
     }
 
-    /// Three members, one job waiting, one running, one without its committed stamp.
+    /// Builds a State with three members and three jobs: one waiting, one running and one
+    /// uncommitted.
     fn three_member_state() -> State {
         let mut state = state();
         for node in [12, 13] {
@@ -417,8 +421,8 @@ mod tests {
         assert_eq!(back.hash(), before.config.hash(), "old revisions are read through the gap");
     }
 
-    /// A node that joins anew under the id of a lost one must not run its command again, nor prove
-    /// by its empty journal that it never ran.
+    /// A node that rejoins under a lost node's id must not rerun that node's command. Its empty
+    /// journal also must not count as proof that the command never ran.
     #[test]
     fn commands_of_lost_members_are_lost_with_them() {
         let mut state = three_member_state();

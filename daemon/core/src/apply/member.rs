@@ -10,7 +10,7 @@ use crate::state::State;
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
-/// The change of membership that a proposal is about.
+/// The membership change that a proposal carries, if any.
 fn member_change(body: &Body) -> Option<&MemberChange> {
     match body {
         Body::Finish(finish) => finish.plan.member.as_ref(),
@@ -20,9 +20,9 @@ fn member_change(body: &Body) -> Option<&MemberChange> {
 }
 
 impl State {
-    /// Applies raft's change of membership at `index`; `change` is what raft is about to do, and
-    /// `proposal` the context of its entry. The flag says whether raft is to do it: all nodes say
-    /// the same. Panics if the entry is not the next one.
+    /// Applies raft's conf change at `index`. `change` is the change that raft is about to make,
+    /// and `proposal` is the entry's context. The returned flag says whether raft should make it,
+    /// and is the same on all nodes. Panics if the entry is not the next one.
     pub fn apply_conf_change(
         &mut self,
         index: u64,
@@ -34,7 +34,7 @@ impl State {
         let valid =
             requested.filter(|wanted| wanted.role() == change && self.can_change_member(wanted));
         let (Some(proposal), Some(wanted)) = (proposal, valid) else {
-            // The plan was made for other members: it is to be made again.
+            // The plan is stale, because it was made for a different membership.
             let (_, effects) = self.apply(index, term, None);
             if let Some(Body::Finish(finish)) = proposal.map(|proposal| &proposal.body) {
                 self.rebase_job(finish.job);
@@ -64,9 +64,10 @@ impl State {
         (result, entry.effects, accepted)
     }
 
-    /// A node that goes takes along what it knows of its commands: those that are open end without
-    /// a known end, and doubts about it stay until somebody lets go of them. A doubt that only
-    /// comes when the job ends counts, too: a later member of this id knows nothing.
+    /// Marks a removed node's commands as lost. Its open commands become indeterminate, and doubts
+    /// about them remain until an operator releases them. Commands that have already ended are
+    /// marked too, because their job may still end in doubt, and a later member with this id cannot
+    /// resolve it.
     pub(super) fn mark_commands_lost(&mut self, entry: &mut ApplyContext, node: u32) {
         let of_node = |job: &Job| job.commands.iter().any(|command| command.node == node);
         let jobs =

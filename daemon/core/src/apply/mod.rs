@@ -1,8 +1,8 @@
 //! Apply: the one function that changes State.
 //!
-//! It decides from the entry and State alone, performs nothing and returns effects. It asserts
-//! hard: an impossible state means a bug or corruption, and a node that went on would diverge. One
-//! file per kind of entry.
+//! Apply depends only on the entry and State. It performs no I/O and returns effects instead. It
+//! panics on an impossible state, because that means a bug or corruption, and a node that continued
+//! would diverge. There is one file per kind of entry.
 
 mod act;
 mod audit;
@@ -30,12 +30,12 @@ use tiebeam_proto::chain;
 use tiebeam_proto::record::{Archived, ChainLink, JobRecord};
 use tiebeam_proto::{Kind, Stage, canonical, time::Time};
 
-/// One entry being applied: its place, its header, and the effects so far.
+/// The context of the entry being applied: its log position, its header and the effects so far.
 pub(crate) struct ApplyContext {
     pub index: u64,
     pub term: u64,
     pub header: Header,
-    /// Whether records say which entries they come from.
+    /// Whether records include the indexes of their log entries.
     records_index: bool,
     effects: Vec<Effect>,
     events: u32,
@@ -157,7 +157,7 @@ impl State {
         }
     }
 
-    /// Appends a record to the chain and hands it to the history.
+    /// Appends a record to the hash chain, and emits the effect that writes it to the history.
     fn archive<T: Serialize>(
         &mut self,
         entry: &mut ApplyContext,
@@ -197,7 +197,8 @@ impl State {
         record
     }
 
-    /// Lets go of token ends and derived secrets whose cluster time has come; a few per entry.
+    /// Removes expired token revocations, join tokens and derived secrets, at most four of each per
+    /// entry.
     fn prune_expired(&mut self) {
         let clock = self.clock_us;
         let ended = self.revoked.iter().take(4).filter(|(_, end)| **end < clock);

@@ -5,7 +5,7 @@ use crate::effect::{ApplyResult, EventBody};
 use crate::node_notice::{ClockOffsets, Notice};
 use crate::state::State;
 
-/// Bytes of a kept file's name in an event.
+/// Length limit in an event for the name of a hand-edited file's saved copy.
 const NAME_BYTES_MAX: usize = 64;
 
 impl State {

@@ -41,7 +41,8 @@ impl State {
         ApplyResult::Job { id, record: None }
     }
 
-    /// The reason to decline an action on a device, where any other job would wait for the lock.
+    /// The reason to decline an action whose device is busy. Any other job would wait for the lock
+    /// instead.
     fn device_conflict(&self, job: &Job) -> Option<String> {
         let aim = job
             .act_target()
@@ -87,7 +88,7 @@ impl State {
         ApplyResult::Done
     }
 
-    /// Ends a job that has missed its time to start.
+    /// Times out a job that has missed its start window.
     fn time_out_waiting(&mut self, entry: &mut ApplyContext, job: u64, time: Time) -> ApplyResult {
         self.apply_cancel(entry, &Cancel { job, user: String::new(), time, late: true })
     }
@@ -129,7 +130,7 @@ impl State {
         ApplyResult::Done
     }
 
-    /// Takes a job out that waits for its locks or its time.
+    /// Removes and returns a job that is waiting for its locks or its start time.
     pub(super) fn take_waiting(&mut self, sequence: u64) -> Job {
         let job = self.jobs.remove(&sequence).expect("a waiting job is live");
         let job = Arc::unwrap_or_clone(job);
@@ -164,7 +165,8 @@ impl State {
             entry.wake_loops();
             return ApplyResult::Cancel(if cancel.late { "too_late" } else { "cancelled" });
         }
-        // A job that has started meanwhile is stopped at its deadline by its own driver.
+        // A late cancel ignores a job that has started meanwhile, because the job's driver enforces
+        // the deadline.
         if cancel.late || !self.running.contains(&cancel.job) {
             return ApplyResult::Cancel("too_late");
         }
@@ -174,8 +176,8 @@ impl State {
         ApplyResult::Cancel("stopping")
     }
 
-    /// A plan of this running job was stale: the job leaves the configuration that it was scheduled
-    /// on, and on whichever master it is planned again, it is on the newest one.
+    /// Moves a running job with a stale plan to the newest revision. Any master that plans it again
+    /// then uses that revision.
     pub(super) fn rebase_job(&mut self, sequence: u64) {
         let newest = self.revision;
         let running = self.running.contains(&sequence);
@@ -186,14 +188,15 @@ impl State {
         self.release_base(before);
     }
 
-    /// Keeps the configuration of `revision` for a job that was scheduled on it.
+    /// Retains the configuration of `revision` for a job that was scheduled on it. Bases are
+    /// reference-counted.
     pub(super) fn retain_base(&mut self, revision: u64) {
         let (count, tree) =
             self.bases.get(&revision).cloned().unwrap_or_else(|| (0, self.config.clone()));
         self.bases.insert(revision, (count + 1, tree));
     }
 
-    /// Lets go of it.
+    /// Drops one reference to the configuration of `revision`, and removes it with the last one.
     pub(super) fn release_base(&mut self, revision: u64) {
         let (count, tree) = self.bases.get(&revision).cloned().expect("the base is held");
         if count == 1 {
@@ -231,7 +234,7 @@ mod tests {
         let record = archived_records(effects).remove(0);
         let record: JobRecord = serde_json::from_slice(&record.canonical).unwrap();
         assert_eq!(record.outcome, Some(Outcome::Timeout), "{record:?}");
-        // One that has begun is stopped by who runs it, and says itself how it ended.
+        // A late cancel does not affect a running job. Its driver stops it and reports the outcome.
         apply(&mut state, Body::Schedule(Schedule { job: 1, time: Time(9) }));
         apply(&mut state, Body::Cancel(Cancel { job: 1, ..late }));
         assert_eq!(state.jobs[&1].cancel, None);

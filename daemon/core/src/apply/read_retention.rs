@@ -1,36 +1,38 @@
 //! Limits the records of read jobs by age and by number.
 //!
-//! Whoever proposes the pruning must know which index was the newest some days, or some number of
-//! reads, ago. State knows: it marks a moment once an hour and after every sixteenth of the number
-//! that is kept, so that a change of the master loses nothing and all nodes have the same marks.
-//! What is kept is never less than the settings promise, and one mark's distance more at most.
-//! Apply takes the index that the entry carries; it reads no setting to prune.
+//! To propose pruning, the master needs the record index that was the newest a given number of days
+//! or reads ago. State therefore stores a mark once an hour, and after every sixteenth of
+//! `reads_keep_count`. The marks are replicated, so they survive a change of master. Retention is
+//! never below the settings, and exceeds them by at most the distance between two marks. Apply
+//! prunes at the index that the entry carries, and reads no setting for that.
 
 use crate::proposal::TruncateHistory;
 use crate::settings::integer_setting;
 use crate::state::{ReadCheckpoint, State};
 
-/// Cluster time from one mark to the next while reads are few.
+/// Interval between marks in cluster time, while there are few reads.
 const MARK_EVERY_US: u64 = 3_600_000_000;
 
-/// The number that is kept has this many marks while reads are many.
+/// The number of marks per `reads_keep_count` reads, while there are many reads.
 const MARKS_PER_KEEP_COUNT: u64 = 16;
 
-/// Reads between two marks at least: how often the settings are looked at.
+/// The minimum number of reads between two count-based marks. The settings are checked only this
+/// often.
 const MARK_READS_MIN: u64 = 64;
 
-/// Marks that State holds at most: a year of hours, and some. Without its oldest mark, what lies
-/// below is pruned with the next one.
+/// The most marks that State holds: a little over a year of hourly marks. If the oldest is dropped,
+/// its records are pruned at the next mark.
 const MARKS_MAX: usize = 10_000;
 
 const DAY_US: u64 = 24 * MARK_EVERY_US;
 
-/// A read younger than this many deadlines is kept however many there are: its caller may still
-/// ask for the result.
+/// A read's record is retained for this multiple of the job deadline, regardless of the count,
+/// because its caller may still ask for the result.
 const DEADLINES_KEPT: u64 = 5;
 
 impl State {
-    /// The entry that prunes what is due at this cluster time; `None` if nothing is.
+    /// The proposal that prunes the read records due at this cluster time, or `None` if none are
+    /// due.
     pub fn due_read_pruning(&self, clock_us: u64) -> Option<TruncateHistory> {
         let setting = |section, key| integer_setting(&self.config, section, key);
         let age_us = setting("history", "reads_keep_days").saturating_mul(DAY_US);
@@ -41,7 +43,7 @@ impl State {
             let above = self.chain.reads.saturating_sub(mark.reads);
             old_us >= age_us || (above >= count && old_us >= young_us)
         };
-        // Age and number both fall from mark to mark.
+        // Age and read count both decrease from mark to mark, so the due marks form a prefix.
         let due = self.read_marks.iter().take_while(|(_, mark)| is_due(mark)).last();
         due.map(|(index, _)| TruncateHistory {
             reads_below: index + 1,
@@ -49,7 +51,7 @@ impl State {
         })
     }
 
-    /// Prunes the records of reads below this index, and forgets the marks of what is gone.
+    /// Prunes the records of reads below this index, and drops the marks of pruned records.
     pub(super) fn prune_reads(&mut self, below: u64) {
         if below > self.chain.reads_below && below <= self.chain.index + 1 {
             self.chain.reads_below = below;
@@ -61,11 +63,12 @@ impl State {
         }
     }
 
-    /// Marks this moment, if it is time to.
+    /// Adds a mark for the current record index, if one is due.
     pub(super) fn add_read_mark(&mut self) {
         let chain = &self.chain;
         let due = match self.read_marks.get_max() {
-            // Records that an older version archived without counting are older than this.
+            // Set a first mark right away. It also covers the records that an older version
+            // archived without counting them.
             None => chain.index > 0 && chain.index >= chain.reads_below,
             Some((_, mark)) => {
                 let reads = chain.reads.saturating_sub(mark.reads);
@@ -124,7 +127,7 @@ mod tests {
         Body::RunOnce(Box::new(RunOnce { submission, plan, times: Stages::default() }))
     }
 
-    /// Reads, `apart_us` of cluster time apart.
+    /// Applies `count` read jobs, `apart_us` of cluster time apart.
     fn apply_reads(state: &mut State, count: u64, apart_us: u64) {
         for _ in 0..count {
             let one = read(state);
@@ -144,7 +147,7 @@ mod tests {
         assert_eq!(prune_index(&state), None, "their callers may still ask");
         let due = state.due_read_pruning(state.clock_us + 300 * SECOND).unwrap();
         let left = 4_000 - (due.reads_below - 1);
-        // 100 reads a mark, at multiples of 64.
+        // A mark is due every 100 reads, but is only set at multiples of 64.
         assert!((1_600..1_600 + 128).contains(&left), "{left}");
         let marks = state.read_marks.len();
         let reads_below = due.reads_below;
@@ -154,7 +157,7 @@ mod tests {
         assert!(state.read_marks.len() < marks && oldest >= reads_below);
         assert_eq!(state.due_read_pruning(state.clock_us + 300 * SECOND), None);
         assert_eq!((state.chain.floor_index, state.chain.index), (0, 4_000));
-        // It only rises, and not beyond the chain.
+        // `reads_below` only rises, and never beyond the end of the chain.
         for wrong in [reads_below - 1, 0, 4_002] {
             apply(
                 &mut state,
@@ -178,7 +181,7 @@ mod tests {
         let all = state.due_read_pruning(state.clock_us + 7 * DAY_US).unwrap();
         apply(&mut state, Body::Cut(all), 7 * DAY_US);
         assert!(state.chain.reads_below > 220, "the newest hour has no mark yet");
-        // Any later entry makes one, and so the rest goes, too.
+        // Any later entry adds a mark, which lets the remaining reads be pruned too.
         apply(&mut state, Body::Audit(Vec::new()), 1);
         assert_eq!(
             state.due_read_pruning(state.clock_us + 7 * DAY_US).map(|cut| cut.reads_below),

@@ -11,8 +11,8 @@ use tiebeam_proto::proof;
 use tiebeam_proto::record::{EventRecord, FORMAT};
 
 impl HistoryChain {
-    /// Binds the newest record, which follows `previous` in the first chain, into the second one.
-    /// That begins behind the head which the first chain has then.
+    /// Appends the newest record to the second chain. `previous` is the hash before that record in
+    /// the first chain. If the second chain is empty, it starts from that hash.
     fn extend_proof(&mut self, previous: &Hash, canonical: &[u8]) {
         if self.proof.first == 0 {
             self.proof = ProofChain { first: self.index, begin: *previous, head: *previous };
@@ -20,8 +20,9 @@ impl HistoryChain {
         self.proof.head = proof::link(&self.proof.head, &proof::digest(canonical));
     }
 
-    /// Lets the second chain begin at a new floor. Without the link before it nobody could compute
-    /// the ones behind it: then the next record begins a new second chain.
+    /// Truncates the second chain at a new floor. `before` is the link that precedes the floor.
+    /// Without it the later links cannot be recomputed, so the chain is reset and restarts with the
+    /// next record.
     pub(super) fn truncate_proof(&mut self, floor: u64, before: Option<Hash>) {
         if self.proof.first > 0 && floor > self.proof.first {
             let cut = before.map(|begin| ProofChain { first: floor, begin, ..self.proof });
@@ -31,14 +32,14 @@ impl HistoryChain {
 }
 
 impl ApplyContext {
-    /// Notes in a job's record that this entry holds its submission or its end.
+    /// Adds this entry's index to the job's record, for the entry that submits or ends the job.
     pub(super) fn add_log_index(&self, job: &mut Job) {
         if self.records_index && job.record.log.last() != Some(&self.index) {
             job.record_mut().log.push(self.index);
         }
     }
 
-    /// The entries of a command with this one behind them.
+    /// Returns `log` with this entry's index appended, from level `RECORDED` on.
     pub(super) fn log_with_index(&self, log: &[u64]) -> Vec<u64> {
         log.iter().copied().chain(self.records_index.then_some(self.index)).collect()
     }
@@ -49,14 +50,15 @@ impl State {
         self.feature_level >= level::RECORDED
     }
 
-    /// Binds the newest record into the second chain.
+    /// Appends the newest record to the second chain, if the feature level has one.
     pub(super) fn extend_proof(&mut self, previous: &Hash, canonical: &[u8]) {
         if self.records_evidence() {
             self.chain.extend_proof(previous, canonical);
         }
     }
 
-    /// The right that allowed a job, as its record shows it.
+    /// The access rule that allowed a job, as text for its record. Returns `None` below level
+    /// `RECORDED`.
     pub(super) fn recorded_rule(&self, rule: crate::state::AccessRule<'_>) -> Option<String> {
         self.records_evidence().then(|| rule.to_record_text())
     }
@@ -77,7 +79,8 @@ impl State {
     }
 }
 
-/// The record for an event. Jobs have records of their own.
+/// Builds the record for a node or cluster event. Other events get none, and jobs have their own
+/// records.
 fn event_record(body: &EventBody) -> Option<EventRecord> {
     match body {
         EventBody::Node { node, change, detail } => Some(EventRecord {

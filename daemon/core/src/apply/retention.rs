@@ -1,9 +1,9 @@
-//! Truncates the history. A full tree goes into it every [`TREE_EVERY`] revisions, so that old
-//! revisions stay readable.
+//! Truncates the history, and archives a full configuration tree every [`TREE_EVERY`] revisions so
+//! that old revisions stay readable.
 //!
-//! A full tree is a record of its own. It is archived right behind the record of the job that made
-//! the revision, so whoever finds that record finds the tree at the next index, without an index of
-//! its own. Until then State holds the tree like the base of a live job.
+//! A full tree is a separate record. It directly follows the record of the job that created the
+//! revision, so it can be found at the next record index without a lookup table. Until it is
+//! archived, State retains the tree like the base of a live job.
 
 use super::ApplyContext;
 use crate::effect::ApplyResult;
@@ -14,8 +14,8 @@ use tiebeam_proto::chain;
 use tiebeam_proto::record::{FORMAT, FullTree, JobRecord, TreeRecord};
 use tiebeam_proto::time::Time;
 
-/// Revisions from one full tree to the next. With 4 MiB at most for a tree, it bounds both what
-/// the trees add to the history and how many diffs a look back undoes.
+/// The number of revisions between two full trees. With a tree of at most 4 MiB, this bounds both
+/// the space that trees add to the history and the diffs to undo when reading an old revision.
 pub const TREE_EVERY: u64 = 1_000;
 
 fn has_full_tree(revision: u64) -> bool {
@@ -23,8 +23,8 @@ fn has_full_tree(revision: u64) -> bool {
 }
 
 impl State {
-    /// Raises the floor. The entry carries the hash before it: where a chain that is verified
-    /// from its floor begins is the same on all nodes, and State cannot compute it.
+    /// Raises the history's floor. The entry carries the hash before the new floor, because
+    /// verification must start from the same hash on all nodes, and State cannot compute it.
     pub(super) fn apply_truncate(&mut self, cut: &TruncateHistory) -> ApplyResult {
         if cut.floor_index > self.chain.floor_index && cut.floor_index <= self.chain.index {
             self.chain.floor_index = cut.floor_index;
@@ -36,14 +36,16 @@ impl State {
         ApplyResult::Done
     }
 
-    /// Holds the newest configuration until its job is archived, if it is to have a full tree.
+    /// Retains the newest configuration until its job is archived, if this revision gets a full
+    /// tree.
     pub(super) fn retain_full_tree(&mut self, revision: u64) {
         if has_full_tree(revision) {
             self.retain_base(revision);
         }
     }
 
-    /// Archives the configuration that this job, just archived, made, if it is to have a full tree.
+    /// Archives the configuration that `job` created, if its revision gets a full tree. Call it
+    /// right after archiving the job.
     pub(super) fn archive_full_tree(
         &mut self,
         entry: &mut ApplyContext,
@@ -101,7 +103,7 @@ mod tests {
                 let made = change(state);
                 assert!(apply(state, made).is_empty(), "not before it is committed");
             }
-            // The newest is beyond the full tree already: it is the one of its own revision.
+            // State is already past revision 2000, but the archived tree must be that revision's.
             apply(state, committed(vec![1, 2, 3]))
         };
         let (records, again) = (run(&mut one), run(&mut two));
@@ -145,7 +147,7 @@ mod tests {
         );
     }
 
-    /// An entry of before the hash was in it.
+    /// Encodes a truncation entry in the old format, which has no hash.
     fn legacy_truncate_entry() -> Vec<u8> {
         let header = Header { wall: Time(0), elapsed_us: 1, proposer: 11 };
         let body = Body::Cut(TruncateHistory { floor_index: 9, ..TruncateHistory::default() });

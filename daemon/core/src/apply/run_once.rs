@@ -65,7 +65,8 @@ impl State {
         self.try_writes(&plan.writes).map(Some).map_err(|violation| violation.to_string())
     }
 
-    /// The answer for a call that must not make a job: made before, or no room.
+    /// Returns the result for a submission that must not create a job: its request id is known or
+    /// expired, or there are too many live jobs.
     pub(super) fn check_admission(&self, submission: &Submission) -> Option<ApplyResult> {
         if let Some(key) = &submission.request_key {
             match self.requests.look_up(&submission.user, key) {
@@ -87,7 +88,7 @@ impl State {
         })
     }
 
-    /// Gives a submission its id.
+    /// Creates the job for a submission, assigns its id and stores its request id.
     pub(super) fn new_job(&mut self, submission: &Submission) -> Job {
         self.last_job += 1;
         let sequence = self.last_job;
@@ -99,7 +100,8 @@ impl State {
         Job::submitted(submission, sequence, self.clock_us)
     }
 
-    /// Rights for the truth (the quick check was at submission): which one allows it.
+    /// Makes the authoritative rights check; the one at submission was only preliminary. Returns
+    /// the access rule that allows the job, as text for its record.
     pub(super) fn authorize_submission(
         &self,
         submission: &Submission,
@@ -133,7 +135,7 @@ impl State {
         ApplyResult::Job { id, record: Some(record) }
     }
 
-    /// Ends a job with what its plan decided, and makes its revision.
+    /// Ends a job with its plan's outcome, and commits the plan's writes as a new revision.
     pub(super) fn end_job(
         &mut self,
         entry: &mut ApplyContext,
@@ -175,7 +177,7 @@ impl State {
     }
 }
 
-/// The section of a record that stands for the change of the configuration itself.
+/// Builds the entry in a record's commands that represents the configuration change itself.
 fn config_change_record(job: &Job, time: Time) -> CommandRecord {
     CommandRecord {
         name: "config_change".to_owned(),
@@ -187,7 +189,7 @@ fn config_change_record(job: &Job, time: Time) -> CommandRecord {
     }
 }
 
-/// The refusal of a key that was used for another call.
+/// The error for a request id that was already used for a different call.
 pub fn reused_request_error(key: &str) -> RpcError {
     RpcError {
         request_id: Some(key.to_owned()),

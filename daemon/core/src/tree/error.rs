@@ -1,4 +1,5 @@
-//! Errors of changes to the tree. Apply writes their texts into records, so the texts never change.
+//! Errors from changing the tree. Apply writes their messages into records, so the messages must
+//! never change.
 
 use crate::path::Path;
 use tiebeam_proto::limits::CONFIG_LIMITS;
@@ -6,7 +7,7 @@ use tiebeam_proto::limits::CONFIG_LIMITS;
 /// The reason why a change of the tree is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TreeError {
-    /// A name of the path leads through a value that is no map.
+    /// An ancestor of the path is a leaf rather than a map.
     #[error("{0} is a value, not a map: nothing can stand below it")]
     NotAMap(Path),
     /// One value is too large.
@@ -24,7 +25,7 @@ pub enum TreeError {
     /// The root cannot be a value or be removed.
     #[error("the root of the configuration must be a map")]
     Root,
-    /// A user's value uses the form that is kept for sealed secrets.
+    /// A user's value contains the key that is reserved for sealed secrets.
     #[error("the value at {0} uses the reserved name `$sealed`")]
     Reserved(Path),
 }

@@ -4,7 +4,7 @@ use super::{Node, sealed_digest};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-/// A node as [`Node::to_value`] gives it, to be written without that value.
+/// Serializes a node like [`Node::to_value`], without building the intermediate value.
 pub(crate) struct RedactedNode<'a>(pub &'a Node);
 
 impl Serialize for RedactedNode<'_> {
@@ -19,7 +19,7 @@ impl Serialize for RedactedNode<'_> {
     }
 }
 
-/// A leaf's value as users see it: a sealed secret as its digest.
+/// A leaf's value as users see it, with a sealed secret replaced by its digest.
 pub(super) fn redact(value: &Value) -> Value {
     sealed_digest(value).map_or_else(|| value.clone(), |digest| json!({"secret": digest}))
 }

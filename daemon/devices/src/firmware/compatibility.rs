@@ -6,7 +6,8 @@ use crate::device_config::MachineIdentity;
 use crate::probe_protocol::BmcSystem;
 use serde::Deserialize;
 
-/// Lists of patterns. `daemon/docs/firmware.md` has the rules.
+/// Patterns for the machines and components that an image is compatible with.
+/// `daemon/docs/firmware.md` has the rules.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Compatibility {
@@ -19,7 +20,7 @@ pub struct Compatibility {
     targets: Vec<String>,
 }
 
-/// The rule that leaves an image out. A later one is nearer to fitting.
+/// The rule that excludes an image. Later variants are closer to a match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ImageMismatch {
     Target,
@@ -28,7 +29,7 @@ pub enum ImageMismatch {
     Model,
 }
 
-/// Whether a fact is outside a list that is not empty.
+/// Whether `patterns` is non-empty and does not match `fact`.
 fn excludes(patterns: &[String], fact: Option<&String>) -> bool {
     !patterns.is_empty() && !matches_any(patterns, fact.map_or("", String::as_str))
 }
@@ -38,13 +39,13 @@ fn matches_any_text(patterns: &[String], texts: &[String]) -> bool {
 }
 
 impl Compatibility {
-    /// Whether the lists are enough to tell machines apart.
+    /// Whether the patterns are specific enough to identify the intended machines.
     pub fn is_specific(&self) -> bool {
         let names_machines = !self.makers.is_empty() || !self.models.is_empty();
         !self.ids.is_empty() || !self.pci.is_empty() || names_machines && !self.targets.is_empty()
     }
 
-    /// The rule by which the image is not for this item of this machine.
+    /// The rule that excludes the image for this item of this machine; `None` if it is compatible.
     pub fn mismatch(&self, system: &BmcSystem, item: &FirmwareItem) -> Option<ImageMismatch> {
         match self.matches_by_id(item) {
             Some(true) if self.targets.is_empty() || item.is_named_by(&self.targets) => {
@@ -64,7 +65,8 @@ impl Compatibility {
         }
     }
 
-    /// Whether an id or the PCI ids fit; `None` if image and item have no kind of id in common.
+    /// Whether a software id or the PCI ids match; `None` if image and item have no kind of id in
+    /// common.
     fn matches_by_id(&self, item: &FirmwareItem) -> Option<bool> {
         let is_of_class = item.class.is_none() || !excludes(&self.classes, item.class.as_ref());
         let has_ids = item.ids().next().is_some() && self.ids.iter().any(|id| id != "0");
@@ -80,7 +82,8 @@ impl Compatibility {
         excludes(&self.models, is.model.as_ref()).then_some(ImageMismatch::Model)
     }
 
-    /// Whether the machine is of a model that the image names. The maker's number is the best sign.
+    /// Whether the image lists the machine's model. The vendor's system id takes precedence over
+    /// the model name.
     pub fn matches_model(&self, system: &BmcSystem) -> bool {
         match &system.system_id {
             Some(id) if !self.systems.is_empty() => matches_any(&self.systems, id),
@@ -96,7 +99,7 @@ impl Compatibility {
         matches_any_text(&words(patterns), &words(&self.models))
     }
 
-    /// A misfit in words.
+    /// Describes a mismatch for the operator.
     pub fn explain(
         &self,
         mismatch: ImageMismatch,
@@ -116,7 +119,7 @@ impl Compatibility {
         )
     }
 
-    /// Whether each names models, and none of the other's.
+    /// Whether both list models, and have none in common.
     fn is_for_other_models(&self, other: &Compatibility) -> bool {
         let own = &self.models;
         let theirs = &other.models;
@@ -126,12 +129,12 @@ impl Compatibility {
             && !matches_any_text(theirs, own)
     }
 
-    /// Whether both have one id, and other models. An iDRAC then needs both images.
+    /// Whether both share an id but list different models. An iDRAC needs both images in that case.
     pub fn differs_by_model_alone(&self, other: &Compatibility) -> bool {
         matches_any_text(&self.ids, &other.ids) && self.is_for_other_models(other)
     }
 
-    /// Whether both are for the same things.
+    /// Whether both apply to some of the same components and machines.
     pub fn overlaps(&self, other: &Compatibility) -> bool {
         (self.targets == other.targets || matches_any_text(&self.targets, &other.targets))
             && (matches_any_text(&self.models, &other.models)

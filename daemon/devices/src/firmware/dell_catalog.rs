@@ -1,4 +1,4 @@
-//! One `SoftwareComponent` of Dell's `Catalog.xml`, as the fields of an image.
+//! Converts a `SoftwareComponent` of Dell's `Catalog.xml` into the fields of an image.
 
 use super::image::Component;
 use serde_json::{Value, json};
@@ -9,8 +9,8 @@ use tiebeam_proto::time::Time;
 const IDRAC_ID: &str = "25227";
 const CPLD_ID: &str = "27763";
 const PCI_KEYS: [&str; 4] = ["vendorID", "deviceID", "subVendorID", "subDeviceID"];
-/// Words of `LUCategory` and `Category`, with the codes that the latter has. The first that fits
-/// counts.
+/// Maps keywords in `LUCategory` and `Category`, and the latter's short codes, to components. The
+/// first match wins.
 const CATEGORIES: [(Component, &[&str]); 5] = [
     (Component::Cpld, &["cpld", "fpga"]),
     (Component::Backplane, &["backplane"]),
@@ -57,16 +57,16 @@ impl XmlElement {
 pub enum Checksum {
     /// The digest in newer catalogs.
     Sha256(String),
-    /// All that older catalogs have.
+    /// The only digest in older catalogs.
     Md5(String),
 }
 
-/// A package that an iDRAC takes.
+/// An update package that an iDRAC can install.
 #[derive(Clone, Debug)]
 pub struct DellPackage {
     /// The name of its image.
     pub name: String,
-    /// The file, from the catalog's folder.
+    /// The file's path, relative to the catalog's directory.
     pub path: String,
     /// The size, if the catalog has one.
     pub bytes: Option<u64>,
@@ -74,9 +74,9 @@ pub struct DellPackage {
     pub checksums: Vec<Checksum>,
     /// Whether the package is for 32 bits. Many releases have a package for 64 bits, too.
     pub is_32_bit: bool,
-    /// Whether this is a driver pack, diagnostics or the like, and no firmware.
+    /// Whether the package holds tools, such as a driver pack or diagnostics, rather than firmware.
     pub is_tool: bool,
-    /// Without `file`.
+    /// The image's fields, except `file`.
     pub fields: Value,
 }
 

@@ -1,12 +1,12 @@
-//! The description of one of HPE's `.fwpkg` packages, as the fields of images. That description is
-//! the package's `payload.json`, or a `.json` file beside it. The rules follow HPE's ilorest.
+//! Converts the description of an HPE `.fwpkg` package into the fields of images. The description
+//! is the package's `payload.json`, or a `.json` file beside it. The rules follow HPE's ilorest.
 
 use super::image::{Component, Image};
 use crate::select::string_items;
 use serde_json::{Value, json};
 use tiebeam_core::tree::merge_patch;
 
-/// Words of a `DeviceName`. The first that fits counts.
+/// Maps keywords in `DeviceName` to components. The first match wins.
 const COMPONENTS: [(&str, Component); 4] = [
     ("ilo", Component::Bmc),
     ("system rom", Component::Bios),
@@ -19,11 +19,11 @@ const COMPONENTS: [(&str, Component); 4] = [
 pub struct FwpkgImage {
     /// The file in the package that iLO gets; `None` if iLO gets the whole package.
     pub member: Option<String>,
-    /// Without `file`.
+    /// The image's fields, except `file`.
     pub fields: Value,
 }
 
-/// A member of an object. HPE's files differ in the case of their keys.
+/// Looks up a key case-insensitively, because HPE's files vary in the case of their keys.
 fn get_ignore_case<'a>(object: &'a Value, key: &str) -> &'a Value {
     let mut members = object.as_object().into_iter().flatten();
     members
@@ -35,7 +35,7 @@ fn get_array<'a>(object: &'a Value, key: &str) -> &'a [Value] {
     get_ignore_case(object, key).as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Whether a JSON file is the description of such a package.
+/// Whether a JSON document is the description of an `.fwpkg` package.
 pub fn is_description(all: &Value) -> bool {
     !get_array(get_ignore_case(all, "Devices"), "Device").is_empty()
 }
@@ -43,7 +43,7 @@ pub fn is_description(all: &Value) -> bool {
 /// The images of a package. Devices that get the same file and version share one image.
 ///
 /// # Errors
-/// iLO cannot write the package by itself, or the description lacks something.
+/// iLO cannot flash the package by itself, or the description is incomplete.
 pub fn parse_description(all: &Value) -> Result<Vec<FwpkgImage>, String> {
     if !is_description(all) {
         return Err("its description names no device".to_owned());

@@ -1,4 +1,4 @@
-//! One firmware file and what it fits. `daemon/docs/firmware.md` has the table of fields.
+//! A firmware image: one file and its metadata. `daemon/docs/firmware.md` has the table of fields.
 
 use super::compatibility::Compatibility;
 use super::version::VersionKey;
@@ -12,10 +12,10 @@ use tiebeam_core::Tree;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
-/// The tag of images and updates that name none.
+/// The tag of images and updates that specify no tag.
 pub const DEFAULT_TAG: &str = "default";
 
-/// The places in an image's fields that hold strings.
+/// JSON pointers to the image fields whose values must be strings.
 pub const STRING_FIELDS: [&str; 5] = ["/fits", "/needs/from", "/order", "/tags", "/version"];
 
 /// Images by name.
@@ -63,7 +63,7 @@ enum VersionComparison {
     /// The whole strings.
     #[default]
     Text,
-    /// The first dotted numbers, where both have one.
+    /// The first dotted number in each version, if both have one.
     Number,
 }
 
@@ -98,19 +98,18 @@ pub enum Restart {
     Outlet,
 }
 
-/// The bytes of an image.
+/// The name, size and checksum of an image's file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageFile {
-    /// As the maker calls the file. Some BMCs go by its ending.
+    /// The vendor's file name. Some BMCs depend on its extension.
     pub name: String,
-    /// The size.
     pub bytes: u64,
     /// In hex.
     pub sha256: String,
 }
 
 impl ImageFile {
-    /// The name as it can stand in a URL or a header.
+    /// The file name, with `_` in place of characters that are unsafe in a URL or a header.
     pub fn url_safe_name(&self) -> String {
         self.name.replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_")
     }
@@ -121,7 +120,7 @@ impl ImageFile {
 pub struct ImageRequirements {
     /// The power states that allow the update; empty for any.
     pub power: Vec<String>,
-    /// The oldest version from which one step leads to the image.
+    /// The oldest version that can be updated directly to this image.
     pub from: Option<String>,
 }
 
@@ -130,17 +129,17 @@ pub fn images(config: &Tree) -> Images {
     parse_entries(config, &["firmware", "images"])
 }
 
-/// Whether one of the patterns fits, case and outer blanks aside.
+/// Whether any pattern matches `text`, ignoring case and surrounding whitespace.
 pub fn matches_any(patterns: &[String], text: &str) -> bool {
     let plain = |text: &str| text.trim().to_lowercase();
     patterns.iter().any(|pattern| select::glob_matches(&plain(pattern), &plain(text)))
 }
 
 impl Image {
-    /// Reads and checks fields.
+    /// Parses and validates an image's fields.
     ///
     /// # Errors
-    /// Names the field.
+    /// Returns an error that names the invalid field.
     pub fn parse(fields: &Value) -> Result<Image, RpcError> {
         let is_number = |at: &&str| fields.pointer(&format!("/{at}")).is_some_and(Value::is_number);
         if let Some(field) = ["version", "order", "needs/from"].into_iter().find(is_number) {
@@ -166,7 +165,7 @@ impl Image {
         broken.map_or(Ok(image), |(_, field, why)| Err(RpcError::invalid(field, why)))
     }
 
-    /// Whether a device that says this text runs the image.
+    /// Whether a version string that a device reports matches this image.
     pub fn matches_version(&self, text: &str) -> bool {
         let (version, text) = (self.version.trim(), text.trim());
         if self.compare == VersionComparison::Number
@@ -182,17 +181,17 @@ impl Image {
         VersionKey::parse(self.order.as_deref().unwrap_or(self.version.trim_end_matches('*')))
     }
 
-    /// When the maker released the image. This orders versions that are no dotted numbers.
+    /// The vendor's release time. It orders images whose versions are not dotted numbers.
     pub fn released(&self) -> Option<Time> {
         Time::parse(self.released.as_deref()?)
     }
 
-    /// Whether the machine has to leave Slurm and vCenter for this image.
+    /// Whether the machine must be drained in Slurm and vCenter before this image is installed.
     pub fn needs_evacuation(&self) -> bool {
         self.evacuate != Some(false) || self.restarts_host()
     }
 
-    /// The image's own restart, or that of its component.
+    /// The restart that the image specifies, or the default for its component.
     pub fn restart(&self) -> Restart {
         self.restart.unwrap_or(match self.component {
             Component::Bmc => Restart::Bmc,
@@ -211,9 +210,11 @@ impl Image {
         self.tags.iter().map(String::as_str).chain(self.tags.is_empty().then_some(DEFAULT_TAG))
     }
 
-    /// Whether both images are one release for the same things, whatever their files.
+    /// Whether both images are the same release for the same components, even if their files
+    /// differ.
     pub fn is_same_release(&self, other: &Image) -> bool {
-        // Builds often differ behind the number, so only a given order proves equality.
+        // Different builds often share a dotted number, so equal keys count only if an image has an
+        // explicit `order`.
         let is_release = self.version == other.version
             || self.order.as_ref().or(other.order.as_ref()).is_some()
                 && self.version_key() == other.version_key();

@@ -1,5 +1,5 @@
-//! Requests to a node's image store. They travel between two versions, so fields are only added,
-//! each with a default.
+//! Requests to a node's image store. Nodes of different versions exchange them, so fields may only
+//! be added, each with a default.
 
 use super::image::ImageFile;
 use super::inventory::FirmwareItem;
@@ -10,36 +10,36 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// The largest file.
+/// The maximum size of an image file.
 pub const FILE_BYTES_MAX: u64 = 1 << 30;
-/// Seconds for a load, and for a copy between members.
+/// The timeout in seconds for an import, and for a copy between nodes.
 pub const LOAD_S: u64 = 3600;
-/// Some BMCs take no longer address.
+/// Some BMCs reject longer URLs.
 const URL_BYTES_MAX: usize = 128;
 
-/// A request to one member. Each can be repeated without harm.
+/// An idempotent request to one node's image store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ImageRequest {
-    /// Brings files in; the answer is [`ImportResult`].
+    /// Imports files. The response is an [`ImportResult`].
     Load(Box<ImportRequest>),
-    /// Checks the member's copy, and fetches one from another member if needed. The answer is
-    /// whether the member serves BMCs.
+    /// Verifies the node's copy, and fetches one from another node if needed. The response says
+    /// whether the node serves images to BMCs.
     Keep(ImageFile),
-    /// The answer is the `IP:PORT` at which this BMC reaches the member.
+    /// Returns the `IP:PORT` at which this BMC can reach the node.
     Locate(Address),
-    /// The answer is [`TransferState`] so far.
+    /// Returns the attempt's current [`TransferState`].
     Count(TransferAttempt),
-    /// The same, and that answer stays true.
+    /// Ends the attempt and returns its final transfer state.
     Close(TransferAttempt),
 }
 
-/// One attempt of one job.
+/// Identifies one attempt of a job to transfer an image to a BMC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferAttempt {
     /// The job's sequence number.
     pub job: u64,
-    /// From 1.
+    /// The attempt's number, starting at 1.
     pub nth: u32,
 }
 
@@ -47,22 +47,22 @@ pub struct TransferAttempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferState {
-    /// No byte.
+    /// No bytes were served.
     Nothing,
-    /// Never the last byte.
+    /// Some bytes were served, but not the last one.
     Part,
-    /// The last byte too.
+    /// The last byte was served.
     Whole,
 }
 
-/// The recorded value that opens an attempt.
+/// The details of an image's download URL. Recording this value opens a transfer attempt.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ImageOffer {
     /// The member that serves the file.
     pub node: u32,
     /// The node's address as the BMC reaches it.
     pub address: String,
-    /// Proves that the master made the URL.
+    /// Authenticates the URL as issued by the master.
     pub code: String,
     pub file: ImageFile,
 }
@@ -78,7 +78,7 @@ impl TransferAttempt {
         format!("closed-{}", self.nth)
     }
 
-    /// The URL for the BMC. A name that is too long keeps its end.
+    /// The download URL for the BMC. An overlong file name is truncated at its start.
     pub fn url(self, ImageOffer { address, code, file, .. }: &ImageOffer) -> String {
         let start = format!("http://{address}/i/{}/{}/{code}/", self.job, self.nth);
         let name = file.url_safe_name();
@@ -86,7 +86,7 @@ impl TransferAttempt {
         start + name.get(cut..).unwrap_or_default()
     }
 
-    /// The attempt and the code in the path of such a URL.
+    /// Parses the path of a download URL into the attempt and the authentication code.
     pub fn parse(path: &str) -> Option<(TransferAttempt, &str)> {
         let ["", "i", job, nth, code, _] = path.split('/').collect::<Vec<_>>()[..] else {
             return None;
@@ -99,7 +99,7 @@ impl TransferAttempt {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RemoteVolume {
-    /// ConfD's number.
+    /// The volume's id in ConfD.
     pub id: u32,
     /// `file` or `s3`.
     #[serde(rename = "type")]
@@ -108,7 +108,7 @@ pub struct RemoteVolume {
     pub url: String,
     /// The name of the access key and its secret.
     pub credential: Option<String>,
-    /// For signatures.
+    /// The S3 region, for signing requests.
     pub region: Option<String>,
     /// The server's CA certificate, PEM.
     pub authority: Option<String>,
@@ -124,15 +124,16 @@ pub struct ImportRequest {
     pub bucket: Option<RemoteVolume>,
     /// The credential of that volume.
     pub logins: DeviceCredentials,
-    /// Name and fields, if `from` is a bare file.
+    /// The image's name and fields, if `from` is a single file without metadata.
     pub bare: Option<(String, Value)>,
-    /// The member's `images.folder`; added on that member.
+    /// The node's `images.folder` setting. That node fills in this field.
     pub folder: Option<PathBuf>,
     /// The SHA-256 that the file `from` must have.
     pub sha256: Option<String>,
-    /// The wanted part of a catalog. Without this, a load only says that it has found one.
+    /// The packages to import from a catalog. If unset, the import only reports that it found a
+    /// catalog.
     pub selection: Option<CatalogSelection>,
-    /// Catalogs that were loaded before, in which a bare package is looked up.
+    /// Previously imported catalogs, used to look up the metadata of a single package.
     pub known_catalogs: Vec<String>,
 }
 
@@ -148,7 +149,7 @@ pub struct CatalogSelection {
     pub all: bool,
     /// Whether driver packs and diagnostics are wanted, too.
     pub tools: bool,
-    /// Whether a missing file is fetched from the place that the catalog names.
+    /// Whether a missing file is downloaded from the location that the catalog specifies.
     pub download: bool,
     /// Whether the packages are only listed.
     pub is_dry_run: bool,
@@ -160,7 +161,8 @@ pub struct ImportResult {
     pub images: Vec<(String, Value)>,
     /// The reasons for refusals, by file.
     pub refused: BTreeMap<String, String>,
-    /// Whether nothing was read, because there is a catalog and the order has no selection.
+    /// Whether nothing was imported, because the source is a catalog and the request has no
+    /// selection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_selection: bool,
     /// Components of a catalog that were not selected; `None` without a catalog.
@@ -178,6 +180,5 @@ pub struct ListedPackage {
     pub image: String,
     /// The file's name.
     pub file: String,
-    /// The size.
     pub bytes: u64,
 }

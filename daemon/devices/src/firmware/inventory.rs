@@ -7,30 +7,33 @@ use crate::check_result::sanitized_string;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// One look at a BMC's update service.
+/// The result of one poll of a BMC's update service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inventory {
-    /// The installed firmware. A poll that finds its task running reads no items.
+    /// The installed firmware. Empty if the poll found its watched task still running.
     pub items: Vec<FirmwareItem>,
     /// The newest tasks that are about firmware, the newest first.
     pub tasks: Vec<BmcTask>,
     /// The reason why the BMC cannot take an image from a node.
     pub obstacle: Option<String>,
-    /// Whether the BMC takes uploads, and does not fetch; only in a [`PollDepth::Full`] look.
+    /// Whether the BMC needs an upload because it cannot fetch images. Only a `PollDepth::Full`
+    /// poll sets it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_upload: bool,
-    /// A hardware fault. Only a [`PollDepth::Full`] poll reads it.
+    /// A hardware fault. Only a `PollDepth::Full` poll reads it.
     pub defect: Option<String>,
-    /// By how many seconds the BMC's clock is ahead; only in a [`PollDepth::Full`] look.
+    /// The number of seconds by which the BMC's clock is ahead. Only a `PollDepth::Full` poll sets
+    /// it.
     pub clock_ahead_s: i64,
-    /// Names a resource that could not be read, although the versions could.
+    /// A warning about a resource that could not be read, although the versions were read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     /// Whether `when: now` makes the BMC restart the machine.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restarts_host_itself: bool,
-    /// Components that the BMC writes only during a restart, although their default is none.
+    /// Components that this BMC flashes only during a host restart, although they need no restart
+    /// by default.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub schedules: Vec<Component>,
     /// Whether `firmware_queue_clear` works on this BMC.
@@ -44,36 +47,36 @@ pub struct Inventory {
 pub enum PollDepth {
     /// Items, tasks, power supplies and clock.
     Full,
-    /// Items and tasks, among them the one at this path.
+    /// Items and tasks, including the task at this path.
     Watch(Option<String>),
 }
 
-/// One thing that has firmware.
+/// A component in a BMC's firmware inventory.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FirmwareItem {
-    /// The name that stays through updates.
+    /// The component's stable name, which updates do not change.
     pub target: String,
     /// Redfish's id, which may hold the version.
     pub id: String,
     /// Redfish's name.
     pub name: String,
     pub path: String,
-    /// The maker's id of what fits there.
+    /// The vendor's id of the firmware that is compatible with the component.
     pub software_id: Option<String>,
-    /// Further ids of that kind, from the maker's extension.
+    /// Additional software ids, from the vendor's OEM extension.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub other_ids: Vec<String>,
-    /// The maker's kind of part. Parts of several kinds may share an id.
+    /// The vendor's device class. Components of different classes may share an id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
     /// The PCI ids in hex: `VENDOR:DEVICE:SUBVENDOR:SUBDEVICE`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pci: Option<String>,
-    /// Whether the item only repeats another one of the same target, if there is such an item.
+    /// Whether to drop the item as a duplicate if another item has the same target.
     #[serde(skip)]
     pub is_repeated: bool,
-    /// As the device says it.
+    /// The version as the device reports it.
     pub version: String,
     /// Whether the BMC says that it cannot update the item.
     pub is_fixed: bool,
@@ -81,7 +84,7 @@ pub struct FirmwareItem {
     pub is_shared: bool,
 }
 
-/// The last part of a path.
+/// The last segment of a Redfish path.
 pub fn resource_id(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
 }
@@ -98,7 +101,7 @@ impl Inventory {
         Some(format!("its BMC has the task {} open ({})", open.path, open.said))
     }
 
-    /// The task that blocks an update, with the way out.
+    /// Describes the task that blocks an update, with a hint on how to clear it.
     pub fn blocking_task(&self) -> Option<String> {
         let hint =
             if self.can_clear_queue { "; firmware_queue_clear deletes a stuck one" } else { "" };
@@ -107,17 +110,19 @@ impl Inventory {
 }
 
 impl FirmwareItem {
-    /// The ids by which images name the item. BMCs give 0 to parts that have no id.
+    /// The software ids that images are matched against. The id 0 is omitted, because BMCs use it
+    /// for components without an id.
     pub fn ids(&self) -> impl Iterator<Item = &String> {
         self.software_id.iter().chain(&self.other_ids).filter(|id| *id != "0")
     }
 
-    /// Whether one of the patterns fits the target, the id or the name.
+    /// Whether any pattern matches the item's target, id or name.
     pub fn is_named_by(&self, patterns: &[String]) -> bool {
         [&self.target, &self.id, &self.name].iter().any(|text| matches_any(patterns, text))
     }
 
-    /// The installed items among a BMC's resources, without those of its other `systems`.
+    /// Builds the items of the system `own` from a BMC's inventory resources. Items that belong
+    /// only to other `systems` are omitted.
     pub fn from_resources(
         profile: &dyn VendorProfile,
         resources: &[(String, Value)],

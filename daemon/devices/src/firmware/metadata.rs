@@ -1,5 +1,5 @@
-//! The fields of an image as people write them, and as packages for HPE's Firmware Action Service
-//! have them.
+//! Parses image metadata, both in Tiebeam's own format and in that of HPE's Firmware Action
+//! Service.
 
 use super::image::Image;
 use serde_json::{Value, json};
@@ -23,16 +23,16 @@ const LIST_FIELDS: [&str; 9] = [
 pub struct ImageDescription {
     /// The image's name, if the description gives one.
     pub name: Option<String>,
-    /// The file, from the description's folder.
+    /// The file's path, relative to the description's directory.
     pub file: String,
-    /// Checked by [`Image::parse_descriptions`].
+    /// The image's fields, validated by [`Image::parse`].
     pub fields: Value,
 }
 
 /// Reads a file with one description or a list of them.
 ///
 /// # Errors
-/// Says what is wrong with the first bad one.
+/// Returns the error of the first invalid description.
 pub fn parse_descriptions(bytes: &[u8]) -> Result<Vec<ImageDescription>, String> {
     let text = tiebeam_proto::pem::text(bytes);
     let mut all = yaml::read_json(&text).map_err(|why| format!("no JSON: {why}"))?;
@@ -67,7 +67,8 @@ fn parse_description(given: Value) -> Result<ImageDescription, String> {
     Ok(ImageDescription { name, file, fields })
 }
 
-/// Takes `ids: 159` for `["159"]`, and `power: [on]`, which YAML reads as true, for `["on"]`.
+/// Converts list fields into lists of strings. For example, `ids: 159` becomes `["159"]`, and
+/// `power: [on]`, which YAML reads as true, becomes `["on"]`.
 pub fn normalise_lists(fields: &mut Value) {
     for field in LIST_FIELDS {
         let Some(list) = fields.pointer_mut(&format!("/{field}")) else { continue };

@@ -1,8 +1,8 @@
 //! Pure rules for firmware: a BMC's [`inventory`], an [`image`], the [`selection`] of one for each
 //! component, and the [`write_outcome`] of an update.
 //!
-//! A package's [`metadata`] describes an image, and its [`version`] orders it. [`image_requests`]
-//! reach the files on the nodes.
+//! A package's [`metadata`] describes an image, and [`version`] orders images. [`image_requests`]
+//! are the requests to the nodes' image stores.
 
 pub mod compatibility;
 pub mod dell_catalog;

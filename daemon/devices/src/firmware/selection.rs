@@ -8,7 +8,7 @@ use crate::probe_protocol::BmcSystem;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
-/// The parameters of a call that bear on the choice.
+/// The job parameters that affect image selection.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct SelectionOptions {
@@ -20,7 +20,7 @@ pub struct SelectionOptions {
     pub same: bool,
 }
 
-/// An image beside the version that runs.
+/// The order of an image's version relative to the running version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum VersionOrder {
@@ -34,14 +34,11 @@ pub enum VersionOrder {
 /// An image with its name.
 pub type NamedImage<'a> = (&'a String, &'a Image);
 
-/// One item of one machine, before the stored images.
+/// Selects among the stored images for one firmware item of one machine.
 #[derive(Clone, Copy)]
 pub struct ImageSelector<'a> {
-    /// All images.
     pub images: &'a Images,
-    /// The machine.
     pub system: &'a BmcSystem,
-    /// The item.
     pub item: &'a FirmwareItem,
 }
 
@@ -50,7 +47,7 @@ impl<'a> ImageSelector<'a> {
         self.image_for_version(&self.item.version)
     }
 
-    /// The item's image of a version, whatever its tag.
+    /// The compatible image with this version, regardless of its tags.
     pub fn image_for_version(self, version: &str) -> Option<NamedImage<'a>> {
         let mut running = self.images.iter().filter(|(_, one)| one.matches_version(version));
         running.find(|(_, image)| self.is_compatible(image))
@@ -73,7 +70,7 @@ impl<'a> ImageSelector<'a> {
         if let Some(running) = self.rollback_image().and_then(|(_, running)| running.released()) {
             return Some(released.cmp(&running));
         }
-        // Only the catalog's newest image is taken to be newer than an unknown version.
+        // Only the catalog's newest image is assumed to be newer than an unknown version.
         let is_newer =
             |other: &Image| other.released() > Some(released) && self.is_compatible(other);
         Some(if self.images.values().any(is_newer) { Ordering::Equal } else { Ordering::Greater })
@@ -100,7 +97,7 @@ impl<'a> ImageSelector<'a> {
         }
     }
 
-    /// The reason why an image is not selected, and how nearly it fits.
+    /// The rule that excludes an image, with an explanation; `None` if the image is a candidate.
     fn exclusion(
         self,
         (name, image): NamedImage<'_>,
@@ -138,10 +135,11 @@ impl<'a> ImageSelector<'a> {
         })
     }
 
-    /// The image for the options, and a note if a newer one takes a second step.
+    /// Selects the image for the options. Also returns a note if a newer image needs a second
+    /// update.
     ///
     /// # Errors
-    /// Names the nearest image and the rule that left it out.
+    /// Returns the closest image and the rule that excluded it.
     pub fn select_image(
         self,
         request: &SelectionOptions,
@@ -186,13 +184,13 @@ impl<'a> ImageSelector<'a> {
         }
     }
 
-    /// Says so if the way back is in the BMC alone.
+    /// A note for the operator if the BMC holds the only copy of the version to roll back to.
     pub fn rollback_note(self, image: &Image) -> Option<String> {
         let is_only_way = image.bmc_keeps_previous && self.rollback_image().is_none();
         is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
     }
 
-    /// The reason why an image that fits is not written.
+    /// The reason why a compatible image must not be flashed.
     pub fn refusal_reason(self, image: &Image, request: &SelectionOptions) -> Option<String> {
         let power = self.system.power.clone().unwrap_or_default();
         let why = match self.compare(image) {
@@ -218,7 +216,7 @@ impl<'a> ImageSelector<'a> {
     }
 }
 
-/// A later one is nearer to being chosen.
+/// The rule that excludes an image. Later variants are closer to being selected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ExclusionRule {
     Fit(ImageMismatch),

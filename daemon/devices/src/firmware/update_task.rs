@@ -1,11 +1,13 @@
-//! A BMC's task or job, as Redfish describes it. Jobs record these, so the fields are a format.
+//! A BMC's Redfish task or job. Tiebeam's jobs record these types, so the fields are a stored
+//! format.
 
 use crate::check_result::sanitized_string;
 use crate::select::string_items;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// States in which a task has not ended. Only in these can a message make it [`TaskPhase::Staged`].
+/// The states of an unfinished task. Only in these can a message change the phase to
+/// [`TaskPhase::Staged`].
 const OPEN_STATES: [&str; 11] = [
     "New",
     "Starting",
@@ -25,24 +27,25 @@ const OPEN_STATES: [&str; 11] = [
 pub struct BmcTask {
     /// The task's URI on the BMC.
     pub path: String,
-    /// The meaning of its state and its last message.
+    /// The phase, derived from the task's state and last message.
     pub phase: TaskPhase,
-    /// The BMC's own words.
+    /// The BMC's description of the task: its name, state and last message.
     pub said: String,
-    /// Only for display: many BMCs write on at 100.
+    /// The progress, for display only. Many BMCs keep writing after they report 100.
     pub percent: Option<u8>,
-    /// Whether the task has come to a stop in a way that Tiebeam does not know.
+    /// Whether the task stopped in a state that Tiebeam does not recognise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unclear: bool,
     /// Whether the image runs only after the machine has lost its standby power.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_ac_cycle: bool,
-    /// Whether this is the state of the update service, which looks the same after each update.
+    /// Whether this is the update service's own state, which does not distinguish one update from
+    /// the next.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_service_state: bool,
 }
 
-/// A task's state, reduced to what an update must tell apart.
+/// A task's state, reduced to the cases that an update distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TaskPhase {
@@ -50,9 +53,9 @@ pub enum TaskPhase {
     Running,
     /// The image waits for a restart.
     Staged,
-    /// The task has ended well.
+    /// The task succeeded.
     Done,
-    /// The task has ended badly.
+    /// The task failed.
     Failed,
 }
 
@@ -67,14 +70,15 @@ fn last_message(resource: &Value) -> &Value {
 fn asks_for_restart(message: &Value) -> bool {
     let words = format!("{} {}", message["MessageId"], message["Message"]).to_lowercase();
     let has = |signs: &[&str]| signs.iter().any(|sign| words.contains(sign));
-    // "Wait, and do not restart" has all the words of a request for a restart.
+    // Exclude negations. "Wait, and do not restart" would otherwise match the keywords.
     has(&["awaittoactivate", "awaittoupdate", "successfully scheduled"])
         || has(&["restart", "reboot", "reset"])
             && has(&["pending", "required", "awaiting", "waiting for", "next "])
             && !has(&[" not ", "no re", "n't"])
 }
 
-/// Some BMCs call a task completed whose last message reports a failure.
+/// Whether a message reports a failure. Some BMCs mark a task as completed despite such a last
+/// message.
 fn reports_failure(message: &Value) -> bool {
     let id = message["MessageId"].as_str().unwrap_or_default();
     id.ends_with("Failed")
@@ -97,7 +101,7 @@ impl BmcTask {
         }
     }
 
-    /// Reads a task or a job; `None` if the resource is neither.
+    /// Parses a Redfish task or job; `None` if the resource is neither.
     pub fn from_resource(path: &str, resource: &Value) -> Option<BmcTask> {
         let state =
             sanitized_string(&resource["TaskState"]).or(sanitized_string(&resource["JobState"]))?;
@@ -133,7 +137,8 @@ impl BmcTask {
         last_message(resource)["MessageId"].as_str().unwrap_or_default()
     }
 
-    /// The job in which a completed task goes on, as `OperationTransitionedToJob` names it.
+    /// The path of the job that continues a completed task, from its `OperationTransitionedToJob`
+    /// message.
     pub fn successor_job(resource: &Value) -> Option<&str> {
         let mut arguments =
             messages(resource).iter().flat_map(|one| string_items(&one["MessageArgs"]));
@@ -141,7 +146,8 @@ impl BmcTask {
         job.filter(|_| resource["TaskState"] == "Completed")
     }
 
-    /// Whether a task writes firmware. Makers mark such tasks in their own words.
+    /// Whether a task is a firmware update. This matches keywords, because vendors label such tasks
+    /// differently.
     pub fn is_update(resource: &Value) -> bool {
         let words = resource.to_string().to_lowercase();
         ["update", "firmware", "flash"].iter().any(|word| words.contains(word))
@@ -152,7 +158,7 @@ impl BmcTask {
         matches!(self.phase, TaskPhase::Running | TaskPhase::Staged)
     }
 
-    /// Sets the phase, by a maker's own knowledge.
+    /// Overrides the phase, for vendor profiles, and clears `is_unclear`.
     pub fn set_phase(&mut self, phase: TaskPhase) {
         self.phase = phase;
         self.is_unclear = false;

@@ -1,6 +1,6 @@
 //! Orders firmware version strings. Few makers use semantic versions, but most include numbers.
 
-/// A dotted number and its build.
+/// The sort key of a version: its dotted number and an optional build number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VersionKey {
     /// Without zeros at the end, so that 20 equals 20.0.0.
@@ -8,31 +8,33 @@ pub struct VersionKey {
     build: Option<u64>,
 }
 
-/// Whether a device says by this text that nothing is installed.
+/// Whether a reported version string means that no firmware is installed.
 pub fn is_not_installed(text: &str) -> bool {
     ["", "undefined", "n/a", "na"].contains(&text.trim().to_lowercase().as_str())
 }
 
-/// The first word of a text, and the rest.
+/// Splits a string after its leading alphanumeric word.
 fn split_word(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_alphanumeric()).unwrap_or(text.len()))
 }
 
-/// The number behind `mark` and the rest, if the whole word there is a number.
+/// Parses `separator` followed by a fully numeric word, and returns the number and the rest.
 fn number_after(text: &str, separator: char) -> Option<(u64, &str)> {
     let (digits, rest) = split_word(text.strip_prefix(separator)?);
     Some((digits.parse().ok()?, rest))
 }
 
 impl VersionKey {
-    /// The order of a text that is a dotted number and nothing else. `9.1.0 Build 27` says more.
+    /// Parses a string that contains only a dotted number. `9.1.0 Build 27` is rejected, for
+    /// example.
     pub fn parse_strict(text: &str) -> Option<VersionKey> {
         let digits = text.trim().trim_start_matches(['v', 'V']);
         let is_bare = digits.chars().all(|c| c.is_ascii_digit() || ".-".contains(c));
         VersionKey::parse(text).filter(|_| is_bare && digits.matches('-').count() <= 1)
     }
 
-    /// The first dotted number of a text. A number without a dot counts only as the whole text.
+    /// Parses the first dotted number in a string. A number without a dot is accepted only if it is
+    /// the entire string.
     pub fn parse(text: &str) -> Option<VersionKey> {
         let text = text.trim();
         let gaps = text.match_indices(|c: char| !c.is_alphanumeric());

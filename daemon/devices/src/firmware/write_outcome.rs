@@ -1,5 +1,5 @@
-//! Decides the outcome of a firmware write from polls of the BMC. Waits are counted in polls, of 30
-//! s by default.
+//! Decides the outcome of a firmware write from polls of the BMC. Timeouts are counted in polls,
+//! which are 30 seconds apart by default.
 
 use super::image::Image;
 use super::image_requests::TransferState;
@@ -9,20 +9,22 @@ use serde::{Deserialize, Serialize};
 
 /// Polls that must agree on the version.
 pub const AGREEING_POLLS: u32 = 3;
-/// Looks for which the old version may show: BMCs read their inventory anew after a restart.
+/// The number of polls that may still show the old version. BMCs refresh their inventory with a
+/// delay after a restart.
 pub const STALE_VERSION_POLLS: u32 = 20;
 /// Polls in which a BMC must begin to fetch.
 pub const FETCH_POLLS: u32 = 10;
-/// Looks for which a BMC may be silent or show no task: many restart themselves and forget it.
+/// The number of polls for which a BMC may be unresponsive or show no task. Many BMCs restart
+/// during an update and lose the task.
 pub const UNRESPONSIVE_POLLS: u32 = 60;
 
 /// The outcome of watching a write. Jobs record it, so the names are a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WriteOutcome {
-    /// The BMC has done what it does before a restart.
+    /// The BMC finished all the work that precedes a restart.
     Yes,
-    /// The BMC said no to the request, for good.
+    /// The BMC rejected the request permanently.
     Refused(String),
     /// The BMC was busy, or shows no sign of the request.
     NotTaken(String),
@@ -37,13 +39,13 @@ pub enum AfterAttempt {
     Retry,
     /// The update has failed.
     GiveUp,
-    /// The BMC may have the image, so looks decide.
+    /// The BMC may have the image, so further polls determine the outcome.
     Watch,
 }
 
 impl WriteOutcome {
-    /// The rule that prevents writing an image twice. `given` is `None` if the serving node did not
-    /// respond.
+    /// Decides the next step such that an image is never written twice. `transfer` is `None` if the
+    /// serving node did not respond.
     pub fn next_step(&self, transfer: Option<TransferState>) -> AfterAttempt {
         match (self, transfer) {
             (WriteOutcome::Failed(_), Some(TransferState::Whole)) => AfterAttempt::GiveUp,
@@ -65,11 +67,11 @@ pub fn upload_transfer_state(status: Option<u16>) -> TransferState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunningVersion {
-    /// The image's version, in this text.
+    /// The image's version, as the BMC reports it.
     New(String),
-    /// The version from before.
+    /// The version from before the update.
     Old,
-    /// Something that nobody asked for.
+    /// An unexpected version, or a change of another target.
     Other(String),
 }
 

@@ -1,8 +1,8 @@
-//! `/api/v1`: plain URLs for dashboards and scripts that know no RPC.
+//! `/api/v1`: a plain HTTP API for dashboards and scripts that do not speak RPC.
 //!
-//! `routes` makes a call of a URL, with the same login and rights as any other call. GETs are
-//! volatile, so a dashboard writes no records; POSTs `start` jobs. `render` gives the answer as
-//! JSON, text or a page.
+//! `routes` maps a URL to a call, with the same login and rights as any other call. GETs are
+//! volatile, so a dashboard writes no records. POSTs start jobs, in `start`. `render` formats the
+//! response as JSON, text or HTML.
 
 mod openapi;
 mod render;
@@ -29,10 +29,10 @@ use tiebeam_proto::{ErrorCode, Params, RpcError};
 
 /// The prefix of all routes.
 pub const PREFIX: &str = "/api/v1";
-/// Existing scripts ask for reboots there.
+/// The prefix under which existing scripts request reboots.
 const V2_PREFIX: &str = "/api/v2";
 
-/// A status and the error that explains it.
+/// An error response: its HTTP status and the error.
 struct ApiRefusal(StatusCode, RpcError);
 
 impl From<RpcError> for ApiRefusal {
@@ -44,7 +44,8 @@ impl From<RpcError> for ApiRefusal {
             ErrorCode::Forbidden => StatusCode::FORBIDDEN,
             ErrorCode::Conflict => StatusCode::CONFLICT,
             ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
-            // The jobs are unknown until an upgrade has reached every member.
+            // These jobs are unknown until an upgrade has reached every node, so that error is
+            // temporary.
             ErrorCode::NoMaster
             | ErrorCode::TooBusy
             | ErrorCode::OutcomeUnknown
@@ -61,14 +62,15 @@ pub fn is_api_path(path: &str) -> bool {
         || path.strip_prefix(V2_PREFIX) == Some("/reboot")
 }
 
-/// The methods of a path, as the `Allow` header names them. An unknown path gets its 404 by any.
+/// The value of the `Allow` header for a path. An unknown path allows all methods, so that each
+/// gets a 404.
 pub fn allowed_methods(path: &str) -> &'static str {
     Route::find(path)
         .map_or("GET, HEAD, POST, DELETE, OPTIONS", |(route, _)| route.allowed_methods())
 }
 
-/// Whether a person opens a route in a browser, by its address or by a link. The page that has the
-/// link cannot read the answer, and a GET changes nothing.
+/// Whether the request is a top-level browser navigation, from the address bar or a link. These are
+/// safe, because the linking page cannot read the response and a GET changes nothing.
 pub fn is_navigation(parts: &Parts) -> bool {
     let header = |name: &str| parts.headers.get(name).map(HeaderValue::as_bytes);
     parts.method == Method::GET
@@ -79,7 +81,7 @@ pub fn is_navigation(parts: &Parts) -> bool {
         && header("sec-fetch-dest").is_none_or(|destination| destination == b"document")
 }
 
-/// Answers one request.
+/// Handles a request to the API.
 pub async fn handle_request(connection: &Connection, parts: &Parts) -> HttpResponse {
     if parts.method == Method::OPTIONS {
         let methods = allowed_methods(parts.uri.path());
@@ -152,7 +154,7 @@ async fn serve(
     Ok(render::table_response(route, &table, query)?)
 }
 
-/// The output of a volatile job.
+/// Runs a volatile job and returns its output.
 async fn run_volatile_job(
     context: &RequestContext,
     job: &str,

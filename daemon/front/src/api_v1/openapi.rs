@@ -15,7 +15,7 @@ const ERROR_RESPONSES: [(&str, &str); 8] = [
     ("503", "there is no master; try again"),
 ];
 
-/// The whole document.
+/// Builds the OpenAPI document.
 pub fn document() -> Value {
     let paths = ROUTES.iter().map(|route| (route.path.to_owned(), operations(route)));
     json!({

@@ -1,6 +1,8 @@
-//! Rows as JSON, as aligned text, or as a page that works without a script, in w3m too.
+//! Renders rows as JSON, as aligned text, or as an HTML page that needs no JavaScript and works in
+//! w3m.
 //!
-//! Cells hold what devices said, so every text is escaped, and the page's policy lets nothing run.
+//! Cells contain output from devices, so every string is escaped and the content security policy
+//! forbids scripts.
 
 use super::PREFIX;
 use super::routes::{ApiQuery, ResponseFormat, Route};
@@ -15,7 +17,7 @@ const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'";
 const STYLE: &str = include_str!("page.css");
 
-/// The answer for `{columns, rows}`.
+/// Renders a `{columns, rows}` table as a response.
 pub fn table_response(
     route: &Route,
     table: &Value,
@@ -47,7 +49,7 @@ pub fn table_response(
     })
 }
 
-/// The answer for one value.
+/// Renders a single value as a response.
 pub fn object_response(route: &Route, value: &Value, query: &ApiQuery) -> HttpResponse {
     let yaml = || tiebeam_proto::jobfile::yaml(value);
     match query.format {
@@ -67,7 +69,7 @@ pub fn object_response(route: &Route, value: &Value, query: &ApiQuery) -> HttpRe
     }
 }
 
-/// The answer for a refusal.
+/// Renders an error as a response.
 pub fn error_response(status: StatusCode, error: &RpcError, query: &ApiQuery) -> HttpResponse {
     let text = error.with_hint();
     match query.format {
@@ -79,7 +81,7 @@ pub fn error_response(status: StatusCode, error: &RpcError, query: &ApiQuery) ->
     }
 }
 
-/// Numbers by their value, then words.
+/// Sorts rows by a column. Numbers come first, by value, and strings follow in natural order.
 fn sort(rows: &mut [&Value], column: &str, descending: bool) {
     let number = |row: &Value| row[column].as_f64().unwrap_or(f64::INFINITY);
     rows.sort_by_cached_key(|row| natural::key(&rows::cell(&row[column])));

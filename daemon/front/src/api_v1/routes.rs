@@ -1,4 +1,4 @@
-//! The one table of routes, from which requests are answered and the OpenAPI document is made.
+//! The route table, which drives both request handling and the OpenAPI document.
 
 use super::{PREFIX, V2_PREFIX};
 use http::header::ACCEPT;
@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tiebeam_proto::RpcError;
 
-/// One route.
+/// A route of `/api/v1`.
 pub struct Route {
     /// The path below the prefix; a `{name}` at its end takes the rest of a request's path.
     pub path: &'static str,
@@ -18,7 +18,8 @@ pub struct Route {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RouteHandler {
-    /// `device_status` with these beside the query's; `{}` is the rest of the path.
+    /// `device_status` with these devices and checks, in addition to the query's. `{}` stands for
+    /// the rest of the path.
     Status { devices: &'static str, checks: &'static str },
     /// `device_status` of a check if there is one of this name, else of a device.
     CheckOrDevice,
@@ -26,9 +27,9 @@ pub enum RouteHandler {
     Groups,
     /// `job_info`; DELETE is `job_cancel`.
     Job,
-    /// A POST that starts a job; with the parameters that say which, all of them mandatory.
+    /// A POST that starts a job. Holds the mandatory parameters that select the job.
     Start(&'static [(&'static str, &'static str)]),
-    /// This table.
+    /// The OpenAPI document of this table.
     OpenApi,
 }
 
@@ -40,7 +41,7 @@ const fn status_handler(checks: &'static str) -> RouteHandler {
     RouteHandler::Status { devices: "", checks }
 }
 
-/// Every route; the first one also answers at the prefix itself.
+/// All routes. The first one also handles the bare prefix.
 pub static ROUTES: [Route; 16] = [
     route("/status", "Devices", status_handler("")),
     route("/status/cmd/uptime", "One check", status_handler("uptime")),
@@ -83,7 +84,7 @@ const TASKS: &str =
 const POST_PARAMETERS: [(&str, &str); 3] =
     [PARAMETERS[0], ("reason", "for the record"), ("request_id", "makes a retry safe")];
 
-/// The parameters of a query. A route takes the first few of them.
+/// The optional query parameters. Each route accepts a prefix of this list.
 const PARAMETERS: [(&str, &str); 9] = [
     ("format", "json, text or html; wins over Accept"),
     ("sort", "a column; descending behind a `-`"),
@@ -97,7 +98,7 @@ const PARAMETERS: [(&str, &str); 9] = [
 ];
 
 impl Route {
-    /// The route of a path, and what stands for its placeholder.
+    /// Finds the route for a path, and the value of its placeholder.
     pub fn find(path: &str) -> Result<(&'static Route, String), RpcError> {
         let path = path
             .strip_prefix(PREFIX)
@@ -114,7 +115,7 @@ impl Route {
         Ok((route, percent_decode_str(rest).decode_utf8_lossy().into_owned()))
     }
 
-    /// As the `Allow` header names them.
+    /// The value of the route's `Allow` header.
     pub fn allowed_methods(&self) -> &'static str {
         match self.source {
             RouteHandler::Start(_) => "POST, OPTIONS",
@@ -128,7 +129,7 @@ impl Route {
         if let RouteHandler::Start(own) = self.source { own } else { &[] }
     }
 
-    /// The same of the optional ones.
+    /// The names and meanings of the query's optional parameters.
     pub fn optional_params(&self) -> &'static [(&'static str, &'static str)] {
         match self.source {
             RouteHandler::Status { devices: "", .. } | RouteHandler::CheckOrDevice => &PARAMETERS,
@@ -140,7 +141,8 @@ impl Route {
         }
     }
 
-    /// Refuses a parameter that the route would not look at: a misspelt filter must not show all.
+    /// Validates the query. Unknown parameters are rejected, so that a misspelt filter does not
+    /// select all devices.
     pub fn validate_query(&self, query: &ApiQuery) -> Result<(), RpcError> {
         let known: Vec<&str> = self
             .required_params()
@@ -170,7 +172,7 @@ impl Route {
     }
 }
 
-/// The form of an answer.
+/// The format of a response.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ResponseFormat {
     Json,
@@ -188,7 +190,7 @@ impl ResponseFormat {
         }
     }
 
-    /// The form with the highest quality; of equal ones, the first.
+    /// The format with the highest quality in an `Accept` header. The first one wins a tie.
     fn from_accept(accept: &str) -> Option<ResponseFormat> {
         let offers = accept.split(',').filter_map(|offer| {
             let mut words = offer.split(';').map(str::trim);
@@ -203,7 +205,7 @@ impl ResponseFormat {
 pub struct ApiQuery {
     /// Names and values, decoded.
     pub pairs: Vec<(String, String)>,
-    /// The form of the answer.
+    /// The requested response format.
     pub format: ResponseFormat,
 }
 

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 
-/// Refuses a POST with a body: a `dry_run` in there would be overlooked.
+/// Rejects a POST with a body, because parameters in it, such as `dry_run`, would be silently
+/// ignored.
 pub fn refuse_body(parts: &Parts) -> Result<(), RpcError> {
     let has_body = parts.headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0")
         || parts.headers.contains_key(TRANSFER_ENCODING);
@@ -21,14 +22,15 @@ pub fn refuse_body(parts: &Parts) -> Result<(), RpcError> {
     }
 }
 
-/// Starts the job that a checked query names.
+/// Starts the job that a validated query specifies.
 pub(super) async fn post(
     context: &RequestContext,
     query: &ApiQuery,
 ) -> Result<HttpResponse, ApiRefusal> {
     let device = query.value("tc_worker_id").or(query.value("h")).unwrap_or_default();
     let (rule, task) = (query.value("rule"), query.value("task_name").unwrap_or("reboot"));
-    // A script that pastes the name of a worker must not reach a whole group by it.
+    // Accept only a plain name, so that a script that inserts a worker's name cannot select a
+    // group.
     let is_name =
         device != "all" && device.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
     if !is_name && query.value("tc_worker_id").or(rule).is_some() {
@@ -46,7 +48,7 @@ pub(super) async fn post(
         context.call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
     };
     let id = match (start(call).await, loan_call(device, task, reason.as_deref())) {
-        // A site's own program of that name wins.
+        // Fall back to the built-in loan task only if the site has no program of that name.
         (Err(error), Some(call))
             if error.is_no_such() && error.field.as_deref() == Some("program") =>
         {
@@ -80,11 +82,11 @@ fn task_call(device: &str, task: &str) -> Value {
     json!({"job": job, "params": params})
 }
 
-/// The call for a task that lends a machine or takes it back.
+/// The call for the task `loan` or `return`, which places or releases a hold.
 fn loan_call(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
     match task {
         "loan" => {
-            // The record has the whole reason; a hold has room for one short line.
+            // A hold's reason is limited to one short line. The job's record keeps the full reason.
             let line = reason.and_then(|text| text.trim().lines().next()).unwrap_or("on loan");
             let why = line[..line.floor_char_boundary(HOLD_WHY_BYTES_MAX)].replace('\t', " ");
             Some(json!({"job": "device_hold", "params": {"devices": device, "why": why}}))
@@ -96,7 +98,8 @@ fn loan_call(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
     }
 }
 
-/// The call that a rule advises now: the page with the button may be hours old.
+/// The call that a rule currently advises. The rule is evaluated again, because the page with the
+/// button may be hours old.
 async fn advised_call(
     context: &RequestContext,
     device: &str,

@@ -4,7 +4,8 @@ use crate::response::{self, HttpResponse};
 use http::StatusCode;
 use std::path::Path;
 
-/// Names a folder that is read in place of the embedded files: `tiebeamd dev --console`.
+/// The environment variable that names a directory to serve instead of the embedded files.
+/// `tiebeamd dev --console` uses it.
 pub const FOLDER_VARIABLE: &str = "TIEBEAM_CONSOLE_DIR";
 
 macro_rules! embedded {
@@ -20,7 +21,8 @@ static FILES: &[(&str, &str)] = embedded! {
     "view/time.js" "view/value.js" "view/widgets.js"
 };
 
-/// A file. Every other path is a view, which the one page finds by its address.
+/// Serves a static file. Paths outside `/console/files/` get `index.html`, which routes by URL on
+/// the client.
 pub async fn serve_file(path: &str) -> HttpResponse {
     let wanted = path.strip_prefix("/console/files/").unwrap_or("index.html");
     let Some((name, text)) = FILES.iter().find(|(name, _)| *name == wanted) else {

@@ -1,6 +1,6 @@
 //! `/console/`: serves the browser pages, their login and their API calls.
 //!
-//! Anybody may have the `files`. Everything else needs the `session`, or a code of `console_code`.
+//! The static `files` are public. Everything else needs a `session`, or a code from `console_code`.
 
 mod files;
 mod session;
@@ -22,13 +22,13 @@ pub(crate) const ROOT: &str = "/console/";
 const SESSION: &str = "/console/session";
 const SAVE: &str = "/console/save/";
 
-/// lit-html makes the only HTML, from templates that stand in the scripts.
+/// The content security policy. Only lit-html may create HTML, from the templates in the scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'; require-trusted-types-for 'script'; \
                       trusted-types lit-html";
 
-/// The methods of a path that is the console's.
+/// The allowed methods of a console path; `None` for any other path.
 pub(crate) fn allowed_methods(path: &str) -> Option<&'static str> {
     match path {
         SESSION => Some("POST, DELETE"),
@@ -45,7 +45,7 @@ pub(crate) fn is_browser_at_root(parts: &Parts) -> bool {
         && accepted().is_some_and(|all| all.contains("text/html"))
 }
 
-/// Answers every request but a call.
+/// Handles all console requests except RPC calls.
 pub(crate) async fn handle_request(
     connection: &Connection,
     mut parts: Parts,

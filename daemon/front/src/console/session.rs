@@ -1,5 +1,5 @@
-//! The console's login: a token in a cookie, and the page's key in a header. No foreign page can
-//! send both.
+//! The console's login, which needs both a token in a cookie and the page's key in a header. A page
+//! from another origin cannot send both.
 
 use crate::body;
 use crate::connection::Connection;
@@ -44,7 +44,7 @@ fn session_token(headers: &HeaderMap, service: &dyn Service) -> Option<Zeroizing
     pairs.find(|(own, _)| *own == name).map(|(_, token)| Zeroizing::new(token.to_owned()))
 }
 
-/// The only login that counts below `/console/`.
+/// Extracts the session credentials, which are the only login accepted below `/console/`.
 pub fn session_claim(headers: &HeaderMap, service: &dyn Service) -> LoginClaim {
     let both = session_token(headers, service).zip(session_key(headers));
     both.map_or(LoginClaim::Malformed, |(token, key)| {

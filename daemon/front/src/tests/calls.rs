@@ -1,4 +1,4 @@
-//! The protocols: what a call becomes and what comes back.
+//! Tests of the RPC protocols: request decoding and responses.
 
 use super::client::{admin, collect, start};
 use serde_json::{Value, json};

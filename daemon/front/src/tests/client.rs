@@ -1,4 +1,4 @@
-//! A front for a test, and a client that sends exactly the bytes it is told to.
+//! Starts a `Front` for a test, and provides a client that sends raw bytes.
 
 use super::service::{PASSWORD, ServiceDouble, ServiceDoubleHandle};
 use crate::Front;
@@ -22,7 +22,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// A certificate authority of one test.
+/// A certificate authority for a single test.
 pub struct FrontTestCa {
     issuer: Issuer<'static, KeyPair>,
     pub certificate: CertificateDer<'static>,
@@ -53,7 +53,7 @@ impl FrontTestCa {
     }
 }
 
-/// A running front.
+/// A running `Front` with its service double and TLS state.
 pub struct RunningFront {
     pub front: Arc<Front>,
     pub double: Arc<ServiceDouble>,
@@ -93,7 +93,7 @@ pub fn admin() -> String {
     basic("admin", PASSWORD)
 }
 
-/// An answer as it came.
+/// An HTTP response as received.
 #[derive(Debug)]
 pub struct RawHttpResponse {
     pub status: u16,
@@ -109,7 +109,7 @@ impl RawHttpResponse {
 }
 
 impl RunningFront {
-    /// TLS of a server with a certificate of the same authority, for one protocol.
+    /// Returns a TLS server config for one ALPN protocol, with a certificate from the same CA.
     pub fn server_config(&self, alpn: &str) -> Arc<ServerConfig> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let (chain, key) = self.authority.issue("peer", None);
@@ -148,7 +148,7 @@ impl RunningFront {
         TlsConnector::from(Arc::new(config)).connect(name, tcp).await
     }
 
-    /// One request over HTTP/1.1 on a connection of its own.
+    /// Sends a POST over a new HTTP/1.1 connection.
     pub async fn post(&self, path: &str, login: Option<&str>, body: &str) -> RawHttpResponse {
         let mut head = String::new();
         if let Some(login) = login {
@@ -171,7 +171,7 @@ impl RunningFront {
         read_response(&mut stream).await
     }
 
-    /// An HTTP/2 connection.
+    /// Opens an HTTP/2 connection.
     pub async fn h2(&self) -> hyper::client::conn::http2::SendRequest<Full<Bytes>> {
         let io = TokioIo::new(self.tls_stream("h2", None).await);
         let (sender, connection) =
@@ -196,7 +196,7 @@ pub async fn collect(response: Response<hyper::body::Incoming>) -> (u16, String)
     (status, String::from_utf8(bytes.to_vec()).unwrap())
 }
 
-/// Reads one HTTP/1.1 answer with a Content-Length.
+/// Reads one HTTP/1.1 response with a Content-Length.
 pub async fn read_response(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> RawHttpResponse {
     let mut bytes = Vec::new();
     let head_end = loop {

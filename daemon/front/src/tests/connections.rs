@@ -1,4 +1,4 @@
-//! Connections: what is not TLS, limits, replacement of certificates, the unix socket, draining.
+//! Tests of connections: plain HTTP, limits, certificate rotation, the unix socket and draining.
 
 use super::client::{admin, read_response, start, start_with_timers};
 use crate::connection::ConnectionTimeouts;
@@ -44,7 +44,7 @@ async fn a_peer_on_the_client_listener_gets_an_alert() {
     assert!(error.to_string().to_lowercase().contains("protocol"), "{error}");
 }
 
-/// An acceptor behind which peers find a server of their own, without a greeting.
+/// Completes a peer's TLS handshake with a separate server config. It skips the peer greeting.
 struct TestAcceptor {
     config: Arc<rustls::ServerConfig>,
     entered: Sender<TlsStream<TcpStream>>,
@@ -73,14 +73,14 @@ async fn peers_are_accepted_when_all_client_slots_are_taken() {
     }
     let mut peer = running.tls_stream("tiebeam-peer/1", None).await;
     let mut inside = peers.recv().await.unwrap();
-    // A client that is in is served; another one is turned away at its ClientHello.
+    // A connected client is still served. A new client is rejected at its ClientHello.
     client.write_all(request(ECHO).as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut client).await.status, 200);
     assert!(running.try_tls_stream("http/1.1", None).await.is_err());
     drop(slots);
     let mut late = running.tls_stream("h2", None).await;
     late.write_all(b"x").await.unwrap();
-    // Peers hold no place of clients, and the drain does not wait for them.
+    // Peers use no client slots, and the drain does not wait for them.
     assert_eq!(running.front.connections_open(), 2);
     drop((client, late));
     running.front.drain().await;
@@ -103,7 +103,7 @@ async fn slow_request_headers_close_the_connection() {
     let mut slow = running.tls_stream("http/1.1", None).await;
     slow.write_all(b"POST / HTTP/1.1\r\nHo").await.unwrap();
     assert!(matches!(slow.read(&mut [0; 99]).await, Ok(0) | Err(_)));
-    // Between requests the head's limit does not run.
+    // The header timeout does not run between requests.
     reused.write_all(request(ECHO).as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut reused).await.status, 200);
 }
@@ -156,7 +156,7 @@ async fn an_oversized_body_after_100_continue_is_drained_before_413() {
     let body = format!("{:x}\r\n{long}\r\n0\r\n\r\n", long.len());
     stream.write_all(body.as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut stream).await.status, 413);
-    // All of it came, so the connection goes on.
+    // The server read the entire body, so the connection stays usable.
     stream.write_all(request(ECHO).as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut stream).await.status, 200);
 }
@@ -178,7 +178,7 @@ async fn a_new_certificate_leaves_open_connections_alone() {
     assert_ne!(first, second);
     assert_eq!(leaf(&new), second);
 
-    // Now certificates are required; a mode without an authority is refused and changes nothing.
+    // Require client certificates. Requiring them without a CA is rejected and changes nothing.
     let ca = [running.authority.certificate.clone()];
     let (chain, key) = running.authority.issue("third", None);
     running.tls.replace(chain, key, &ca, ClientCertMode::Required).unwrap();
@@ -198,7 +198,7 @@ async fn a_join_connection_cannot_bypass_required_client_certificates() {
     let mut joining = running.tls_stream("tiebeam-join/1", None).await;
     joining.write_all(request(ECHO).as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut joining).await.status, 403);
-    // The double lets nobody join; it is asked.
+    // The join request reaches the service double, which rejects all joins.
     joining.write_all(request(ECHO).replace("/rpc2", "/join").as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut joining).await.status, 404);
     assert!(running.double.started_methods().is_empty());

@@ -1,6 +1,7 @@
-//! The front from outside: real sockets, real TLS, a small double of the service behind it.
+//! Black-box tests of `Front` with real sockets, real TLS and a test double for the service.
 //!
-//! `service` is the double, `client` the raw client. Each test has its own front on its own port.
+//! `service` contains the double and `client` the raw client. Each test starts its own `Front` on
+//! its own port.
 
 mod calls;
 mod client;

@@ -1,4 +1,4 @@
-//! The order of checks, redirects, and the endpoints that are no calls.
+//! Tests of the order of request checks, of redirects, and of the non-RPC endpoints.
 
 use super::client::{RawHttpResponse, admin, basic, collect, start, start_with_client_auth};
 use crate::service::Routing;
@@ -29,7 +29,7 @@ async fn without_a_good_login_there_is_401_and_nothing_is_run() {
             assert_challenges(&running.post("/rest", None, body).await);
         }
         for login in ["Basic !", "Digest x", &basic("admin", "geheim"), "Bearer tb1.bad"] {
-            // A list needs no master, so its login is verified on every node.
+            // `job_list` needs no master, so every node verifies the credentials itself.
             assert_challenges(&running.post("/rpc2", Some(login), LIST).await);
             assert_challenges(&running.post("/rpc2", Some(login), "{").await);
         }
@@ -103,7 +103,8 @@ async fn a_call_that_loses_the_master_before_proposing_gets_503() {
     assert_eq!(running.post("/", Some(&admin()), &lost).await.status, 503);
     let got = running.post("/", Some(&admin()), &format!("[{lost},{lost}]")).await;
     assert_eq!(got.status, 503);
-    // Once a member took effect, the others' errors stay inside the answer.
+    // If one call of a batch took effect, the errors of the other calls are returned in the
+    // response body.
     let got = running.post("/", Some(&admin()), &format!("[{lost},{ECHO}]")).await;
     assert_eq!(got.json()[0]["error"]["code"], -32005);
     assert!(got.json()[1]["result"].is_object());
@@ -222,7 +223,7 @@ async fn a_client_certificate_logs_in_where_it_is_asked_for() {
     let facts = running.double.facts.lock().unwrap().clone();
     let subject = facts["tls"]["client_certificate"].as_str().unwrap();
     assert!(subject.contains("CN=carol"), "{subject}");
-    // A header is the stronger statement of intent.
+    // An `Authorization` header takes precedence over the certificate, because it is more explicit.
     let header = format!("Authorization: {}\r\n", admin());
     assert_eq!(ask(carol(), &header).await.json()["result"]["user"], "admin");
     let node = Some(running.authority.issue("n12", Some("tiebeam://c/node/12/1")));

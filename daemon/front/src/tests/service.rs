@@ -1,5 +1,5 @@
-//! A service with one user (`admin`, password `geheim:ü`), a token, a certificate's user, and a
-//! few methods that show what the front did.
+//! A service double with one password user (`admin`, password `geheim:ü`), a token, a certificate
+//! user, and a few methods that expose the behaviour of `Front`.
 
 use crate::service::{
     AuthMethod, Call, Caller, Credentials, Events, LoginError, LoginStatus, MasterInfo,
@@ -17,16 +17,16 @@ use tokio_util::sync::CancellationToken;
 
 pub const PASSWORD: &str = "geheim:ü";
 
-/// What a test can set and see.
+/// State of the service double, which tests set and inspect.
 pub struct ServiceDouble {
     pub routing: Mutex<Routing>,
     pub status: Mutex<LoginStatus>,
     pub revoked: CancellationToken,
-    /// Methods in the order of their start.
+    /// Names of the called methods, in the order in which the calls started.
     pub started: Mutex<Vec<String>>,
-    /// Logins that were asked for.
+    /// Number of login attempts.
     pub logins: AtomicUsize,
-    /// The facts of the last call, as JSON.
+    /// Request metadata of the last call, as JSON.
     pub facts: Mutex<Value>,
     pub open: Notify,
     expires: AtomicBool,
@@ -48,7 +48,7 @@ impl ServiceDouble {
         })
     }
 
-    /// The login is good again until the next subscription was accepted.
+    /// Makes the login valid again until the next subscription is accepted.
     pub fn expire_at_event(&self) {
         *self.status.lock().unwrap() = LoginStatus::Valid;
         self.expires.store(true, Ordering::Relaxed);
@@ -63,7 +63,7 @@ impl ServiceDouble {
     }
 }
 
-/// The double as the front has it.
+/// Implements `Service` for a shared `ServiceDouble`.
 pub struct ServiceDoubleHandle(pub Arc<ServiceDouble>);
 
 fn caller(user: &str, via: AuthMethod) -> Arc<Caller> {

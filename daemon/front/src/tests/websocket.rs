@@ -1,4 +1,4 @@
-//! `/ws`: upgrade, calls, subscriptions, and how a session ends.
+//! Tests of `/ws`: the upgrade, calls, subscriptions and session termination.
 
 use super::client::{RunningFront, admin, read_response, start};
 use crate::service::{LoginStatus, Routing};
@@ -185,7 +185,7 @@ async fn an_oversized_message_gets_an_error() {
     let request = format!("GET /ws HTTP/1.1\r\nHost: 127.0.0.1\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     assert_eq!(read_response(&mut stream).await.status, 101);
-    // The head of one masked frame of text: its length is all that is looked at.
+    // Send only the header of a masked text frame, because the server checks just its length.
     let mut head = vec![0x81, 0xff];
     head.extend((BODY_BYTES_MAX as u64 + 1).to_be_bytes());
     head.extend([0; 4]);

@@ -1,4 +1,4 @@
-//! What an earlier daemon, its shim or the machine left in the journals.
+//! Tests of journal recovery after a crash of the daemon, the shim or the machine.
 
 use super::super::SHIM_ARGUMENT;
 use super::*;
@@ -17,7 +17,7 @@ fn a_command_outlives_the_daemon_and_runs_once() {
     let runtime = || tokio::runtime::Runtime::new().unwrap();
     let first = runtime();
     first.block_on(async { data.open().0.start(shell("long", &script)).await.unwrap() });
-    // All of the first daemon goes: its tasks, its watch over the shim.
+    // Dropping the runtime ends all tasks of the first daemon, including its shim watcher.
     drop(first);
     let (host, found) = data.open();
     let expected = RecoveredCommand {
@@ -62,7 +62,7 @@ async fn a_killed_shim_leaves_an_indeterminate_result_and_no_processes() {
     for pid in family.into_iter().filter(|pid| is_running(*pid)) {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
     }
-    // It is never run again, and the next daemon says the same.
+    // The command is never rerun, and a restarted daemon reports the same state.
     assert!(matches!(host.start(shell("doubt", &script)).await, Err(HostError::Unknown { .. })));
     assert!(matches!(host.fence(JOB, "doubt", 8, "x").await.unwrap(), FenceResult::Unknown { .. }));
     assert_eq!(data.open().1[0].state, RecoveredState::Unknown { evidence });
@@ -89,13 +89,13 @@ async fn a_command_fenced_before_its_start_is_refused_permanently() {
 async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     let data = HostTestDir::new();
     let (host, _) = data.open();
-    // The daemon's last act was the intent.
+    // Simulate a daemon that died right after writing the intent.
     let dir = data.command_dir("half");
     dir.create().unwrap();
     let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
     Journal::lock(&dir).unwrap().append(intent.clone()).unwrap();
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::Starting);
-    // Its shim comes, and finds nobody to tell it what to do.
+    // The shim starts, but no daemon sends it a command.
     let orphan = std::process::Command::new(shim_path())
         .args([SHIM_ARGUMENT, "--nonce", "n1", "--dir"])
         .arg(&dir.folder)
@@ -104,7 +104,7 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
         .unwrap();
     assert!(!orphan.status.success());
     assert_eq!(host.status(JOB, "half").await.unwrap(), CommandState::NotStarted);
-    // Or the next daemon comes first.
+    // Second case: the next daemon starts before the shim does.
     let intent = JournalLine::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
     Journal::lock(&dir).unwrap().append(intent).unwrap();
     let (host, found) = data.open();
@@ -112,7 +112,8 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     assert_eq!(run(&host, shell("half", "echo ran")).await.output, "ran\n");
 }
 
-/// A daemon that starts on a full disk can void nothing, and no shim will come either.
+/// A daemon that starts on a full disk cannot void a stale intent, and no shim will resolve it
+/// either.
 #[tokio::test]
 async fn a_stale_intent_is_voided_once_disk_space_is_available() {
     let data = HostTestDir::new();
@@ -121,7 +122,7 @@ async fn a_stale_intent_is_voided_once_disk_space_is_available() {
     let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
     Journal::lock(&dir).unwrap().append(intent).unwrap();
     let lines = fs::read(dir.journal_path()).unwrap();
-    // In its place a file that can be read and does not grow.
+    // Replace the journal with a readable file that cannot grow.
     let mut full = fs::File::from(memfd_create("full", MemfdFlags::ALLOW_SEALING).unwrap());
     full.write_all(&lines).unwrap();
     fcntl_add_seals(&full, SealFlags::GROW).unwrap();

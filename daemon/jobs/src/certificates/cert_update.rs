@@ -49,7 +49,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(cert_update(run)),
 };
 
-/// Certificates are kept and shown in clear; many files hold the key beside them.
+/// Refuses a private key in `cert` or `ca`. Those are stored and shown in plaintext, and many PEM
+/// files also contain the key.
 fn check_params(params: &Params) -> Result<(), RpcError> {
     for name in ["cert", "ca"] {
         let text = params.get(name).and_then(Value::as_str).unwrap_or_default();

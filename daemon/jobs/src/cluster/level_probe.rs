@@ -1,4 +1,5 @@
-//! `level_probe`: stands for a job that a later version brings, in builds that test upgrades only.
+//! `level_probe`: a placeholder for a job of a later version. It exists only in builds that test
+//! upgrades.
 
 use crate::Job;
 use serde_json::json;

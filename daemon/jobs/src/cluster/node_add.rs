@@ -1,7 +1,8 @@
 //! `node_add`: adds a node that has presented a token.
 //!
-//! The node's key comes with its own request to join, never from a caller: the listed declaration
-//! has no parameter for it, [`NODE_JOIN`] has, and only the endpoint that checks tokens runs that.
+//! The node's key must come from its own join request, never from a caller. The public declaration
+//! therefore has no parameter for the key. [`NODE_JOIN`] has one, and only the join endpoint, which
+//! checks tokens, runs it.
 
 use crate::cluster::quorum;
 use crate::error::check_range;
@@ -44,7 +45,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(node_add(run)),
 };
 
-/// `node_add` as the join endpoint runs it, with its facts about the node.
+/// The variant of `node_add` that the join endpoint runs. It also takes the token id and the node's
+/// key hash.
 pub static NODE_JOIN: Job = Job {
     declaration: Declaration {
         params: &[
@@ -134,7 +136,7 @@ fn valid_token<'a>(
     })
 }
 
-/// The id that was asked for, or the next free one.
+/// The id from the `nid` parameter or the token, or else the next free one.
 fn choose_node_id(
     run: &Run,
     token: &JoinToken,

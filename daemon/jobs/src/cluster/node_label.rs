@@ -8,9 +8,9 @@ use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
-/// Labels of one node.
+/// Maximum number of labels per node.
 const LABELS_MAX: usize = 64;
-/// Bytes of a label's name, and of its value.
+/// Maximum length in bytes of a label's name, and of its value.
 const BYTES_MAX: usize = 63;
 
 pub(crate) static JOB: Job = Job {
@@ -63,7 +63,8 @@ fn is_label_name(name: &str) -> bool {
     (1..=BYTES_MAX).contains(&name.len()) && name.chars().all(fits)
 }
 
-/// A label's value as text: that is what selectors compare.
+/// Converts a label's value to the string that selectors compare. Returns `None` for an invalid
+/// value.
 fn label_value(value: &Value) -> Option<String> {
     let text = match value {
         Value::String(text) => text.clone(),

@@ -8,7 +8,7 @@ use tiebeam_core::State;
 use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
-/// The largest affinity: it is a rank among a handful of nodes, no measure.
+/// The largest affinity. Affinity only ranks a handful of nodes, so a small range is enough.
 const AFFINITY_MAX: i64 = 1000;
 
 pub(crate) static JOB: Job = Job {

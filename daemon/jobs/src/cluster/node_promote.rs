@@ -10,7 +10,7 @@ use tiebeam_core::member::NodeState;
 
 /// The interval for polling the node's progress, in milliseconds.
 const POLL_EVERY_MS: u64 = 200;
-/// Looks before the job gives up: a minute.
+/// Number of polls before the job gives up, which amounts to one minute.
 const POLLS_MAX: u32 = 300;
 
 pub(crate) static JOB: Job = Job {
@@ -50,7 +50,8 @@ async fn node_promote(run: Run) -> Result<Value, JobError> {
     Ok(json!({"nid": node, "voters": voters + 1}))
 }
 
-/// A voter that is behind would hold the others up: it counts for a majority and cannot answer.
+/// Waits until the node has caught up. A lagging voter would delay commits, because it counts for
+/// the majority but cannot acknowledge new entries yet.
 async fn wait_until_caught_up(run: &Run, node: u32) -> Result<(), JobError> {
     quorum::await_contact(run, &[node]).await;
     for _ in 0..POLLS_MAX {

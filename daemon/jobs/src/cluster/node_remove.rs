@@ -16,7 +16,7 @@ use tiebeam_core::member::MemberChange;
 use tiebeam_core::member::NodeState;
 use tiebeam_proto::Outcome;
 
-/// The key under which the nodes are recorded, in the order in which they go.
+/// The memoization key for the order of removal.
 const ORDER_KEY: &str = "order";
 /// Seconds that one removal may take.
 const CHILD_DEADLINE_S: u64 = 60;
@@ -104,9 +104,9 @@ async fn remove_each(run: &Run) -> Result<Value, JobError> {
     .await
 }
 
-/// The nodes in the order in which they go. They are checked and recorded before the first part
-/// begins; a run on another master goes on with what is recorded: nodes are gone or going by then,
-/// and who is the master or answers is not what it was.
+/// Returns the nodes in removal order. The order is checked and memoized before the first child job
+/// starts. A new master continues with the memoized order, because by then some nodes are removed,
+/// and the master and the online nodes have changed.
 async fn plan_removals(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
     let order = async {
         let nodes = removal_order(run, node_selector::find_nodes(run, "nid")?);
@@ -115,8 +115,8 @@ async fn plan_removals(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
     run.memoize(ORDER_KEY, order).await
 }
 
-/// Learners first, then voters that do not answer, and the master last: it hands its place over
-/// once, to a node that stays.
+/// Sorts learners first, then offline voters, then online voters, and the master last. Leadership
+/// is then transferred only once, to a node that stays.
 fn removal_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
     let state = run.state();
     let (master, _) = run.cluster().master();
@@ -127,7 +127,7 @@ fn removal_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
     nodes
 }
 
-/// Refuses the whole if the voters that are left after one of the steps could not decide the next.
+/// Declines the job if the remaining voters would have no online majority after any one removal.
 async fn check_removals(run: &Run, nodes: &[u32], force: bool) -> Result<(), JobError> {
     let mut remaining: Vec<u32> = run.state().voters().map(|(node, _)| node).collect();
     let votes = |node: &u32| run.state().members.get(node).is_some_and(|member| member.voter);
@@ -168,7 +168,7 @@ async fn remove_by_child(run: &Run, node: u32, force: bool) -> NodeResult {
         output["error"] = json!(why);
     }
     match ended {
-        // A cancel or timeout of the child is not one of this job.
+        // A cancelled or timed-out child job counts as a failure of the parent job.
         Outcome::Cancelled | Outcome::Timeout => {
             let why = format!("its job {}: {why}", record.job);
             NodeResult { output, outcome: Outcome::Failed, error: why, stops_job: false }

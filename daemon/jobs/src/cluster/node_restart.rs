@@ -1,6 +1,7 @@
 //! `node_restart`: restarts the daemon on members, one by one.
 //!
-//! A request names the run of the daemon that is to end, so a repeated request ends no other run.
+//! A restart request names the daemon instance that is to exit, so a repeated request cannot stop
+//! the new instance.
 
 use super::quorum;
 use crate::error::check_range;
@@ -13,7 +14,8 @@ use tiebeam_core::member::NodeState;
 use tiebeam_proto::Outcome;
 
 const POLL_MS: u64 = 200;
-/// Looks for which members are waited for before a refusal: a new master has heard nobody yet.
+/// Number of polls to wait for the other voters before declining. A new master has not heard from
+/// any node yet.
 const CONTACT_POLLS: u32 = 25;
 
 pub(crate) static JOB: Job = Job {
@@ -64,7 +66,7 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
     Ok(output)
 }
 
-/// The nodes in their order, each with its present run.
+/// The nodes in restart order, each with the id of its current daemon instance.
 async fn current_instances(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
     let (mut nodes, mut runs) = (node_selector::find_nodes(run, "nodes")?, Vec::new());
     nodes.sort_by_key(|node| *node == run.master());
@@ -81,7 +83,8 @@ async fn current_instances(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
     Ok(runs)
 }
 
-/// Waits a moment for the other voters. One or two voters cannot restart without a pause.
+/// Waits briefly until the other voters form an online majority, and declines otherwise. The check
+/// is skipped for one or two voters, which cannot restart without an outage.
 async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
     let (world, since_us) = (run.world(), run.clock().clock_us());
     for _ in 0..CONTACT_POLLS {
@@ -100,7 +103,8 @@ async fn check_majority(run: &Run, node: u32) -> Result<(), JobError> {
     Err(JobError::Declined("the other voters that answer are no majority".to_owned()))
 }
 
-/// The version that runs afterwards. A master that stops hands its place over by itself.
+/// Restarts one node's daemon and returns the version that runs afterwards. A stopping master
+/// transfers leadership by itself.
 async fn restart_node(run: &Run, node: u32, old: &str) -> Result<String, JobError> {
     let (world, term) = (run.world(), run.term());
     let began_us =

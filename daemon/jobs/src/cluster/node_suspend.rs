@@ -31,7 +31,8 @@ async fn node_suspend(run: Run) -> Result<Value, JobError> {
     set_suspended(&run, true)
 }
 
-/// Marks the nodes that `nid` names, or takes the mark away; both jobs end here.
+/// Sets or clears the `suspended` flag of the nodes in `nid`. Shared by `node_suspend` and
+/// `node_resume`.
 pub(crate) fn set_suspended(run: &Run, suspended: bool) -> Result<Value, JobError> {
     run.get(&path(&["nodes"]));
     for node in node_selector::find_nodes(run, "nid")? {

@@ -11,13 +11,14 @@ use tiebeam_core::proposal::Write;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
-/// Seconds that a token is good, if the caller does not say: long enough to log in over there.
+/// Default lifetime of a token in seconds. An hour is enough to log in to the new machine.
 const DEFAULT_TTL_S: u64 = 3600;
-/// Seconds that a token is good at most: a week, for machines that are still on their way.
+/// Maximum lifetime of a token in seconds. A week allows for machines that have not been delivered
+/// yet.
 const TTL_S_MAX: u64 = 7 * 24 * 3600;
-/// Tokens that are good at once: State holds them.
+/// Maximum number of valid tokens, because State stores all of them.
 const TOKENS_MAX: usize = 256;
-/// Digits of the authority's fingerprint in a token: 128 bits, which nobody matches by chance.
+/// Hex digits of the CA fingerprint in a token. 128 bits rule out an accidental match.
 const FINGERPRINT_DIGITS: usize = 32;
 /// Digits of a token's id.
 const ID_DIGITS: usize = 12;
@@ -96,8 +97,8 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
     Ok(json!({"id": id, "token": withheld, "join": withheld, "expires": expires}))
 }
 
-/// An id that follows from the job's nonce: the same when the job is planned again, and new for
-/// the next one.
+/// Derives the token's id from the job's nonce. The id stays the same when the job is planned
+/// again, and differs between jobs.
 fn token_id(run: &Run) -> String {
     let hash = run.secrets().derive("join id", "").hash;
     hash.get(..ID_DIGITS).unwrap_or(&hash).to_owned()

@@ -9,9 +9,9 @@ use tiebeam_core::declaration::{Declaration, ExecutionMode, Param, ParamType};
 use tiebeam_core::member::NodeState;
 use tiebeam_proto::Outcome;
 
-/// Milliseconds between two looks.
+/// Poll interval in milliseconds.
 const POLL_EVERY_MS: u64 = 200;
-/// Seconds to wait, if the caller does not say.
+/// Default timeout in seconds.
 const TIMEOUT_S: u64 = 60;
 
 /// The parameters of `node_wait_ready` and `node_wait_offline`.
@@ -56,7 +56,8 @@ fn is_ready(run: &Run, node: u32) -> bool {
         && (votes || role != Some(json!("voter")))
 }
 
-/// Waits until all nodes are `word`.
+/// Waits until `condition` holds for all selected nodes. `state_name` names the condition in the
+/// output and in the error.
 pub(crate) async fn wait_for_nodes(
     run: &Run,
     state_name: &str,

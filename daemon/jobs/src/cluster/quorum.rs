@@ -1,8 +1,8 @@
 //! Checks that a membership change leaves a majority of voters online.
 //!
-//! The rules that the jobs on members share: one node at a time, at most so many of each kind,
-//! never without a majority that answers. Apply decides whether a change is possible, and this
-//! module whether it is safe. Nothing here changes anything.
+//! The membership jobs share these rules: one node changes at a time, voters and learners are
+//! limited in number, and a majority must stay online. Apply decides whether a change is possible,
+//! and this module whether it is safe. It writes nothing to State.
 
 use crate::error::invalid;
 use crate::node_selector;
@@ -17,13 +17,13 @@ use tiebeam_core::path::path;
 use tiebeam_core::state::Member;
 use tiebeam_proto::RpcError;
 
-/// Voters at most: every entry waits for a majority of them.
+/// Maximum number of voters. Every entry waits for a majority of them.
 pub(crate) const VOTERS_MAX: usize = 7;
-/// Learners at most: each costs the master one stream.
+/// Maximum number of learners. Each costs the master one replication stream.
 pub(crate) const LEARNERS_MAX: usize = 64;
-/// Voters that a cluster gets by joining alone: more are asked for by name.
+/// Joining nodes become voters by default up to this number. Further voters need an explicit role.
 pub(crate) const DEFAULT_VOTERS: usize = 3;
-/// Largest id of a node: a raft id has 48 bits for it, a certificate's name less.
+/// The largest node id. A raft id has 48 bits for it, but a certificate's name has less room.
 pub(crate) const NODE_ID_MAX: i64 = 0xffff;
 /// The number of polls for live nodes. Together they last longer than an election timeout.
 const POLLS_MAX: u32 = 8;
@@ -40,12 +40,12 @@ pub(crate) const PRIV_NET: Param = Param::optional(
     "the same as `address`, by the name that ConfD has",
 );
 
-/// Changes of members wait for each other.
+/// The lock that serializes membership changes.
 pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<Lock> {
     vec![Lock::write("nodes")]
 }
 
-/// The one node that `nid` names. The nodes' entries are remembered as read.
+/// Resolves `nid` to exactly one node. Adds the node entries to the job's read set.
 pub(crate) fn single_node(run: &Run) -> Result<u32, JobError> {
     run.get(&path(&["nodes"]));
     match node_selector::find_nodes(run, "nid")?.as_slice() {
@@ -57,13 +57,13 @@ pub(crate) fn single_node(run: &Run) -> Result<u32, JobError> {
     }
 }
 
-/// The configuration's entries of all nodes, by id; remembered as read.
+/// The configuration entries of all nodes, by id. Adds them to the job's read set.
 pub(crate) fn node_entries(run: &Run) -> BTreeMap<u32, Value> {
     run.get(&path(&["nodes"]));
     node_selector::node_entries(run)
 }
 
-/// A node's role.
+/// A node's raft membership. Fails if the node is not a member.
 pub(crate) fn find_member(run: &Run, node: u32) -> Result<Member, JobError> {
     let state = run.state();
     state.members.get(&node).cloned().ok_or_else(|| {
@@ -76,15 +76,15 @@ pub(crate) fn intended_voters(entries: &BTreeMap<u32, Value>) -> usize {
     entries.values().filter(|entry| entry["role"] == "voter").count()
 }
 
-/// Refuses to let a voter go when those that stay could not decide anything right after it.
+/// Declines to remove or demote a voter if the remaining voters would have no online majority.
 pub(crate) async fn check_quorum_without(run: &Run, node: u32) -> Result<(), JobError> {
     let state = run.state();
     let remaining: Vec<u32> = state.voters().map(|(id, _)| id).filter(|id| *id != node).collect();
     check_majority(run, &remaining).await
 }
 
-/// Refuses if of these voters no majority answers. A master that has just begun has not heard
-/// everybody yet, so it looks again for a moment.
+/// Declines unless a majority of these voters is online. Polls briefly first, because a new master
+/// has not heard from every node yet.
 pub(crate) async fn check_majority(run: &Run, remaining: &[u32]) -> Result<(), JobError> {
     let count_online = || {
         remaining.iter().filter(|id| run.cluster().node_state(**id) == NodeState::Online).count()
@@ -102,8 +102,8 @@ pub(crate) async fn check_majority(run: &Run, remaining: &[u32]) -> Result<(), J
     )))
 }
 
-/// Looks again for a moment if none of these nodes answers: a master that has just begun has not
-/// heard them yet.
+/// Waits briefly until at least one of these nodes is not offline. A new master has not heard from
+/// them yet.
 pub(crate) async fn await_contact(run: &Run, nodes: &[u32]) {
     let is_silent =
         || nodes.iter().all(|node| run.cluster().node_state(*node) == NodeState::Offline);
@@ -115,7 +115,7 @@ pub(crate) async fn await_contact(run: &Run, nodes: &[u32]) {
     }
 }
 
-/// Refuses to let the last voter go: that cannot be forced.
+/// Declines to remove or demote the last voter, even with `force`.
 pub(crate) fn check_not_last_voter(run: &Run, node: u32) -> Result<(), JobError> {
     if run.state().voters().any(|(other, _)| other != node) {
         return Ok(());
@@ -134,7 +134,7 @@ pub(crate) async fn step_down_if_master(run: &Run, node: u32) -> Result<(), JobE
     Err(JobError::failed("the job goes on on the new master"))
 }
 
-/// Warns of an even number of voters, which is for a transit only.
+/// Warns about an even number of voters, which should only be temporary.
 pub(crate) fn warn_if_even(run: &Run, voters: usize) {
     if voters.is_multiple_of(2) {
         let fewer = voters.saturating_sub(1);
@@ -142,13 +142,13 @@ pub(crate) fn warn_if_even(run: &Run, voters: usize) {
     }
 }
 
-/// Whether a text can be a node's name: it goes into certificates as a DNS name.
+/// Whether `name` is a valid node name. It must be usable as a DNS name in certificates.
 fn is_node_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.';
     (1..=63).contains(&name.len()) && name.chars().all(fits) && !name.starts_with(['-', '.'])
 }
 
-/// Whether a text is `HOST:PORT`; an IPv6 address in brackets.
+/// Whether `text` has the form `HOST:PORT`, with an IPv6 address in brackets.
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));

@@ -1,9 +1,9 @@
 //! Writes below `app` for the `config_*` jobs. It checks the path, and encrypts the values that a
 //! schema marks as secret.
 //!
-//! The jobs config_set, config_merge, config_delete and config_rollback share it. A value goes
-//! into the draft in two steps, first without what a schema marks as secret, then each secret
-//! sealed; so no secret is ever in a plan in clear.
+//! Shared by `config_set`, `config_merge`, `config_delete` and `config_rollback`. A value is
+//! written to the draft in two steps: first without its secret fields, then each secret in sealed
+//! form. A plan therefore never contains a plaintext secret.
 
 use crate::{JobError, Run};
 use serde_json::{Value, json};
@@ -34,11 +34,12 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
         .hint(format!("use {jobs}")))
 }
 
-/// The value is secret in the record if a schema marks anything in it.
+/// Returns `value` as a parameter to hide in the record if a schema marks any part of it as secret.
 pub(crate) fn conceal_value(state: &State, params: &Params) -> Vec<&'static str> {
     let path = params.get("path").and_then(Value::as_str).map(Path::parse);
     let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
-    // The record keeps what it shows now; a schema that this waits for may mark something in it.
+    // Also hide the value if this job may have to wait for a schema change. The record is written
+    // at submission, and the new schema may mark part of the value as secret.
     let may_await_schema = || {
         state.has_lock_conflict(&[Lock::read("schemas")])
             && state.has_lock_conflict(&write_lock(state, params))
@@ -66,8 +67,8 @@ pub(crate) fn refuse_reserved(value: &Value) -> Result<(), JobError> {
     Ok(())
 }
 
-/// The child `name` of `at`; refuses a name that no path can hold, so that what goes into a plan
-/// can be read back.
+/// The path of the child `name` of `at`. Refuses a name that is invalid in a path, so that every
+/// path in a plan can be parsed again.
 pub(crate) fn child_path(at: &Path, name: &str) -> Result<Path, JobError> {
     if name.is_empty() {
         return Err(JobError::failed(format!("a name below {at} is empty")));
@@ -77,11 +78,12 @@ pub(crate) fn child_path(at: &Path, name: &str) -> Result<Path, JobError> {
         .map_err(|why| JobError::failed(format!("a name below {at} cannot be used: {why}")))
 }
 
-/// Puts a value at `path`, with the parts that a schema marks as secret sealed. A part that is the
-/// commitment of the secret that stands there now leaves that secret alone.
+/// Writes `value` at `path`, and seals the fields that a schema marks as secret. A field that holds
+/// the commitment of the current secret leaves that secret unchanged.
 pub(crate) fn write_value(run: &Run, path: &Path, value: Value) -> Result<(), JobError> {
     check_path_lengths(path.as_str().len(), &value)?;
-    // A plan from before a schema marked something would keep it in clear.
+    // Record a read of the schemas. Otherwise a plan made before a schema marked a field as secret
+    // would store it in plaintext.
     run.revision_at(&Path::root().child("schemas"));
     let config = run.config();
     let marked = secret_paths(&config, path, &value);
@@ -145,7 +147,8 @@ fn wrong_commitment_error(path: &Path) -> JobError {
     ))
 }
 
-/// The digest in a value that is what users see of a secret: `{"secret": "sha256:…"}`.
+/// Extracts the digest from a secret's commitment, `{"secret": "sha256:…"}`, which is the form that
+/// users see.
 pub(crate) fn commitment_digest(value: &Value) -> Option<&str> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     object.get("secret")?.as_str().filter(|text| text.starts_with("sha256:"))
@@ -159,7 +162,7 @@ fn collect_commitments(at: &Path, value: &Value, out: &mut Vec<Path>) {
     }
 }
 
-/// The places in `value`, which is to stand at `path`, that schemas mark as secret.
+/// The paths that schemas would mark as secret if `value` were written at `path`.
 pub(crate) fn secret_paths(config: &Tree, path: &Path, value: &Value) -> Vec<Path> {
     let mut paths = Vec::new();
     for (covered, schema) in schema::overlapping_schemas(config, path) {
@@ -169,14 +172,15 @@ pub(crate) fn secret_paths(config: &Tree, path: &Path, value: &Value) -> Vec<Pat
     outermost_paths(paths)
 }
 
-/// Without those that lie below another one.
+/// Removes every path that lies below another path in the list.
 fn outermost_paths(places: Vec<Path>) -> Vec<Path> {
     let places: BTreeSet<Path> = places.into_iter().collect();
     let covered = |place: &Path| places.iter().any(|p| p != place && p.covers(place));
     places.iter().filter(|place| !covered(place)).cloned().collect()
 }
 
-/// `value` as it would be seen from `covered`: inside the maps between the two.
+/// Re-roots `value` from `path` to `covered`, by wrapping it in the maps between them or by
+/// descending into it.
 fn rebase_value(covered: &Path, path: &Path, value: &Value) -> Value {
     if path.covers(covered) {
         return value_at(value, path, covered).unwrap_or(Value::Null);
@@ -185,7 +189,7 @@ fn rebase_value(covered: &Path, path: &Path, value: &Value) -> Value {
     between.into_iter().rev().fold(value.clone(), |inner, name| json!({ name: inner }))
 }
 
-/// The part of `value` (which stands at `path`) that stands at `place`.
+/// The part of `value` at `target`, given that `value` is rooted at `path`.
 pub(crate) fn value_at(value: &Value, path: &Path, target: &Path) -> Option<Value> {
     if target.covers(path) {
         return Some(value.clone());
@@ -193,7 +197,8 @@ pub(crate) fn value_at(value: &Value, path: &Path, target: &Path) -> Option<Valu
     target.names().skip(path.depth()).try_fold(value, |v, name| v.get(&*name)).cloned()
 }
 
-/// `value` without what stands at the secret places; a wholly secret value is null for a moment.
+/// Returns `value` without the fields at `secrets`. If the entire value is secret, returns null as
+/// a temporary placeholder.
 pub(crate) fn without_secrets(value: &Value, path: &Path, secrets: &[Path]) -> Value {
     let mut value = value.clone();
     for place in secrets {

@@ -53,7 +53,8 @@ async fn config_blame(run: Run) -> Result<Value, JobError> {
     Ok(Value::Object(blame))
 }
 
-/// Values and empty maps below `node`; stops when there are too many to tell.
+/// Collects the path and revision of each value and empty map below `node`. Stops once `VALUES_MAX`
+/// is exceeded.
 fn collect_leaves(node: &Node, at: &Path, out: &mut Vec<(Path, u64)>) {
     match node.as_map().filter(|map| !map.is_empty()) {
         _ if out.len() > VALUES_MAX => {}

@@ -37,8 +37,8 @@ async fn config_diff(run: Run) -> Result<Value, JobError> {
     Ok(json!(diff::between(&old, &new, &Path::root())))
 }
 
-/// The tree with commitments as leaves in the place of secrets, whether it came from State, where
-/// secrets are sealed, or from the history, where they are maps.
+/// Replaces each secret in the tree with a leaf that holds only its commitment. This makes a tree
+/// from State, where secrets are sealed, comparable with one from the history, where they are maps.
 fn normalize_secrets(from: &Tree) -> Result<Tree, JobError> {
     Ok(Tree::new().set(&Path::root(), &commitments_to_leaves(from.root().to_value()), 0)?)
 }

@@ -1,4 +1,4 @@
-//! `config_get`: the configuration or a part of it, now or at a kept revision.
+//! `config_get`: returns the configuration or a part of it, at the current or a retained revision.
 
 use crate::error::check_range;
 use crate::{Job, JobError, Run};
@@ -33,7 +33,8 @@ async fn config_get(run: Run) -> Result<Value, JobError> {
     value.ok_or_else(|| missing_path_error(&path, revision))
 }
 
-/// The configuration now, or at a kept revision (then with commitments in the place of secrets).
+/// The current configuration, or that of a retained revision. An older revision has commitments in
+/// place of secrets.
 pub(crate) fn tree_at(run: &Run, revision: Option<u64>) -> Result<Tree, JobError> {
     let newest = run.state().revision;
     match revision {

@@ -11,7 +11,7 @@ use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::timeline::rows;
 use tiebeam_proto::{RpcError, time::Time};
 
-/// Changes that a summary names.
+/// Maximum number of changes that a summary lists.
 const SUMMARY_PATHS: usize = 3;
 
 pub(crate) static JOB: Job = Job {
@@ -117,7 +117,7 @@ fn log_entry(revision: u64, record: &JobRecord, has_values: bool) -> Value {
     })
 }
 
-/// The first changes in words.
+/// Describes the first few changes and counts the rest.
 fn summarize_changes(changes: &[Change]) -> String {
     let word = |change: &Change| match change.op {
         ChangeOp::Add => format!("add {}", change.path),
@@ -131,7 +131,8 @@ fn summarize_changes(changes: &[Change]) -> String {
     words.join("; ")
 }
 
-/// Revision 1, which no job made, if it has something to do with `path`.
+/// The log entry for revision 1, if that revision affects `path`. It has no job record, because
+/// `init` created it.
 fn init_entry(state: &State, path: &Path) -> Option<(Option<Time>, Value)> {
     let old = state.config.revision_at(path) == Some(1);
     let made = ["cluster", "groups", "users", "nodes", "app"].contains(&path.section());

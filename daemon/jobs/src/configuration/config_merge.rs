@@ -66,8 +66,8 @@ async fn config_merge(run: Run) -> Result<Value, JobError> {
     Ok(json!(run.changes()))
 }
 
-/// Goes down only where there is a map already, so that each write is as small as the patch and
-/// never passes a secret through that it does not name.
+/// Applies the patch, recursing only into existing maps. Each write is then as small as the patch,
+/// and secrets that the patch does not name are never rewritten.
 fn apply_patch(run: &Run, at: &Path, patch: &Value, keep_nulls: bool) -> Result<(), JobError> {
     let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
     let object = patch.as_object().filter(|_| is_map && commitment_digest(patch).is_none());

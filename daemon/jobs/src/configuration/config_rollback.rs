@@ -1,6 +1,6 @@
-//! `config_rollback`: a new revision with the content of an old one.
+//! `config_rollback`: creates a new revision with the content of an old one.
 //!
-//! Users, rights and secrets do not come back with it as they were: see [`rollback`].
+//! Users, rights and secrets are not restored exactly as they were. See [`rollback`].
 
 use super::rollback::{self, denial_reason};
 use crate::configuration::rollback_rules;

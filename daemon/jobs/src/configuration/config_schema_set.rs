@@ -89,7 +89,7 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
     Ok(json!(run.changes()))
 }
 
-/// Places that a schema for `covered` marks as secret and that hold a value in clear.
+/// The paths that a schema for `covered` marks as secret but that hold a plaintext value.
 pub(crate) fn plaintext_secrets(config: &Tree, covered: &Path, wanted: &Value) -> Vec<Path> {
     let Some(value) = config.value(covered) else { return Vec::new() };
     let mut places = Vec::new();
@@ -101,7 +101,7 @@ pub(crate) fn plaintext_secrets(config: &Tree, covered: &Path, wanted: &Value) -
     places
 }
 
-/// Whether a mark stands where [`schema::secret_places`] does not look.
+/// Whether the schema has a secret mark in a position that [`schema::secret_places`] ignores.
 fn has_ignored_secret_mark(wanted: &Value) -> bool {
     let Some(object) = wanted.as_object().filter(|_| !schema::is_secret(wanted)) else {
         return false;

@@ -36,7 +36,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(general_settings(run)),
 };
 
-/// The settings to change with their values; the error names the place in the parameter.
+/// Parses the `changes` parameter into settings and their new values. An error names the offending
+/// key.
 fn parse_changes(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
     let mut wanted = Vec::new();
     let sections = params.get("changes").and_then(Value::as_object).into_iter().flatten();
@@ -69,7 +70,7 @@ fn setting_error(field: &str, error: &SettingError) -> RpcError {
     invalid(field, error.to_string())
 }
 
-/// A key of the caller's as an error may show it.
+/// Sanitizes and truncates a caller's key for use in an error message.
 fn sanitize_key(name: &str) -> String {
     name.chars().filter(|c| !c.is_control()).take(64).collect()
 }

@@ -1,7 +1,7 @@
 //! Writes the values that `config_rollback` and `config_undo` restore, section by section.
 //!
-//! The values to restore are chosen in [`crate::configuration::rollback_rules`]; here they go into
-//! the draft, as one value per part, and only where it differs from what is there.
+//! [`crate::configuration::rollback_rules`] chooses the values to restore. This module writes them
+//! to the draft, one value per subtree, and only if they differ from the current ones.
 
 use crate::configuration::app_section::{secret_paths, value_at, without_secrets};
 use crate::configuration::config_schema_set::plaintext_secrets;
@@ -32,7 +32,8 @@ pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value,
     Ok(json!(run.changes()))
 }
 
-/// The backstop: no schema of the result may mark what is in clear in the result.
+/// A final safety check. Fails if any schema in the resulting configuration marks a plaintext value
+/// as secret.
 fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
     run.revision_at(&path(&["schemas"]));
     let config = run.config();
@@ -51,7 +52,8 @@ fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Rolls back what is at `at`, a section or a part of one; what stays out goes into `left_out`.
+/// Restores `at`, which is a section or a path within one. Values that are not restored are
+/// reported in `left_out`.
 pub(crate) fn restore_path(
     run: &Run,
     at: &Path,
@@ -77,7 +79,8 @@ pub(crate) fn restore_path(
     }
 }
 
-/// Takes out what was in clear then and is marked as secret now.
+/// Removes the fields that were plaintext in the old revision and that a current schema marks as
+/// secret.
 fn strip_new_secrets(
     run: &Run,
     at: &Path,

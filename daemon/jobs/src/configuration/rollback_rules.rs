@@ -1,9 +1,9 @@
 //! Decides which values of an old revision a rollback may restore. Secrets and revoked logins are
 //! not restored.
 //!
-//! Pure functions from the value then and the value now to the value that is to be. Nothing here
-//! writes; every part that stays as it is goes into `left_out`, for the job's warnings. A value
-//! `then` has commitments in the place of secrets, a value `now` the sealed secrets themselves.
+//! These pure functions compute the restored value from the old value (`then`) and the current one
+//! (`now`). Everything that is not restored is reported in `left_out`, for the job's warnings.
+//! `then` has commitments in place of secrets, while `now` has the sealed secrets.
 
 use crate::configuration::app_section::commitment_digest;
 use serde_json::{Map, Value, json};

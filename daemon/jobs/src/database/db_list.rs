@@ -1,4 +1,4 @@
-//! `db_list`: lists the databases; there are none before the database pack.
+//! `db_list`: returns an empty list, because this version manages no databases.
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};

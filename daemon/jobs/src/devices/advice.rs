@@ -20,7 +20,8 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::table::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// Seconds for which the table that a person has just read counts as the reason for an act.
+/// Maximum age in seconds of cached probe results when matching an action to advice. The user has
+/// probably just read the table built from them.
 const ADVICE_MAX_AGE_S: u64 = 30;
 
 /// The call that a rule advises for a device, if the rule names a job.
@@ -43,7 +44,7 @@ pub(super) fn advised_call(
     Ok(Some((ActParams::parse(&check_params(&job.declaration, &params)?)?, params)))
 }
 
-/// The checks that rules ask about.
+/// The checks that the rules' conditions refer to.
 pub(super) fn required_checks(rules: &[AdviceRule]) -> Vec<Check> {
     rules.iter().flat_map(|rule| rule.filter.checks.clone()).collect()
 }
@@ -79,13 +80,14 @@ pub(super) async fn followed_rule(
     first.filter(advises).map(|rule| rule.name)
 }
 
-/// Adds to the rows of one caller.
+/// Annotates status rows with past actions and advice for one caller.
 pub(super) struct StatusAdviser<'a> {
     state: &'a State,
     caller: Principal<'a>,
     viewer: JobViewer,
     rights: DeviceRights<'a>,
-    /// Each with how often it has worked, and how often it was followed.
+    /// Each rule with the number of times that it worked and the number of times that it was
+    /// followed.
     rules: Vec<(AdviceRule, (usize, usize))>,
 }
 
@@ -109,7 +111,8 @@ impl<'a> StatusAdviser<'a> {
         }
     }
 
-    /// Adds the last act, or with `lists_acts` all that are kept, and the advice.
+    /// Adds the last action and the advice to a row. With `lists_acts` it also adds all retained
+    /// actions.
     pub fn annotate(&self, device: &Device, row: &mut Value, lists_acts: bool) {
         let acts = self.state.acts_on(&device.target.name);
         if let Some(last) = acts.last() {

@@ -11,7 +11,7 @@ use tiebeam_devices::probe_protocol::DeviceCredential;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
-/// Bytes of a user's name and of a password in IPMI 2.0.
+/// Maximum lengths in bytes of a user name and a password in IPMI 2.0.
 const IPMI_BYTES_MAX: (usize, usize) = (16, 20);
 
 pub(crate) static JOB: Job = Job {
@@ -63,7 +63,8 @@ async fn credential_set(run: Run) -> Result<Value, JobError> {
     registry_edit::plan_edit(&run, set_credential)?;
     let at = path(&["credentials", params::text(run.params(), "name")]);
     run.set(&at, json!({"user": run.str_param("user"), "ipmi": run.bool_param("ipmi", false)}))?;
-    // A new revision ends the pause after a denied login, which may have been the BMC's mistake.
+    // Rewrite the secret even if it is unchanged. The new revision ends the backoff after a denied
+    // login, which may have been the BMC's mistake.
     run.replace_secret(&at.child("secret"), &json!(run.str_param("secret")))?;
     Ok(Value::Null)
 }

@@ -17,9 +17,10 @@ use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, Sur
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
-/// BMCs lock an address after a few wrong passwords.
+/// Maximum number of credentials to try, because BMCs lock out an address after a few wrong
+/// passwords.
 const CREDENTIALS_MAX: usize = 3;
-/// Seconds for one address: an enclosure is twenty slow requests.
+/// Timeout in seconds for one address. Reading an enclosure takes twenty slow requests.
 const ADDRESS_TIMEOUT_S: u64 = 120;
 
 pub(crate) static JOB: Job = Job {
@@ -107,7 +108,8 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     if !run.bool_param("add", false) {
         return scan_addresses(run).await;
     }
-    // If the registry changes meanwhile, the function runs again, and sends no password again.
+    // Memoize the scan. The function runs again if the registry changes meanwhile, and must not
+    // send the passwords again.
     let mut output = run.memoize("found", scan_addresses(run.clone())).await?;
     run.acquire(Lock::write("devices")).await?;
     register::register_systems(&run, &mut output)?;
@@ -150,8 +152,8 @@ async fn scan_addresses(run: Run) -> Result<Value, JobError> {
     Ok(output)
 }
 
-/// The devices, and each once more for every IP address behind the name of its BMC: a
-/// sweep finds addresses.
+/// The registered devices, plus a copy of each for every IP address that its BMC's host name
+/// resolves to. The copies are needed because a scan reports IP addresses.
 async fn resolved_devices(run: &Run, registry: &DeviceRegistry) -> Result<Vec<Device>, JobError> {
     let mut devices = params::selected_devices(registry, &Params::new())?;
     let bmc_as_host = |Device { entry, target }: &Device| {
@@ -212,7 +214,7 @@ fn system_row(
         .map(|a| a.with_default_port(Some(BmcProtocol::Redfish.default_port())));
     let is_same_device = |known: &&ProbeTarget| {
         let Some(bmc) = &known.bmc else { return false };
-        // Many BMCs of one maker share a key, so the key alone names no device.
+        // Many BMCs of one vendor share a key, so the key alone does not identify a device.
         let is_trusted = known.pins.bmc == finding.pins.bmc && known.is == system.is;
         (is_trusted || here.as_ref() == Some(&bmc.address))
             && (bmc.system.is_none() || bmc.system == system.system)

@@ -56,8 +56,8 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(registry_edit::run_edit(run, "devices", import_devices)),
 };
 
-/// Renames a listed device that is stored under one of its other names. A hosts file has the long
-/// name first, and genders knows the short one.
+/// Renames an imported device that is already stored under one of its aliases. For example, a hosts
+/// file has the long name first, while genders uses the short one.
 fn use_stored_name(known: &DeviceSelector<'_>, name: String, mut fields: Value) -> (String, Value) {
     let aliases: Vec<&str> =
         [name.as_str()].into_iter().chain(string_items(&fields["also"])).collect();

@@ -19,9 +19,9 @@ use tiebeam_devices::select::{self, DeviceSelector, SINFO};
 use tiebeam_devices::table::StatusQuery;
 use tiebeam_proto::RpcError;
 
-/// Seconds for a poll without logins and programs.
+/// Default timeout in seconds for a probe without logins or programs.
 const QUICK_TIMEOUT_S: i64 = 20;
-/// Seconds for any look: clients wait a minute for an answer.
+/// Maximum timeout in seconds for any probe, because clients wait only a minute for a response.
 const SLOW_TIMEOUT_S: i64 = 55;
 
 pub(crate) static JOB: Job = Job {
@@ -92,7 +92,8 @@ fn check_params(state: &State, caller: Principal<'_>, params: &Params) -> Result
     select_names(&registry, params, Vec::new()).map(drop)
 }
 
-/// The devices for which Slurm has a reason. A dead controller is an error, not an empty table.
+/// The devices that have a drain reason in Slurm. An unreachable Slurm controller gives an error
+/// rather than an empty table.
 fn drained_devices(
     reports: &BTreeMap<String, Result<DeviceReport, CheckFailure>>,
 ) -> Result<Vec<&str>, JobError> {

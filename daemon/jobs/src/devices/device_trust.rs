@@ -1,7 +1,7 @@
-//! `device_trust`: pins the keys of devices, and notes which machines they are.
+//! `device_trust`: pins the keys of devices, and records their hardware identity.
 //!
-//! The job holds no lock, so a silent machine keeps no other change of the registry waiting. If an
-//! entry that the job read has changed by the job's end, the job looks again.
+//! The job holds no lock, so an unresponsive machine does not block other changes to the registry.
+//! If an entry that the job read has changed by the time it ends, the job probes again.
 
 use super::params::{self, DEVICES};
 use super::summary::ResultSummary;
@@ -18,7 +18,7 @@ use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
-/// Seconds for the poll: ten thousand key exchanges on a small member.
+/// Timeout in seconds for the probe. It allows for ten thousand key exchanges on a small node.
 const POLL_TIMEOUT_S: u64 = 900;
 
 pub(crate) static JOB: Job = Job {
@@ -76,8 +76,8 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
     Ok(tally.output())
 }
 
-/// Writes what was seen of one device; false if nothing is new. The pin of a part that did not
-/// answer stays.
+/// Stores the pins and identity that were probed for one device. Returns false if nothing changed.
+/// A BMC or sshd that did not respond keeps its pin.
 fn store_pins(
     run: &Run,
     registry: &DeviceRegistry,

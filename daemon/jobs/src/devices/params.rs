@@ -1,4 +1,4 @@
-//! Parameters that jobs on devices have in common, read alike at admission and in the job.
+//! Parameters that the device jobs share. Admission and the job parse them in the same way.
 
 use super::rights;
 use serde_json::Value;
@@ -18,7 +18,7 @@ pub(crate) const DEVICES: Param = Param::mandatory(
 /// `devices` as an optional parameter, whose default is all devices.
 pub(crate) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };
 
-/// A text parameter; empty if it was not given.
+/// A string parameter, or the empty string if it was not given.
 pub(crate) fn text<'a>(params: &'a Params, name: &str) -> &'a str {
     params.get(name).and_then(Value::as_str).unwrap_or_default()
 }
@@ -28,7 +28,7 @@ pub(crate) fn flag(params: &Params, name: &str) -> bool {
     params.get(name) == Some(&Value::Bool(true))
 }
 
-/// The texts of a list parameter.
+/// The strings of a list parameter.
 pub(crate) fn strings(params: &Params, name: &str) -> Vec<String> {
     params.get(name).into_iter().flat_map(select::string_items).map(str::to_owned).collect()
 }
@@ -38,7 +38,7 @@ pub(crate) fn selectors(params: &Params) -> Vec<String> {
     if params.contains_key("devices") { strings(params, "devices") } else { vec!["all".to_owned()] }
 }
 
-/// The devices that `devices` chooses.
+/// The devices that the `devices` parameter selects.
 pub(crate) fn selected_devices(
     registry: &DeviceRegistry,
     params: &Params,

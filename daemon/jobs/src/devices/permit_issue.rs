@@ -17,7 +17,7 @@ use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::PERMITS_BYTES_MAX;
 use tiebeam_proto::time::Time;
 
-/// Valid permits at most: each call on devices looks through them.
+/// Maximum number of valid permits, because every call on devices scans them.
 const PERMITS_MAX: usize = 1000;
 /// Ten years.
 const TTL_S_MAX: i64 = 315_360_000;

@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(permit_list(run)),
 };
 
-/// A permit in a result.
+/// Formats a permit for a job's result.
 pub(super) fn permit_to_json(
     (id, Permit { to, may, devices, by, until, uses, .. }): (&u64, &Permit),
 ) -> Value {

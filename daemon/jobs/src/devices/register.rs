@@ -10,7 +10,7 @@ use tiebeam_devices::hostlist::fold;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::select::DeviceSelector;
 
-/// Registers each system of a discovery's output that is no device yet.
+/// Registers each system in a discovery's output that is not a device yet.
 pub(super) fn register_systems(run: &Run, output: &mut Value) -> Result<(), JobError> {
     run.revision_at(&path(&["devices"]));
     let mut registry = DeviceRegistry::from_config(&run.state().config);
@@ -62,7 +62,8 @@ pub(super) fn register_systems(run: &Run, output: &mut Value) -> Result<(), JobE
     Ok(registry.validate()?)
 }
 
-/// A placeholder that the BMC cannot fill stays, and so makes no name.
+/// Builds a device name from the template. A placeholder that the BMC's data cannot fill is left
+/// in, which makes the name invalid.
 fn device_name(template: &str, row: &Value, system: Option<&str>) -> String {
     let address = Address::parse(row["address"].as_str().unwrap_or_default()).unwrap_or_default();
     let name = template.replace("{ip}", &address.host.replace(':', "-"));

@@ -1,5 +1,5 @@
-//! Changing the registry. A job's edit is tried at admission, so a mistake makes no job, and again
-//! in the job, which writes the difference.
+//! Applies edits to the device registry. An edit is tried at admission, so that an invalid call
+//! creates no job. The job applies it again and writes the difference.
 
 use super::params;
 use super::summary::ResultSummary;
@@ -16,7 +16,8 @@ use tiebeam_devices::inventory::DeviceLines;
 use tiebeam_devices::registry::{DeviceRegistry, RegistrySection};
 use tiebeam_proto::RpcError;
 
-/// Fields with the feature level that they need: an older master could not read such an entry.
+/// Fields with the feature level that they require. An older master could not read an entry that
+/// has them.
 const NEWER_FIELDS: [(&str, u32); 5] = [
     ("/host", level::FIRMWARE),
     ("/look_s", level::FIRMWARE),
@@ -27,11 +28,11 @@ const NEWER_FIELDS: [(&str, u32); 5] = [
 
 #[derive(Default)]
 pub(crate) struct EditSummary {
-    /// The entries that the call is about.
+    /// The names of the entries that the edit affects.
     pub names: Vec<String>,
     /// For the job's warnings.
     pub warnings: Vec<String>,
-    /// The lines of an imported file, for errors.
+    /// The line numbers of an imported file, for error messages.
     pub lines: DeviceLines,
 }
 
@@ -42,7 +43,7 @@ impl EditSummary {
     }
 }
 
-/// Changes a copy of the registry as the parameters say.
+/// A function that applies a job's parameters to a copy of the registry.
 pub(crate) type RegistryEdit = fn(&mut DeviceRegistry, &Params) -> Result<EditSummary, RpcError>;
 
 /// The base of these jobs' declarations. Each locks all device sections, because rules span them
@@ -119,7 +120,7 @@ pub(crate) fn check_edit(
     try_edit(state, params, edit).map(drop)
 }
 
-/// Refuses a removal after which another entry would lack something.
+/// Refuses a removal that would leave another entry with a dangling reference.
 pub(crate) fn check_unused(registry: &DeviceRegistry) -> Result<(), RpcError> {
     registry.validate().map_err(|error| {
         let why = format!("it is in use. Without it, {}", error.message);
@@ -127,7 +128,8 @@ pub(crate) fn check_unused(registry: &DeviceRegistry) -> Result<(), RpcError> {
     })
 }
 
-/// Makes the edit in a job, which is planned again if the registry changes meanwhile.
+/// Applies the edit to a copy of the registry within a job. The job is planned again if the
+/// registry changes meanwhile.
 pub(crate) fn plan_edit(
     run: &Run,
     edit: RegistryEdit,
@@ -138,7 +140,7 @@ pub(crate) fn plan_edit(
     Ok(try_edit(&run.state(), run.params(), edit)?)
 }
 
-/// Makes an edit of devices, profiles, programs or advice and writes it.
+/// Applies an edit of devices, profiles, programs or advice, and writes the changed entries.
 pub(crate) async fn run_edit(
     run: Run,
     section: &str,
@@ -182,7 +184,8 @@ pub(crate) fn section_entries<'a>(
     }
 }
 
-/// Refuses fields that would not fit into the configuration so many times, before they are copied.
+/// Refuses `fields` if one copy per device would exceed the configuration's size limit. Call this
+/// before making the copies.
 pub(crate) fn check_size(devices: usize, fields: &Value) -> Result<(), RpcError> {
     if devices * fields.to_string().len() <= tiebeam_proto::limits::CONFIG_LIMITS.1 {
         return Ok(());
@@ -191,7 +194,8 @@ pub(crate) fn check_size(devices: usize, fields: &Value) -> Result<(), RpcError>
     Err(error.hint("put the fields that devices share into a profile"))
 }
 
-/// Whether a new `host` or `node` would make `device_return` bring the wrong thing back.
+/// Whether changing `host` or `node` of a device that a job holds would make `device_return`
+/// restore the wrong host or node.
 pub(crate) fn breaks_job_hold(state: &State, name: &str, field: &str, new: &Value) -> bool {
     let Some(hold) = Hold::for_device(&state.config, name).filter(|hold| hold.job.is_some()) else {
         return false;

@@ -10,20 +10,20 @@ use tiebeam_core::permit::Permit;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::select::DeviceSelector;
 
-/// The groups that may look at all devices.
+/// The groups that may view all devices.
 pub(crate) const VIEWER_GROUPS: &[&str] = &["root", "exaadm", "monitor"];
 
-/// The devices of a permit. Permits with the same selectors share them.
+/// The device names that a permit selects. Permits with the same selectors share one set.
 type PermitDevices = Arc<BTreeSet<String>>;
 
-/// The valid permits of one caller, each with its number and the devices that it names now.
+/// The valid permits of one caller, each with its id and the devices that it currently selects.
 pub(crate) struct DeviceRights<'a> {
     permits: Vec<(u64, &'a Permit, PermitDevices)>,
     sees_all: bool,
 }
 
 impl<'a> DeviceRights<'a> {
-    /// Reads the caller's permits against a registry.
+    /// Resolves the selectors of the caller's permits against `registry`.
     pub fn for_caller(
         state: &'a State,
         caller: Principal<'_>,
@@ -46,7 +46,7 @@ impl<'a> DeviceRights<'a> {
         }
     }
 
-    /// The registry without the devices of others, so that not even a hint names one of those.
+    /// Removes the devices that the caller may not see, so that not even an error hint names them.
     pub fn filter_visible(&self, mut registry: DeviceRegistry) -> DeviceRegistry {
         if !self.sees_all {
             let mut sets = Vec::from_iter(self.permits.iter().map(|(.., names)| names));
@@ -76,7 +76,8 @@ pub(crate) fn visible_registry(state: &State, caller: Principal<'_>) -> DeviceRe
     DeviceRights::for_caller(state, caller, &registry).filter_visible(registry)
 }
 
-/// Every permit allows a poll; the job then shows only the [`visible_registry`] devices.
+/// The scope of a read-only poll. Any permit allows it, and the job shows only the devices that the
+/// caller may see.
 pub(crate) fn survey_scope(state: &State, caller: Principal<'_>, _: &Params) -> DeviceScope {
     let permits = state.permits_of(caller.user, caller.now).map(|(id, _)| *id).collect();
     DeviceScope { permits, ..DeviceScope::default() }

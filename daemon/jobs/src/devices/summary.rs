@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::hostlist::fold;
 
-/// Names by result, and by explanation.
+/// Device names, grouped by result and by failure reason.
 #[derive(Debug, Default)]
 pub(crate) struct ResultSummary {
     results: BTreeMap<&'static str, Vec<String>>,
@@ -17,12 +17,13 @@ fn to_hostlist(names: &[String]) -> Value {
 }
 
 impl ResultSummary {
-    /// Notes a result.
+    /// Adds a device under `result`.
     pub fn add(&mut self, result: &'static str, name: &str) {
         self.results.entry(result).or_default().push(name.to_owned());
     }
 
-    /// Notes a poll that did not work, under its worst fault. False if there is no miss.
+    /// Adds a device whose poll failed, under its most severe failure kind. Returns false if there
+    /// are no failures.
     pub fn add_failures<'a>(
         &mut self,
         name: &str,
@@ -41,7 +42,7 @@ impl ResultSummary {
         true
     }
 
-    /// The counts in words, the greatest first.
+    /// Formats the number of devices for each result, largest count first.
     pub fn summary(&self) -> String {
         let mut counts = Vec::from_iter(self.results.iter().map(|(word, all)| (word, all.len())));
         counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));

@@ -12,10 +12,11 @@ use tiebeam_devices::probe_protocol::{DeviceReport, DeviceSurvey, SurveyKind, Su
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::table::StatusQuery;
 
-/// Devices in one request to a member, whose body is limited.
+/// Maximum number of devices in one request to a node. The size of a request body is limited.
 const TARGETS_MAX: usize = 1000;
 
-/// The members among `via` that answer, the master first. Without `via` that is the master alone.
+/// Returns the online nodes among `via`, with the master first. An empty `via` selects only the
+/// master.
 pub(crate) fn online_via_nodes(run: &Run, via: &[String]) -> Result<Vec<u32>, CheckFailure> {
     let (master, _) = run.cluster().master();
     if via.is_empty() {
@@ -29,17 +30,17 @@ pub(crate) fn online_via_nodes(run: &Run, via: &[String]) -> Result<Vec<u32>, Ch
     Ok(nodes)
 }
 
-/// The cell of a device whose members are all away.
+/// The failure for a device whose `via` nodes are all offline.
 fn no_node_online() -> CheckFailure {
     CheckFailureKind::Failed.with_reason("no member of `via` is online")
 }
 
-/// Asks one member after the other, until one is able to look.
+/// Sends the survey to each `via` node in turn, until one of them can run it.
 pub(crate) async fn query(run: &Run, via: &[String], survey: DeviceSurvey) -> SurveyResult {
     Ok(query_with_node(run, via, survey).await?.1)
 }
 
-/// The same with the member that looked.
+/// Like `query`, but also returns the node that ran the survey.
 pub(crate) async fn query_with_node(
     run: &Run,
     via: &[String],
@@ -65,7 +66,7 @@ fn group_by_via<'a>(
     groups
 }
 
-/// A survey of these devices, with the programs and credentials that it needs and no others.
+/// Builds a survey of these devices that carries only the programs and credentials it needs.
 pub(crate) fn build_survey(
     registry: &DeviceRegistry,
     devices: &[&Device],
@@ -87,7 +88,8 @@ pub(crate) fn build_survey(
     survey
 }
 
-/// A finding for each device. Where no member could look, every check says why.
+/// Probes the devices and returns a report for each. If no node could probe a device, all of its
+/// checks carry that failure.
 pub(crate) async fn probe_devices(
     run: &Run,
     registry: &DeviceRegistry,
@@ -111,7 +113,8 @@ pub(crate) async fn probe_devices(
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// The findings for a table. `said` is what Slurm has said already, if it was asked.
+/// Collects the reports for a device table. `reports` holds Slurm's results if Slurm has already
+/// been queried.
 pub(crate) async fn table_reports(
     run: &Run,
     registry: &DeviceRegistry,
@@ -133,7 +136,7 @@ pub(crate) async fn table_reports(
     findings
 }
 
-/// The members that are asked about Slurm. Without `via`, any that has Slurm's programs will do.
+/// The nodes to query about Slurm. Without `via`, any node that has Slurm's programs is suitable.
 pub(crate) fn slurm_nodes(via: &[String]) -> Vec<String> {
     if via.is_empty() { vec!["all".to_owned()] } else { via.to_vec() }
 }

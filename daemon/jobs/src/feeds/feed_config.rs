@@ -12,7 +12,7 @@ use tiebeam_proto::Outcome;
 
 pub(crate) const NAME: Param = Param::mandatory("name", ParamType::Name, "the feed's name");
 
-/// A job that changes one feed that exists.
+/// Base declaration for jobs that modify one existing feed.
 pub(crate) const DECLARATION: Declaration = Declaration {
     group: "feeds",
     params: &[NAME],
@@ -25,7 +25,7 @@ pub(crate) const DECLARATION: Declaration = Declaration {
     ..Declaration::MODIFY
 };
 
-/// The open fields of an entry. `to` and `secret` stand beside them, sealed.
+/// The unencrypted fields of a feed's entry. `to` and `secret` are stored next to them, sealed.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Feed {
@@ -51,7 +51,7 @@ pub enum FeedFormat {
     Lines,
 }
 
-/// The filter of a feed. An empty list has its default.
+/// Selects the records that a feed sends. An empty list means the default for that field.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FeedFilter {
@@ -71,7 +71,7 @@ enum FeedRecordKind {
 }
 
 impl FeedFilter {
-    /// Whether a record of the history is sent.
+    /// Whether the feed sends this history record.
     pub fn matches(&self, record: &Value) -> bool {
         fn allows<'a, T: PartialEq + Deserialize<'a>>(list: &[T], value: &'a Value) -> bool {
             T::deserialize(value).is_ok_and(|one| list.is_empty() || list.contains(&one))

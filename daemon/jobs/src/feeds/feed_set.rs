@@ -11,13 +11,13 @@ use tiebeam_core::{State, level};
 use tiebeam_devices::address::Address;
 use tiebeam_proto::RpcError;
 
-/// The master reads the whole history once for each feed.
+/// Maximum number of feeds. The master reads the entire history once for each feed.
 const FEEDS_MAX: usize = 32;
-/// Recipients of one mail.
+/// Maximum number of recipients of one mail.
 const RECIPIENTS_MAX: usize = 32;
-/// RFC 5321 allows no longer address.
+/// Maximum length of a mail address, according to RFC 5321.
 const ADDRESS_BYTES_MAX: usize = 254;
-/// The fields that an empty text takes away.
+/// The fields that are removed when given as an empty string.
 const REMOVABLE: [&str; 3] = ["secret", "authority", "from"];
 
 pub(crate) static JOB: Job = Job {
@@ -86,7 +86,7 @@ fn parse_receiver(form: FeedFormat, to: &str) -> Result<&str, &'static str> {
     }
 }
 
-/// Standard Webhooks has keys of 24 bytes or more, in base64.
+/// Validates a signing secret. Standard Webhooks requires at least 24 bytes, in base64.
 fn is_signing_key(secret: &str) -> bool {
     let key = secret.strip_prefix("whsec_").unwrap_or_default();
     key.len() >= 32
@@ -94,12 +94,12 @@ fn is_signing_key(secret: &str) -> bool {
         && key.trim_end_matches('=').chars().all(|c| c.is_ascii_alphanumeric() || "+/".contains(c))
 }
 
-/// Whether the call takes a field away.
+/// Whether the call removes the field `key`.
 fn removes_field(params: &Params, key: &str) -> bool {
     REMOVABLE.contains(&key) && params.get(key).is_some_and(|text| text == "")
 }
 
-/// The open fields that the call sets.
+/// Validates the parameters and returns the unencrypted fields that the call sets.
 fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
     let all = feeds(state);
     let text =

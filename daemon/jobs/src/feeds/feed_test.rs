@@ -1,4 +1,4 @@
-//! `feed_test`: sends one message in a feed's real form.
+//! `feed_test`: sends one test message in the feed's configured format.
 
 use super::feed_config;
 use crate::{Job, JobError};

@@ -1,4 +1,4 @@
-//! The jobs of the group `feeds`. The master's own loop does the sending.
+//! The jobs of the group `feeds`. A separate loop on the master delivers the messages.
 
 pub mod feed_config;
 pub mod feed_list;

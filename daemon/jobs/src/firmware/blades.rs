@@ -1,4 +1,4 @@
-//! Blades: several devices behind one BMC. A plan gives the BMC's own row to one of them.
+//! Blades are devices that share one BMC. A plan assigns the update of that BMC to one of them.
 
 use super::plan_format::{PlanRow, PlanRows};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub fn updates_shared_bmc(row: &PlanRow) -> bool {
     row.is_ready() && row.shared && row.component == Component::Bmc
 }
 
-/// For each blade, the other blade whose rows update the BMC of both.
+/// Maps each blade to the other blade whose plan rows update their shared BMC.
 pub fn bmc_updaters(
     devices: &BTreeMap<String, Device>,
     rows: &PlanRows,

@@ -1,5 +1,5 @@
-//! Chooses the packages of a catalog. A maker's catalog covers all its models and all parts
-//! that they can have, so the registered machines' own inventories decide.
+//! Selects the packages to import from a catalog. A vendor's catalog covers all its models and
+//! components, so the inventories of the registered machines determine the selection.
 
 use super::inventory;
 use crate::{JobError, Run};
@@ -11,16 +11,17 @@ use tiebeam_devices::hostlist::fold;
 use tiebeam_devices::probe_protocol::BmcSystem;
 use tiebeam_devices::registry::DeviceRegistry;
 
-/// The maker whose catalogs are read.
+/// The vendor whose catalogs are supported.
 const VENDOR: &str = "Dell";
 
-/// A device whose maker was never noted has to be asked.
+/// Whether the device may be from `VENDOR`. A device with an unknown vendor counts too, so that it
+/// gets polled.
 fn may_match_vendor(device: &Device) -> bool {
     device.target.bmc.as_ref().is_some_and(|bmc| bmc.kind == BmcProtocol::Redfish)
         && device.target.is.maker.as_ref().is_none_or(|maker| maker.starts_with(VENDOR))
 }
 
-/// The selection that the job's parameters and the registered machines make.
+/// Builds the selection from the job's parameters and the registered machines.
 pub async fn build_selection(run: &Run) -> Result<CatalogSelection, JobError> {
     let all = run.bool_param("all", false);
     Ok(CatalogSelection {

@@ -46,7 +46,7 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
     Ok(Value::Null)
 }
 
-/// The new hold inherits the undo steps of an earlier one.
+/// Puts `hold` on a device. The new hold inherits the undo steps of an earlier hold.
 fn set_hold(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
     let at = path(&["devices", name]);
     let state = run.state();

@@ -1,7 +1,8 @@
-//! `device_return`: the one way back into service, after success, failure, cancel and crash alike.
+//! `device_return`: returns a held machine to service. This is the only path back, whether the
+//! update succeeded, failed, was cancelled or crashed.
 //!
-//! The job does not take the lock of acts. While the job waits for the next update of its machine,
-//! that update's child jobs would queue behind it for ever. The hold keeps acts away instead.
+//! The job does not take the device's act lock. It may have to wait for the machine's next update,
+//! whose child jobs would deadlock on that lock. The hold blocks other acts instead.
 
 use super::inventory::{self, FirmwareStatus};
 use super::maintenance::{self, STALL_POLLS};
@@ -77,7 +78,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
             ended => undone.extend(ended?.then_some(step)),
         }
     }
-    // Nobody else changes the hold of a job, so nothing is read that could have gone stale.
+    // Only this job changes a hold that a job owns, so the hold read above cannot be stale.
     let at = path(&["devices", machine.name(), "held"]);
     hold.over.as_ref().map_or_else(|| run.remove(&at), |person| run.set(&at, json!(person)))?;
     Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
@@ -87,7 +88,8 @@ fn versions(status: &FirmwareStatus) -> Value {
     Value::from_iter(status.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
 }
 
-/// The versions that run; `None` if the machine stays off and `may_start`.
+/// Waits until the BMC is idle and the machine is back in its previous state, then returns the
+/// running versions. Returns `None` if the machine stays off and `may_start` is set.
 async fn wait_until_idle(
     machine: &DeviceHandle<'_>,
     hold: &Hold,
@@ -160,8 +162,8 @@ fn is_node_offline(machine: &DeviceHandle<'_>) -> bool {
         .is_some_and(|node| machine.run.cluster().node_state(node) != NodeState::Online)
 }
 
-/// Returns false if the step is skipped, because somebody else has taken the machine out of service
-/// since.
+/// Runs one undo step of a hold. Returns false if the step is skipped because the machine has since
+/// been taken out of service for another reason.
 async fn undo(machine: &DeviceHandle<'_>, step: EvacuationStep) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
         (EvacuationStep::Vcenter, entry) if entry.host.is_some() => {
@@ -186,7 +188,8 @@ async fn undo(machine: &DeviceHandle<'_>, step: EvacuationStep) -> Result<bool, 
     }
 }
 
-/// Waits until vCenter reaches the host again, and then perhaps until the host `serves`.
+/// Waits until vCenter reaches the host again. With `must_serve`, also waits until the host has
+/// left maintenance mode.
 async fn wait_for_host(machine: &DeviceHandle<'_>, must_serve: bool) -> Result<(), JobError> {
     let wait = PollTimer::new(machine);
     loop {

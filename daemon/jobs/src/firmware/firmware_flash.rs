@@ -1,4 +1,4 @@
-//! `firmware_flash`: one image on one target.
+//! `firmware_flash`: writes one image to one firmware target of a device.
 
 use super::options::{self, DEVICE, LIMIT_S};
 use super::{flash, preconditions, references};
@@ -30,14 +30,14 @@ pub(crate) static JOB: Job = Job {
             references::find_image(state, params).map(drop)
         },
         scope: Some(scope),
-        // `limit_s` ends the job first, while that can still look.
+        // Longer than any `limit_s`, so that the limit expires first, while the job can still poll.
         deadline_s: Some(2 * LIMIT_S.1),
         ..options::ACT
     },
     run: |run| Box::pin(flash::run(run)),
 };
 
-/// The device, and its whole BMC.
+/// Locks the device and its BMC, which other devices may share.
 pub(super) fn locks(state: &State, params: &Params) -> Vec<Lock> {
     let Ok((_, device)) = options::resolve_device(state, params) else { return Vec::new() };
     let bmc = device.target.bmc.map(|bmc| Lock::write(format!("bmcs/{}", bmc.address)));

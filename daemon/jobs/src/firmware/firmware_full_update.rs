@@ -128,7 +128,8 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
                     .await?
             }
         };
-        // A BMC that may still write gets nothing more, whatever it writes.
+        // Stop after a failed BMC or BIOS update. Also stop if the BMC may still be writing any
+        // component.
         if !target_result.is_up_to_date()
             && (row.component <= Component::Bios || target_result.result == RowResult::Unknown)
         {

@@ -1,7 +1,7 @@
 //! `firmware_image_load`: imports images.
 //!
-//! The job holds no lock while it reads. If other images have come meanwhile, the function runs
-//! again from what it has recorded, so two loads of one package make one image.
+//! The job holds no lock while it reads the files. If other images were added meanwhile, the
+//! function is rerun from its recorded values, so two loads of one package create only one image.
 
 use super::{catalog_selection, image_replicas, options, references};
 use crate::devices::{params, survey};
@@ -150,7 +150,7 @@ fn parse_bare_file(params: &Params) -> Result<Option<(String, Value)>, RpcError>
     Ok(Some((name.to_owned(), fields)))
 }
 
-/// Has the first member that can do so read the files.
+/// Asks each node in turn to import the files, until one succeeds.
 async fn import_on_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, JobError> {
     let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.list_param("via"));
     let mut failures = Vec::new();
@@ -168,7 +168,8 @@ async fn import_on_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, 
     Err(JobError::Failed(format!("no member could read it. {}", failures.join("; "))))
 }
 
-/// Reads the files, and has the other members copy them. Only a catalog costs a look at the BMCs.
+/// Imports the files and replicates them to the other nodes. The BMCs are polled only for a
+/// catalog.
 async fn import_files(run: &Run) -> Result<ImportResult, JobError> {
     let mut load = import_request(&run.state(), run.params())?;
     let mut loaded = import_on_any(run, &load).await?;
@@ -199,7 +200,7 @@ fn preview(loaded: ImportResult) -> Result<Value, JobError> {
     Ok(json!({"files": files, "bytes": bytes, "refused": loaded.refused, "skipped": skipped}))
 }
 
-/// The name of the image that makes a new one needless.
+/// Returns the name of an existing image that the new image duplicates.
 fn find_duplicate<'a>(
     name: &str,
     image: &Image,
@@ -207,7 +208,8 @@ fn find_duplicate<'a>(
     added: &'a Images,
 ) -> Option<&'a String> {
     let has_file = |other: &Image| other.file.sha256 == image.file.sha256;
-    // A catalog's image says more than one that a person has described.
+    // A catalog image has more metadata than a manually described one, so the same file under
+    // another name is not a duplicate.
     if image.catalog.is_some() {
         return stored
             .get_key_value(name)

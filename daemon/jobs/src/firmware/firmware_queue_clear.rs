@@ -52,12 +52,13 @@ async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
     }
 }
 
-/// The paths of the open update jobs, unless a rule is in the way.
+/// Checks the preconditions, and returns the paths of the BMC's unfinished update jobs.
 async fn open_jobs(machine: &DeviceHandle<'_>, force: bool) -> Result<Vec<String>, JobError> {
     let has_reason =
         machine.current_job()?.record.reason.as_ref().is_some_and(|why| !why.trim().is_empty());
     decline_if((force && !has_reason).then(|| "`force` needs a reason".to_owned()))?;
-    // An update that has ended keeps its hold for as long as the queue is stuck.
+    // A finished update still holds the device while the queue is stuck, so that hold must not
+    // block this job.
     let state = machine.run.world().latest_state();
     if Hold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some()) {
         decline_if(super::preconditions::hold_blocker(

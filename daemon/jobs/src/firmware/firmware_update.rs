@@ -19,7 +19,7 @@ use tiebeam_devices::firmware::image::images;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// The parameters that go with `plan`; all others make a plan.
+/// The parameters for applying a plan. All other parameters are for creating one.
 const APPLY_PARAMS: [&str; 7] =
     ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
 /// The parameters that no permit covers.
@@ -111,7 +111,8 @@ fn has_no_admin_params(params: &Params) -> bool {
     ADMIN_PARAMS.iter().all(|name| params.get(*name).is_none_or(|value| value == false))
 }
 
-/// State lacks the devices of a plan, and planning uses no permit up. So the job checks again.
+/// Returns the permits that may cover the call. State does not contain a plan's devices, and
+/// planning consumes no permit, so the job checks the permits again when it runs.
 fn scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = DeviceRights::for_caller(state, caller, &registry);
@@ -134,7 +135,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
             None => plan::build_plan(&run).await,
         };
     }
-    // `tell` is sent once, so no later run may come to another end.
+    // Memoize the outcome. The `tell` program runs only once, so a rerun must not end differently.
     let ended = async {
         Ok(match apply_plan(&run).await {
             Ok(output) => {
@@ -190,7 +191,8 @@ async fn apply_plan(run: &Run) -> Result<Value, JobError> {
     rollout::run_rollout(run, &run.memoize(PLAN_KEY, planned).await?).await
 }
 
-/// The plan of an earlier job as it holds now, and that job's parameters.
+/// Loads the plan of an earlier job and checks that it is still valid. Also returns that job's
+/// parameters.
 async fn load_plan(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
     let state = run.state();
     let record = references::find_plan_record(run, id)

@@ -7,9 +7,9 @@ use tiebeam_core::member::NodeState;
 use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::ImageRequest;
 
-/// The refusal of a cluster from which no BMC can fetch.
+/// The error message when no node can serve images to BMCs.
 pub const NO_LISTENER: &str = "no member that is online has the setting images.listen";
-/// Rounds of half a second for which members are waited for: a new master has heard nobody yet.
+/// Maximum number of half-second waits for nodes. A new master has not heard from any node yet.
 const ROUNDS: u32 = 10;
 
 /// Sends a request to a member's image store.
@@ -33,8 +33,8 @@ pub fn online_nodes(run: &Run) -> Vec<u32> {
         .collect()
 }
 
-/// The members that have the file whole and serve BMCs. Members that lack the file fetch it first.
-/// The inner error says that there are too few copies.
+/// Returns the nodes that have the complete file and serve BMCs. Nodes that lack the file fetch it
+/// first. The inner error means that there are too few copies.
 pub async fn ensure_replicated(
     run: &Run,
     file: &ImageFile,

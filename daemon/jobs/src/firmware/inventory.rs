@@ -14,15 +14,15 @@ use tiebeam_devices::hostlist::fold;
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceReport, DeviceSurvey, SurveyKind};
 use tiebeam_devices::registry::DeviceRegistry;
 
-/// Devices that are looked at between two words of progress.
+/// Number of devices that are polled between two progress reports.
 const BATCH_SIZE: usize = 200;
 const WARNINGS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FirmwareStatus {
-    /// The machine.
+    /// The machine's identity and power state.
     pub system: BmcSystem,
-    /// The firmware.
+    /// The installed firmware and the BMC's update tasks.
     pub firmware: Inventory,
 }
 
@@ -35,7 +35,7 @@ impl FirmwareStatus {
         Ok(FirmwareStatus { system, firmware })
     }
 
-    /// Whether the BMC says this word of the power.
+    /// Whether the BMC reports this power state.
     pub fn has_power(&self, state: &str) -> bool {
         self.system.power.as_deref() == Some(state)
     }
@@ -49,7 +49,8 @@ impl FirmwareStatus {
             .map(|step| format!("it is starting ({step})")))
     }
 
-    /// The items that `targets` names, or why there are none.
+    /// Returns the firmware items that the parameter `targets` selects, or the reason why there are
+    /// none.
     pub fn selected_items(&self, params: &Params) -> Result<Vec<&FirmwareItem>, String> {
         let wanted = params::strings(params, "targets");
         let all = &self.firmware.items;
@@ -65,14 +66,14 @@ impl FirmwareStatus {
         }
     }
 
-    /// The refusal of an unknown target.
+    /// The error message for an unknown target.
     pub fn no_such_target(&self) -> String {
         let known = Vec::from_iter(self.firmware.items.iter().map(|item| item.target.as_str()));
         format!("it has no such target, only {:.400}", known.join(", "))
     }
 }
 
-/// Whether looking again is of no use, and would only send a password where it does not belong.
+/// Whether retrying is pointless. A retry would also risk sending a password to the wrong host.
 pub fn is_permanent(failure: &CheckFailure) -> bool {
     match failure.fault {
         // A BMC that restarts closes its port.
@@ -83,7 +84,7 @@ pub fn is_permanent(failure: &CheckFailure) -> bool {
     }
 }
 
-/// One fresh look.
+/// Polls the firmware status of one machine.
 pub async fn poll_machine(
     machine: &DeviceHandle<'_>,
     depth: PollDepth,
@@ -91,7 +92,7 @@ pub async fn poll_machine(
     Ok(FirmwareStatus::from_report(machine.poll(SurveyKind::Firmware(depth), &[Check::Bmc]).await?))
 }
 
-/// A full look at each device, in their order.
+/// Reads the full inventory of each device. The results are in the order of `devices`.
 pub async fn poll_fleet(
     run: &Run,
     registry: &DeviceRegistry,

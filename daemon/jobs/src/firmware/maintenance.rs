@@ -1,5 +1,5 @@
-//! Takes a machine out of service. The hold with its undo list is written before any request, so a
-//! crash leaves nothing that is not undone.
+//! Takes a machine out of service. The hold and its undo list are written before any request is
+//! sent, so every step can be undone after a crash.
 
 use super::options::ACT_PARAMS;
 use super::plan_format::PlanRow;
@@ -20,10 +20,10 @@ use tiebeam_devices::hold::{EvacuationStep, Hold};
 use tiebeam_devices::probe_protocol::SurveyKind;
 use tiebeam_devices::vcenter::VcenterHost;
 
-/// Looks for which vCenter may make no progress.
+/// Number of polls after which a wait that makes no progress is abandoned.
 pub const STALL_POLLS: u32 = 30;
 
-/// Holds the machine, and returns once nothing of value runs on it.
+/// Puts a hold on the machine, and returns once its workloads have been moved away.
 pub async fn enter_maintenance(
     machine: &DeviceHandle<'_>,
     rows: &[PlanRow],
@@ -72,7 +72,8 @@ pub async fn enter_maintenance(
         .await
 }
 
-/// A machine that has got no image yet does not outlive its update.
+/// Fails if this job or its parent update was stopped. Only a machine whose flash has begun may
+/// continue without its parent.
 fn ensure_update_active(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     match machine.run.world().latest_state().is_orphan(&*machine.current_job()?) {
         true => Err(JobError::Cancelled("its update was stopped".to_owned())),
@@ -80,7 +81,7 @@ fn ensure_update_active(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     }
 }
 
-/// Checks the machine, and notes what this job is going to change.
+/// Checks the preconditions and builds the hold, which lists the steps to undo later.
 async fn prepare_hold(machine: &DeviceHandle<'_>, evacuates: bool) -> Result<Hold, JobError> {
     let run = machine.run;
     let wait = PollTimer::new(machine);
@@ -140,7 +141,8 @@ pub async fn poll_vcenter_host(
     Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
 }
 
-/// Asks vCenter to begin or end the machine's maintenance. A second request does no harm.
+/// Asks vCenter to enter or exit maintenance mode on the host. The request is idempotent, so it is
+/// retried once.
 pub async fn set_maintenance_mode(
     machine: &DeviceHandle<'_>,
     key: &str,

@@ -1,11 +1,11 @@
 //! The jobs on firmware.
 //!
 //! `firmware_update` builds a `plan` from the `inventory` and the `preconditions`, and `rollout`
-//! applies it. Each machine gets a `firmware_full_update`, which starts its `maintenance` and one
-//! `firmware_flash` for each target. `flash` has the steps of that. Only `device_return` brings a
-//! machine back into service.
+//! applies it. Each machine gets a `firmware_full_update`, which enters `maintenance` and runs one
+//! `firmware_flash` for each target. The module `flash` implements the steps of a flash. Only
+//! `device_return` returns a machine to service.
 //!
-//! The keys of recorded values, commands and child jobs are a stored format.
+//! The keys of recorded values, commands and child jobs are persisted, so they must not change.
 
 mod blades;
 mod catalog_selection;

@@ -14,17 +14,17 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::select::DeviceSelector;
 use tiebeam_proto::RpcError;
 
-/// Seconds for one image on one target: by default, and at most.
+/// The default and the maximum time for flashing one image to one target, in seconds.
 pub const LIMIT_S: (u64, u64) = (5400, 14_400);
-/// Seconds for an update, and for one machine with its drain.
+/// The deadline in seconds of an update, and of one machine's update including its drain.
 pub const WEEK_S: u64 = 7 * 86_400;
 
-/// One device.
+/// The parameter that names one device.
 pub const DEVICE: Param = Param::mandatory("device", ParamType::Line, "the device's name");
-/// Some targets.
+/// The parameter that selects firmware targets.
 pub const TARGETS: Param =
     Param::optional("targets", ParamType::Lines, "such as BIOS or NIC*; all");
-/// The tag of images.
+/// The parameter that selects images by tag.
 pub const TAG: Param = Param::optional("tag", ParamType::Line, "the tag of the images; default");
 
 /// The parameters that `firmware_flash` inherits from its parent jobs.
@@ -52,7 +52,7 @@ const INHERITED: [Param; 9] = [
     ),
 ];
 
-/// A job's own parameters, followed by those that are handed down.
+/// Appends the inherited parameters to a job's own.
 pub const fn with_inherited<const ALL: usize>(own: &[Param]) -> [Param; ALL] {
     let mut all = [DEVICE; ALL];
     let (first, rest) = all.split_at_mut(own.len());
@@ -61,10 +61,10 @@ pub const fn with_inherited<const ALL: usize>(own: &[Param]) -> [Param; ALL] {
     all
 }
 
-/// A job that changes the configuration.
+/// Base declaration for firmware jobs that modify the configuration.
 pub const MODIFY: Declaration =
     Declaration { group: "firmware", since_level: level::FIRMWARE, ..Declaration::MODIFY };
-/// A job that looks or acts.
+/// Base declaration for firmware jobs that poll or change devices.
 pub const ACT: Declaration = Declaration {
     group: "firmware",
     since_level: level::FIRMWARE,
@@ -72,7 +72,8 @@ pub const ACT: Declaration = Declaration {
     ..Declaration::ACT
 };
 
-/// For the rules of acts every job here is a restart, so no member acts on its own machine.
+/// The act parameters of all firmware jobs. Each job counts as a restart, so that no node acts on
+/// its own machine.
 pub static ACT_PARAMS: ActParams = ActParams {
     job: "firmware_flash",
     verb_name: String::new(),
@@ -88,7 +89,7 @@ pub fn child_params(params: &Params, own: serde_json::Value) -> Params {
     params
 }
 
-/// Checks the parameters that are handed down.
+/// Validates the inherited parameters.
 pub fn check_inherited(params: &Params) -> Result<(), RpcError> {
     if !["", "restart", "now"].contains(&params::text(params, "when")) {
         return Err(RpcError::invalid("when", "give restart or now"));
@@ -101,7 +102,7 @@ pub fn selection_options(params: &Params) -> SelectionOptions {
     SelectionOptions::deserialize(params).unwrap_or_default()
 }
 
-/// The device that `device` names, and a registry that has at least that one.
+/// Resolves the parameter `device`. Also returns a registry that contains at least that device.
 pub fn resolve_device(
     state: &State,
     params: &Params,
@@ -113,8 +114,9 @@ pub fn resolve_device(
     Ok((registry, device))
 }
 
-/// The locks of a job that takes `device` and its `neighbours` out of service, or brings it back.
-/// Blades take turns by a lock `on_bmc`, which tells no permit's holder the names of other blades.
+/// The locks of a job that takes `device` and its `neighbours` out of service or returns them.
+/// Blades are serialised by a lock on their BMC, which `on_bmc` builds. That lock does not reveal
+/// the names of other blades to a permit holder.
 pub fn service_locks(state: &State, params: &Params, on_bmc: fn(String) -> Lock) -> Vec<Lock> {
     let (own, bmc) = resolve_device(state, params)
         .ok()
@@ -125,7 +127,7 @@ pub fn service_locks(state: &State, params: &Params, on_bmc: fn(String) -> Lock)
     names.map(|name| Lock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
 }
 
-/// Seconds for one image on one target.
+/// The time limit for flashing one image to one target, in seconds.
 pub fn limit_s(params: &Params) -> u64 {
     params.get("limit_s").and_then(|seconds| seconds.as_u64()).unwrap_or(LIMIT_S.0)
 }

@@ -17,15 +17,15 @@ use tiebeam_devices::hostlist::fold;
 use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
 use tiebeam_devices::registry::DeviceRegistry;
 
-/// A rough guess at the seconds for one image, with its restart.
+/// Rough estimate of the seconds that one image takes, including the restart.
 const FLASH_ESTIMATE_S: u64 = 1080;
-/// A BMC whose clock is further off may refuse the signature of a new image.
+/// Maximum clock skew of a BMC. With more skew, it may reject the signature of a new image.
 const CLOCK_SKEW_MAX_S: u64 = 300;
 
 /// The versions of a snapshot by device and target.
 type SnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
 
-/// Looks at the devices and returns the plan's output.
+/// Polls the devices and returns the plan as job output.
 pub async fn build_plan(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let params = run.params();
@@ -42,7 +42,8 @@ pub async fn build_plan(run: &Run) -> Result<Value, JobError> {
     let unmet = preconditions::unmet_requirements(run, &registry, &devices).await?;
     let mut all = PlanRows::new();
     let mut shared = BTreeSet::new();
-    // The first blade gets the rows that blades share. A member would come last with them.
+    // The first blade gets the rows that blades share. Sort cluster nodes to the end, because they
+    // are updated last and would delay those rows.
     let mut ordered = Vec::from_iter(devices.iter().zip(&statuses));
     ordered.sort_by_key(|(device, _)| device.entry.node.is_some());
     for (Device { target, .. }, polled) in ordered {
@@ -153,7 +154,8 @@ fn choose_image(row: &mut PlanRow, choice: ImageSelector<'_>, request: &Selectio
     }
 }
 
-/// Declines the rows whose file is gone, and the whole job if a BMC has nobody to fetch from.
+/// Declines the rows whose image file is missing. Declines the entire job if a BMC must download a
+/// file and no node serves files.
 pub async fn check_files(run: &Run, images: &Images, all: &mut PlanRows) -> Result<(), JobError> {
     for (name, image) in images {
         let rows = all
@@ -205,7 +207,8 @@ fn warn_of_bmc_risks(
     }
 }
 
-/// Names the images that say nothing of a restart, although their BMC needs one.
+/// Warns about images that declare no host restart, although the BMC applies them only at a
+/// restart.
 fn warn_missing_restart(
     run: &Run,
     images: &Images,
@@ -230,7 +233,8 @@ fn warn_missing_restart(
     }
 }
 
-/// Only a warning, because a plan for the night is made by day.
+/// Warns about machines with logged-in users. This does not decline them, because a plan is often
+/// created hours before it is applied.
 async fn warn_of_users(
     run: &Run,
     registry: &DeviceRegistry,

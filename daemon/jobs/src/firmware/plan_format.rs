@@ -1,5 +1,5 @@
-//! Rows of plans and results, folded over machines that are alike. A later job reads a plan from
-//! the history, so the fields are a format.
+//! Rows of plans and results. Machines with identical rows share one row in the output. A later job
+//! reads a plan from the history, so the fields must stay compatible.
 
 use crate::JobError;
 use crate::firmware::row_result::RowResult;
@@ -12,7 +12,7 @@ use tiebeam_devices::hostlist;
 
 /// A plan, a status or a snapshot must fit into one record.
 const BYTES_MAX: usize = 256_000;
-/// The target of a row that is about a whole machine.
+/// The target name of a row that applies to the entire machine.
 pub const ANY_TARGET: &str = "*";
 
 /// One image on one target. Rows sort in the order in which a machine is updated.
@@ -21,10 +21,10 @@ pub const ANY_TARGET: &str = "*";
 pub struct PlanRow {
     /// The image's component.
     pub component: Component,
-    /// The item's lasting name.
+    /// The stable name of the firmware item.
     pub target: String,
     pub result: RowResult,
-    /// The version that ran at the plan.
+    /// The version that was running when the plan was created.
     pub from: Option<String>,
     /// The image's version.
     pub to: Option<String>,
@@ -35,7 +35,7 @@ pub struct PlanRow {
     /// Whether the target also belongs to the other devices behind the BMC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
-    /// Whether a member uploads the file, because the BMC does not fetch.
+    /// Whether a node uploads the file, because the BMC cannot download it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub upload: bool,
 }
@@ -44,19 +44,19 @@ pub struct PlanRow {
 pub type PlanRows = BTreeMap<String, Vec<PlanRow>>;
 
 impl PlanRow {
-    /// Whether the row is still to be done.
+    /// Whether the row is waiting to be applied.
     pub fn is_ready(&self) -> bool {
         self.result == RowResult::Ready
     }
 
-    /// Gives the row a result.
+    /// Sets the row's result and reason.
     pub fn set_result(&mut self, result: RowResult, why: Option<&str>) {
         self.result = result;
         self.why = why.map(tiebeam_devices::check_result::sanitize_line);
     }
 }
 
-/// Each different row once, with the host list `devices`.
+/// Merges identical rows, and lists their devices as a host list in the field `devices`.
 pub fn fold_rows<'a, T: Ord + Serialize>(
     rows: impl IntoIterator<Item = (&'a str, T)>,
 ) -> Vec<Value> {
@@ -72,7 +72,7 @@ pub fn devices_of(row: &Value) -> Vec<String> {
     hostlist::expand(row["devices"].as_str().unwrap_or_default()).unwrap_or_default()
 }
 
-/// Reads the `rows` of an output.
+/// Expands the folded `rows` of a job's output into rows for each device.
 pub fn unfold_rows(output: &Value) -> PlanRows {
     let mut rows = PlanRows::new();
     for folded in output["rows"].as_array().into_iter().flatten() {
@@ -83,7 +83,7 @@ pub fn unfold_rows(output: &Value) -> PlanRows {
     rows
 }
 
-/// `{summary, counts, rows}`.
+/// Builds the job output `{summary, counts, rows}`.
 pub fn to_output(rows: &PlanRows) -> Value {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     rows.values().flatten().for_each(|row| *counts.entry(row.result.as_str()).or_default() += 1);
@@ -93,7 +93,7 @@ pub fn to_output(rows: &PlanRows) -> Value {
     json!({"summary": summary.join(", "), "counts": counts, "rows": fold_rows(each)})
 }
 
-/// The value, if a record has room for it.
+/// Returns the value, or an error if it is too large for a history record.
 pub fn check_size(value: Value) -> Result<Value, JobError> {
     let why = "the rows have more than 256 KB; take the devices in groups, or name `targets`";
     if value.to_string().len() > BYTES_MAX { Err(JobError::failed(why)) } else { Ok(value) }

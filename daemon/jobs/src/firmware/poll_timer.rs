@@ -3,7 +3,8 @@
 use crate::JobError;
 use crate::devices::act::device_handle::DeviceHandle;
 
-/// A new master begins such a wait anew, which only makes it longer. Limits are recorded instead.
+/// A timer that is not persisted. A new master restarts it, which only lengthens the wait. Hard
+/// deadlines are recorded instead.
 #[derive(Clone, Copy)]
 pub struct PollTimer<'a> {
     machine: &'a DeviceHandle<'a>,
@@ -11,7 +12,7 @@ pub struct PollTimer<'a> {
 }
 
 impl<'a> PollTimer<'a> {
-    /// A wait that begins now.
+    /// Starts the timer.
     pub fn new(machine: &'a DeviceHandle<'a>) -> PollTimer<'a> {
         PollTimer { machine, since_us: machine.run.clock().clock_us() }
     }
@@ -20,17 +21,17 @@ impl<'a> PollTimer<'a> {
         self.machine.run.clock().clock_us().saturating_sub(self.since_us) / 1000
     }
 
-    /// Whether the time of so many polls has passed.
+    /// Whether `polls` poll intervals have passed.
     pub fn polls_elapsed(self, polls: u32) -> bool {
         self.elapsed_ms() >= u64::from(polls) * self.machine.device.entry.poll_interval_ms()
     }
 
-    /// Whether so many seconds have passed.
+    /// Whether `seconds` have passed.
     pub fn has_lasted_s(self, seconds: impl Into<u64>) -> bool {
         self.elapsed_ms() >= seconds.into() * 1000
     }
 
-    /// Tells how far the job is and pauses: for a look at most, and less while the wait is young.
+    /// Reports progress and sleeps. The sleep grows with the elapsed time, up to one poll interval.
     pub async fn pause(self, percent: u8, text: &str) -> Result<(), JobError> {
         let world = self.machine.run.world();
         let interval_ms = self.machine.device.entry.poll_interval_ms();

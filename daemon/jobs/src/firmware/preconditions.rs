@@ -1,4 +1,5 @@
-//! The rules that decline a whole machine. They run in the plan and again before each image.
+//! Checks that decline the update of an entire machine. They run during planning and again before
+//! each image.
 
 use super::inventory::FirmwareStatus;
 use crate::devices::act::device_handle::DeviceHandle;
@@ -16,7 +17,7 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::table::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// The reason why this BMC cannot take an image now.
+/// The reason why this BMC cannot currently accept an image.
 pub fn bmc_blocker(polled: &FirmwareStatus, params: &Params) -> Option<String> {
     polled
         .firmware
@@ -32,7 +33,8 @@ pub fn health_blocker(polled: &FirmwareStatus, params: &Params) -> Option<String
     defect.map(|what| format!("{what}; `unhealthy: true` passes that"))
 }
 
-/// The hold that blocks this user's update. The hold of a job that has ended is taken over.
+/// Describes the hold that blocks this user's update. The hold of a finished job does not block it,
+/// because the update takes that hold over.
 pub fn hold_blocker(state: &State, device: &str, user: &str) -> Option<String> {
     let hold = Hold::for_device(&state.config, device)?;
     let is_live =
@@ -41,8 +43,9 @@ pub fn hold_blocker(state: &State, device: &str, user: &str) -> Option<String> {
     Some(format!("{device} is {other}"))
 }
 
-/// Whether a flash on a device has just ended unknown. No look shows a write without a task, or a
-/// shutdown that has begun. The time is one poll shorter than the wait for rest, which outlasts it.
+/// Whether a flash on the device recently ended as indeterminate and may still be running. Polling
+/// cannot detect a write without a task, or a shutdown that has just begun. The window is one poll
+/// shorter than the wait in `device_return`, so that this wait outlasts it.
 pub fn may_still_flash(machine: &DeviceHandle<'_>, device: &str) -> bool {
     let world = machine.run.world();
     let lasts_us =
@@ -68,7 +71,7 @@ pub fn shared_bmc_blocker(machine: &DeviceHandle<'_>) -> Option<String> {
     is_unsure.then(|| "an update on its BMC has just ended unknown, and may go on".to_owned())
 }
 
-/// The checks of `require`.
+/// Parses the parameter `require` into a query of device checks.
 pub fn required_checks(
     registry: &DeviceRegistry,
     params: &Params,

@@ -1,4 +1,5 @@
-//! Looks up stored images, snapshots and plans, and finds the users of an image.
+//! Looks up stored images, snapshots and plans, and finds the jobs and snapshots that need an
+//! image.
 
 use crate::devices::params;
 use crate::firmware::row_result::RowResult;
@@ -16,12 +17,12 @@ use tiebeam_proto::{Outcome, RpcError};
 /// The key under which an update records its plan.
 pub const PLAN_KEY: &str = "plan";
 
-/// The image that `image` names.
+/// Looks up the image that the parameter `image` names.
 pub fn find_image(state: &State, params: &Params) -> Result<Image, RpcError> {
     find_entry(&images(&state.config), ("image", "image"), params::text(params, "image")).cloned()
 }
 
-/// Refuses fields of an image that a member of an older version could not read.
+/// Rejects image fields that a node with an older version could not read.
 pub fn check_feature_level(state: &State, fields: &Value) -> Result<(), RpcError> {
     let newer = CATALOG_FIELDS.iter().find(|pointer| fields.pointer(pointer).is_some());
     match newer.filter(|_| state.feature_level < tiebeam_core::level::MAKERS) {
@@ -30,7 +31,7 @@ pub fn check_feature_level(state: &State, fields: &Value) -> Result<(), RpcError
     }
 }
 
-/// All snapshots.
+/// All firmware snapshots, by name.
 pub fn snapshots(state: &State) -> BTreeMap<String, Value> {
     parse_entries(&state.config, &["firmware", "snapshots"])
 }
@@ -40,7 +41,7 @@ pub fn find_snapshot(state: &State, params: &Params, field: &str) -> Result<Valu
     find_entry(&snapshots(state), (field, "snapshot"), params::text(params, field)).cloned()
 }
 
-/// The folded rows of a snapshot. They are stored by target, since one list has 64 KiB at most.
+/// The folded rows of a snapshot. They are stored by target, because one list is limited to 64 KiB.
 pub fn snapshot_rows(snapshot: &Value) -> impl Iterator<Item = &Value> {
     snapshot["targets"]
         .as_object()
@@ -50,7 +51,7 @@ pub fn snapshot_rows(snapshot: &Value) -> impl Iterator<Item = &Value> {
         .flatten()
 }
 
-/// The record of a job that has made a plan.
+/// Returns the record of job `id` if that job created a plan.
 pub fn find_plan_record(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
     run.history().record_of(id).filter(|record| {
         let has_planned =
@@ -59,7 +60,7 @@ pub fn find_plan_record(run: &Run, id: &str) -> Option<Arc<JobRecord>> {
     })
 }
 
-/// Declines a change of an image that a live job is to write.
+/// Declines a change to an image that an unfinished job is going to write.
 pub fn check_image_unused(run: &Run, image: &str) -> Result<(), JobError> {
     let is_in = |rows: &Value| {
         rows.as_array().into_iter().flatten().any(|row| {
@@ -85,7 +86,7 @@ pub fn check_image_unused(run: &Run, image: &str) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Declines, unless `force` is given, a change that takes a snapshot's way back.
+/// Declines a change to an image that a snapshot needs for its rollback, unless `force` is given.
 pub fn check_snapshots(run: &Run, image: &str) -> Result<(), JobError> {
     let mut all = snapshots(&run.state()).into_iter().filter(|_| !run.bool_param("force", false));
     let needing =

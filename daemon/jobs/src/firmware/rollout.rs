@@ -23,9 +23,9 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
 const CHILD_JOB: &str = "firmware_full_update";
-/// Machines that a message names.
+/// Maximum number of machines or jobs that one message lists.
 const NAMED_MAX: usize = 3;
-/// Milliseconds between two polls at State.
+/// Interval for polling State, in milliseconds.
 const TICK_MS: u64 = 250;
 
 /// A machine's result. It is recorded, because the history may drop the child job's record.
@@ -34,7 +34,7 @@ struct MachineResult {
     /// `None` while the child job runs.
     outcome: Option<Outcome>,
     why: Option<String>,
-    /// The part's output.
+    /// The output of the child job.
     targets: Value,
     /// The reason why the machine is still out of service.
     held: Option<String>,
@@ -72,7 +72,7 @@ pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
     Some(rights.covering_permits(("firmware_update", ""), devices))
 }
 
-/// Waits for the machines that go on after their update was cancelled.
+/// Waits for child jobs that are still running after their parent update was cancelled.
 pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
     while !run.bool_param("beside", false) {
         let state = run.world().latest_state();
@@ -90,7 +90,7 @@ pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Does the recorded plan.
+/// Applies the recorded plan.
 pub async fn run_rollout(run: &Run, plan: &Value) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let rows = plan_format::unfold_rows(plan);
@@ -167,7 +167,8 @@ impl Rollout<'_> {
             self.report_progress(outcomes.len(), failures)?;
             let end = match select(live.next(), world.clock().sleep(4 * TICK_MS)).await {
                 Either::Left((end, _)) => end,
-                // A job that is to stop has no pauses.
+                // `sleep` returns immediately once the job is stopping, so await the next result
+                // instead.
                 Either::Right((_, end)) if self.run.stop_reason().is_some() => end.await,
                 Either::Right(_) => continue,
             };
@@ -176,14 +177,14 @@ impl Rollout<'_> {
         }
     }
 
-    /// Whether a blade waits for the update of its BMC by another machine of this `turn`.
+    /// Whether a blade must wait until another machine in `group` has updated their shared BMC.
     fn waits_for_bmc(&self, name: &str, group: &[String], outcomes: &MachineResults) -> bool {
         self.bmc_updaters
             .get(name)
             .is_some_and(|other| !outcomes.contains_key(other) && group.contains(other))
     }
 
-    /// The end of a blade whose BMC was not updated well.
+    /// Returns a declined result for a blade if the update of its shared BMC did not succeed.
     fn bmc_failure_result(&self, name: &str, outcomes: &MachineResults) -> Option<MachineResult> {
         let other = self.bmc_updaters.get(name)?;
         let targets = &outcomes.get(other)?.targets;
@@ -198,7 +199,7 @@ impl Rollout<'_> {
             })
     }
 
-    /// An error ends a run that another master has overtaken.
+    /// Fails if the raft term has changed, because the new master continues the job.
     fn check_term(&self) -> Result<(), JobError> {
         if self.run.term() != self.term {
             return Err(JobError::Indeterminate("another master goes on with the job".to_owned()));
@@ -223,7 +224,7 @@ impl Rollout<'_> {
         let shares_bmc =
             |other: &&String| *other != name && bmc(other).is_some() && bmc(other) == bmc(name);
         let rows = Vec::from_iter(self.rows[name].iter().filter(|row| row.is_ready()));
-        // A permit for one blade does not reach what that blade shares with others.
+        // To update a shared component, a permit must cover all blades that share it.
         let is_shared = rows.iter().any(|row| row.shared);
         let neighbours =
             Vec::from_iter(self.devices.keys().filter(|other| is_shared && shares_bmc(other)));
@@ -245,7 +246,8 @@ impl Rollout<'_> {
         }
     }
 
-    /// One machine, until it is back in service or named.
+    /// Updates one machine, then waits until it is back in service or the reason why it is still
+    /// held is known.
     async fn update_machine(&self, name: &String) -> Result<(String, MachineResult), JobError> {
         let end = async {
             self.run.world().record(&format!("begun {name}"), Value::Null).await?;
@@ -284,7 +286,7 @@ impl Rollout<'_> {
         Some(format!("Slurm keeps it drained: {}", self.slurm_node(name).await?.foreign_reason?))
     }
 
-    /// Whether somebody else may have drained the machine before its update began.
+    /// Whether the machine may have been drained externally before its update began.
     async fn was_drained(&self, name: &str) -> Result<bool, JobError> {
         if self.devices.get(name).is_none_or(|device| device.entry.scheduler.is_none()) {
             return Ok(false);
@@ -346,7 +348,8 @@ impl Rollout<'_> {
         );
         output["held"] = json!(held);
         let are_all = |allowed: &[RowResult]| results.iter().all(|one| allowed.contains(one));
-        // A fleet that is up to date stays so, whatever the plan says of one silent BMC.
+        // An unresponsive BMC does not make the job declined if the rest of the fleet is up to
+        // date.
         let has = |result: RowResult| !output["counts"][result.as_str()].is_null();
         let is_refused = |row: &PlanRow| {
             row.result == RowResult::Declined && row.target != plan_format::ANY_TARGET

@@ -7,10 +7,10 @@ use serde_json::Value;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "&'static str")]
 pub enum RowResult {
-    /// A row that a caller wrote needs no result.
+    /// The default for a row that the caller supplied without a result.
     #[default]
     Unset,
-    /// The image's version ran before.
+    /// The target was already running the image's version.
     Already,
     /// A precondition failed, and nothing was written.
     Declined,
@@ -43,7 +43,7 @@ const RESULT_NAMES: [(RowResult, &str); 9] = [
 ];
 
 impl RowResult {
-    /// The member `result` of a job's output, if it has one.
+    /// Parses the field `result` of a job's output, if present.
     pub fn from_output(output: &Value) -> Option<RowResult> {
         RowResult::deserialize(&output["result"]).ok()
     }

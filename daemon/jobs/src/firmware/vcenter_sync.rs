@@ -1,6 +1,6 @@
 //! `vcenter_sync`: matches a vCenter's hosts to devices.
 //!
-//! As `device_trust`, the job holds no lock, and runs again if an entry that it writes has changed.
+//! Like `device_trust`, the job holds no lock. It is rerun if an entry that it writes has changed.
 
 use super::options;
 use crate::devices::summary::ResultSummary;

@@ -1,4 +1,4 @@
-//! `history_verify`: verifies the kept history against its chain of hashes.
+//! `history_verify`: verifies the stored history against its hash chain.
 
 use crate::{Job, JobError, Run};
 use serde_json::Value;

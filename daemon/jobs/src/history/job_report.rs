@@ -12,7 +12,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{self, Compared, UNCHANGED, touches};
 use tiebeam_proto::timeline::{Placed, Seen, name_of};
 
-/// Changes since the job last worked that the answer names.
+/// Maximum number of changes since the job's last success that the report lists.
 const CHANGED_MAX: usize = 20;
 
 pub(super) fn explain_job(
@@ -48,7 +48,7 @@ pub(super) fn explain_job(
             .locks
             .iter()
             .any(|lock| lock.strip_prefix("write ").is_some_and(|path| locked.contains(&path)));
-        // Anything may be the cause of a failure.
+        // For a failed job, list every record, because any of them may be the cause.
         RowInclusion::counted_if(
             has_failed || is_itself || is_child || changes_locked || shares_lock,
         )
@@ -74,7 +74,7 @@ fn locked_paths(job: &Seen) -> Vec<&str> {
     job.scheduling.locks.iter().filter_map(|lock| Some(lock.split_once(' ')?.1)).collect()
 }
 
-/// The starts of nodes on which the job has commands.
+/// Describes the daemon starts on the nodes where the job has commands.
 fn describe_restarts(question: &TimelineRequest<'_>, job: &Seen, placed: &[Placed]) -> Vec<String> {
     let nodes: BTreeSet<u32> = job.commands.iter().map(|command| command.node).collect();
     let starts = placed.iter().filter(|one| one.seen.is("started"));

@@ -1,4 +1,5 @@
-//! Jobs that have not ended. They have no record yet, so the answer comes from State.
+//! Describes unfinished jobs for `what_happened`. They have no history record yet, so they are read
+//! from State.
 
 use super::request::TimelineRequest;
 use super::subject::HistorySubject;
@@ -6,10 +7,11 @@ use tiebeam_core::Job;
 use tiebeam_proto::Kind;
 use tiebeam_proto::record::{JobRecord, Mode};
 
-/// Jobs that one sentence names.
+/// Maximum number of jobs that one sentence lists.
 const NAMED_MAX: usize = 3;
 
-/// A sentence each about running, waiting and deferred jobs that were submitted by `until`.
+/// Returns one sentence each for the running, waiting and deferred jobs that were submitted by
+/// `until`.
 pub(super) fn describe_live_jobs(
     question: &TimelineRequest<'_>,
     about: &HistorySubject,

@@ -10,9 +10,9 @@ use tiebeam_proto::timeline::answers::{author, incidents_of_node};
 use tiebeam_proto::timeline::outages::outages;
 use tiebeam_proto::timeline::{Placed, Seen, in_order, name_of};
 
-/// The events by which a node goes and comes.
+/// The events that mark a node going offline or coming back.
 const PRESENCE_EVENTS: &[&str] = &["stopped", "silent", "started", "back", "removed"];
-/// Jobs that are named as running when an outage began.
+/// Maximum number of jobs that are listed as running when an outage began.
 const RUNNING_MAX: usize = 10;
 
 pub(super) fn explain_node(
@@ -48,14 +48,14 @@ pub(super) fn explain_node(
     Ok(answer)
 }
 
-/// Whether a record tells of the node, or ran there.
+/// Whether a record mentions the node or has commands that ran on it.
 fn involves_node(record: &Seen, node: u32) -> bool {
     record.node == Some(node)
         || record.other == Some(node)
         || record.job.is_some() && record.commands_on(node).next().is_some()
 }
 
-/// The event by which a node left, if it was still away at `time`.
+/// The event that took the node offline, if the node was still offline at `time`.
 pub(super) fn departure_before(
     question: &TimelineRequest<'_>,
     node: u32,
@@ -63,7 +63,7 @@ pub(super) fn departure_before(
 ) -> Result<Option<Placed>, JobError> {
     let query = RecordQuery { until: time, events: PRESENCE_EVENTS, ..RecordQuery::default() };
     let is_earlier = |record: &Seen| time.is_none_or(|time| record.at() < time);
-    // A node reports its stop only after its next start, so the chain's order is not enough.
+    // Sort by time, not by chain order, because a node reports its stop only after its next start.
     let recent =
         question.newest_records(query, 3, |seen| seen.node == Some(node) && is_earlier(seen))?;
     let last = recent.into_iter().max_by_key(|(_, seen)| seen.at());

@@ -9,9 +9,9 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::rows::shown;
 use tiebeam_proto::timeline::{Seen, answers, in_order, narrow, narrowed, rows};
 
-/// Without `since`, hand edits of the last week are searched.
+/// The period that is searched for manual edits if `since` is not given: one week.
 const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
-/// Stands before the paths in the text of a hand edit.
+/// The separator that precedes the paths in the message of a `hand_edit` event.
 const DIFFERS_AT: &str = "; it differs at ";
 
 /// The changes of a path, newest first.
@@ -23,7 +23,7 @@ struct PathChanges<'a> {
     /// The job that wrote the value which that change replaced.
     previous: Option<Seen>,
     listed: Vec<(u64, Seen)>,
-    /// Changes within the period that are beyond the limit.
+    /// Number of changes in the period that exceed the row limit.
     omitted: u64,
 }
 
@@ -79,7 +79,8 @@ impl<'a> PathChanges<'a> {
         Ok((changes, coverage))
     }
 
-    /// Whether the value and the one before it have their authors. A new value has none before it.
+    /// Whether the jobs that wrote the value and the previous value have been found. A newly
+    /// created value has no previous one.
     fn has_authors(&self) -> bool {
         let is_new = self.last.as_ref().is_some_and(|last| last.change[0].old.is_none());
         is_new || self.previous.is_some()

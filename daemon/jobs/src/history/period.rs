@@ -1,7 +1,7 @@
 //! Reads a period of the history for `what_happened`.
 //!
-//! Events are kept, because outages are put together from them. Of all other records only the
-//! newest are kept, without their parameters and changes. The older ones are counted.
+//! Events stay in memory, because outages are reconstructed from them. Of all other records, only
+//! the newest stay in memory, without their parameters and changes. Older ones are only counted.
 
 use super::reader::{FoundRecord, RecordQuery, ScanCoverage};
 use super::request::{TimelineReport, TimelineRequest};
@@ -12,20 +12,21 @@ use tiebeam_proto::Kind;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{Placed, Row, Seen, Tally, in_order, rows};
 
-/// Events that one answer is made from. Each takes about 1 KiB.
+/// Maximum number of events in one report. Each takes about 1 KiB.
 const EVENTS_MAX: usize = 10_000;
-/// Other records that are kept for rows. Alike logins fold into one row, so a row may take many.
+/// Maximum number of other records in memory. Similar logins are merged into one row, so one row
+/// may need many records.
 const RETAINED_MAX: usize = 5_000;
-/// Rows that are kept beyond the limit: the order of the chain is not quite the order in time.
+/// Extra rows collected beyond the limit, because chain order differs slightly from time order.
 const SPARE_ROWS: usize = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RowInclusion {
-    /// It gets no row.
+    /// The record gets no row.
     Omitted,
-    /// It gets a row, and is in no count.
+    /// The record gets a row, but is not counted in the totals.
     Shown,
-    /// It gets a row, and is counted.
+    /// The record gets a row and is counted in the totals.
     Counted,
 }
 
@@ -46,9 +47,9 @@ struct PeriodCollector<'a> {
     question: &'a TimelineRequest<'a>,
     since: Time,
     until: Time,
-    /// Newest first.
+    /// The records held in memory, newest first.
     retained: Vec<(u64, Seen)>,
-    /// The kept records that get a row.
+    /// The indexes of the retained records that get a row.
     listed: BTreeMap<u64, RowInclusion>,
     events: usize,
     retained_rows: usize,
@@ -59,7 +60,7 @@ struct PeriodCollector<'a> {
 }
 
 impl PeriodScan {
-    /// Reads a period. `listing` gets each record of it that the caller sees, newest first.
+    /// Scans a period. `listing` is called for each record that the caller may see, newest first.
     pub fn read(
         question: &TimelineRequest<'_>,
         since: Time,

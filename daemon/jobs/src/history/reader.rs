@@ -1,5 +1,5 @@
-//! The history as jobs read it: one record at a time, newest first, so that memory is needed for
-//! the answer only. Every scan says how far it looked.
+//! The interface through which jobs read the history. Records are streamed newest first, so only
+//! the result needs memory. Every scan reports how much of the history it covered.
 
 use crate::JobError;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use tiebeam_core::account::JobViewer;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
-/// Takes the records of a scan, and ends it by `Break`.
+/// Callback for each record of a scan. Returning `Break` ends the scan.
 pub type RecordVisitor<'a> = &'a mut dyn FnMut(FoundRecord<'_>) -> ControlFlow<()>;
 
 /// The part of a job that reads the history.
@@ -18,26 +18,29 @@ pub type HistoryReadFn = Box<dyn FnOnce(&dyn HistoryReader) -> Result<Value, Job
 /// A record of a scan.
 #[derive(Clone, Copy, Debug)]
 pub struct FoundRecord<'a> {
-    /// Its number in the chain. A change that is not archived yet has one above the chain's head.
+    /// The record's index in the chain. A change that is not archived yet has an index above the
+    /// chain's head.
     pub index: u64,
-    /// Its canonical JSON.
+    /// The record as canonical JSON.
     pub canonical: &'a [u8],
-    /// By how much the master's clock was ahead then, by the later steps of that clock.
+    /// The amount by which the master's clock was ahead at that time, derived from later steps of
+    /// that clock.
     pub off_us: i64,
 }
 
-/// A scan of a period. Its edges are loose, so the caller compares the times again.
+/// A query for the records of a period. The bounds are approximate, so the caller must filter by
+/// time again.
 #[derive(Clone, Debug, Default)]
 pub struct RecordQuery {
-    /// The beginning, by a clock that is right.
+    /// The start of the period, in corrected time.
     pub since: Option<Time>,
-    /// The end.
+    /// The end of the period.
     pub until: Option<Time>,
-    /// Only events with these words. If there is none: all records but reads that went well.
+    /// Only events of these types. If empty, all records except successful reads.
     pub events: &'static [&'static str],
     /// Only jobs of this name.
     pub name: Option<&'static str>,
-    /// Only jobs that have to do with this node.
+    /// Only jobs that involve this node.
     pub node: Option<u32>,
     /// Only this viewer's own jobs.
     pub owner: Option<JobViewer>,
@@ -46,15 +49,15 @@ pub struct RecordQuery {
 /// A scan of the jobs that changed something at, above or below a path.
 #[derive(Clone, Debug, Default)]
 pub struct ChangeQuery {
-    /// The path.
+    /// The configuration path whose changes are returned.
     pub path: Path,
-    /// The newest revision.
+    /// The newest revision to scan.
     pub last_revision: Option<u64>,
-    /// The oldest revision.
+    /// The oldest revision to scan.
     pub first_revision: u64,
     /// The scan ends at the first change before this time.
     pub since: Option<Time>,
-    /// Later changes are passed over.
+    /// Changes after this time are skipped.
     pub until: Option<Time>,
     /// Only this viewer's own jobs.
     pub owner: Option<JobViewer>,
@@ -63,13 +66,13 @@ pub struct ChangeQuery {
 /// The part of the history that a scan covered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanCoverage {
-    /// At everything that was asked for.
+    /// The scan covered the entire requested range.
     Complete,
     /// The scan reached its limit.
     Limit {
-        /// The time of the last record that it looked at.
+        /// The time of the last record that was scanned.
         time: Time,
-        /// That record's revision, if it made one.
+        /// The revision that this record created, if any.
         revision: Option<u64>,
     },
     /// Retention has deleted the records before this time.
@@ -79,7 +82,7 @@ pub enum ScanCoverage {
 }
 
 impl ScanCoverage {
-    /// A sentence about what was not looked at.
+    /// A sentence that tells the user which records were not scanned.
     pub fn caveat(self) -> Option<String> {
         match self {
             ScanCoverage::Complete => None,
@@ -114,6 +117,6 @@ pub trait HistoryReader {
         visit: RecordVisitor<'_>,
     ) -> Result<ScanCoverage, JobError>;
 
-    /// The events that tell of a step of the master's clock, with their numbers, newest first.
+    /// The events that report a step of the master's clock, with their indexes, newest first.
     fn clock_steps(&self) -> Result<&[(u64, Seen)], JobError>;
 }

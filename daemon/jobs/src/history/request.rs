@@ -12,7 +12,7 @@ use tiebeam_proto::timeline::{Names, Row, Seen, Tally};
 
 /// The length of the period if the call gives no `since`.
 pub(super) const DEFAULT_PERIOD_US: i64 = 3_600_000_000;
-/// Rows of an answer if the call gives no `limit`.
+/// Maximum number of rows if the call gives no `limit`.
 const DEFAULT_LIMIT: usize = 200;
 
 /// One call of `what_happened`.
@@ -22,11 +22,12 @@ pub(super) struct TimelineRequest<'a> {
     pub state: Arc<State>,
     pub viewer: JobViewer,
     pub names: Names,
-    /// `since` as the call gave it.
+    /// The parameter `since`, if given.
     pub since: Option<Time>,
-    /// `until` as the call gave it. Without one there is no end: another clock may be ahead.
+    /// The parameter `until`, if given. Without it the period is open-ended, because another node's
+    /// clock may be ahead.
     pub until: Option<Time>,
-    /// `until`, or else the present.
+    /// The end of the period: `until`, or the current time.
     pub to: Time,
     pub limit: usize,
 }
@@ -35,7 +36,7 @@ pub(super) struct TimelineReport {
     pub sentences: Vec<String>,
     pub rows: Vec<Row>,
     pub left_out: u64,
-    /// Counts all rows, also those that are left out.
+    /// Totals over all rows, including omitted ones.
     pub tally: Tally,
     pub from: Time,
     pub coverage: ScanCoverage,
@@ -64,7 +65,7 @@ impl<'a> TimelineRequest<'a> {
         self.since.unwrap_or(Time(self.to.0 - DEFAULT_PERIOD_US))
     }
 
-    /// The caller, if the caller sees only own jobs.
+    /// Returns the caller if they may see only their own jobs.
     pub fn owner_filter(&self) -> Option<JobViewer> {
         (!self.viewer.sees_all).then(|| self.viewer.clone())
     }
@@ -74,7 +75,7 @@ impl<'a> TimelineRequest<'a> {
         self.viewer.sees_all || job.is_some_and(|(user, job)| self.viewer.owns(user, job))
     }
 
-    /// The newest `count` records of a scan that the caller sees and that fit.
+    /// Returns the newest `count` records that the caller may see and that satisfy `predicate`.
     pub fn newest_records(
         &self,
         query: RecordQuery,
@@ -87,7 +88,8 @@ impl<'a> TimelineRequest<'a> {
             &RecordQuery { owner: self.owner_filter(), ..query },
             &mut |found| {
                 let record = Seen::read(found.canonical);
-                // An old index does not know the words of events.
+                // Filter by event type again, because an index in an old format does not store the
+                // types.
                 let has_type =
                     event_types.is_empty() || event_types.iter().any(|word| record.is(word));
                 if has_type && self.can_see(&record) && predicate(&record) {
@@ -105,7 +107,8 @@ impl<'a> TimelineRequest<'a> {
 }
 
 impl TimelineReport {
-    /// The counts in a sentence. Only a scan of the whole period gives the all-clear.
+    /// Summarises the totals in one sentence. It claims that nothing happened only if the entire
+    /// period was scanned.
     pub fn summary_sentence(&self, has_live_jobs: bool) -> String {
         let quiet = match self.coverage {
             ScanCoverage::Complete if !self.tally.is_empty() => NO_CHANGE,

@@ -10,7 +10,7 @@ use tiebeam_core::{Job, Path};
 use tiebeam_proto::canonical;
 use tiebeam_proto::timeline::Seen;
 
-/// The jobs by which an account can end.
+/// The jobs that can delete an account.
 const DELETING_JOBS: [&str; 3] = ["user_delete", "config_undo", "config_rollback"];
 
 pub(super) enum HistorySubject {
@@ -74,7 +74,8 @@ impl HistorySubject {
         }
     }
 
-    /// Whether a live job belongs into the answer. In general a parent job stands for its children.
+    /// Whether an unfinished job is relevant to this subject. In most cases a parent job represents
+    /// its children.
     pub fn matches_job(&self, job: &Job) -> bool {
         let record = &job.record;
         let aim = job.act_target();
@@ -97,7 +98,7 @@ impl HistorySubject {
     }
 }
 
-/// A member, or the id of a former one.
+/// Resolves a node's name or id. The id of a former node is accepted too.
 fn resolve_node(question: &TimelineRequest<'_>, name: &str) -> Option<u32> {
     let named = question.names.iter().find(|(_, own)| *own == name).map(|(node, _)| *node);
     let has_joined = |node: &u32| {

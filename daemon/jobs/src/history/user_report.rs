@@ -1,4 +1,5 @@
-//! `what_happened` about a user: own jobs and logins, cancels, and changes of the account.
+//! `what_happened` about a user: their jobs, logins and cancellations, and changes to their
+//! account.
 
 use super::period::{PeriodScan, RowInclusion};
 use super::request::{TimelineReport, TimelineRequest};
@@ -7,10 +8,10 @@ use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::timeline::answers::author;
 use tiebeam_proto::timeline::{Seen, narrowed, rows};
 
-/// Cancels, changes of the account, and deletions that the answer names, of each.
+/// Maximum number of sentences each for cancellations, account changes and deletions.
 const NAMED_MAX: usize = 3;
 
-/// Describes a job's changes to a user's entry.
+/// Returns a job's changes to a user's entry.
 pub(super) fn account_changes(record: &Seen, user: &str) -> Vec<Change> {
     narrowed(&record.change, &format!("users/{user}"))
 }

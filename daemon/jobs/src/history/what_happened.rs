@@ -15,7 +15,7 @@ use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers;
 
-/// By how much the clock of a caller may be ahead.
+/// The maximum amount by which a caller's clock may be ahead.
 const CLOCK_SKEW_US: i64 = 60_000_000;
 
 pub(crate) static JOB: Job = Job {
@@ -99,11 +99,11 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
     };
     let is_partial = !question.viewer.sees_all && !matches!(about, HistorySubject::Job(_));
     if is_partial {
-        // Any other answer would draw conclusions from what the caller does not see.
+        // Any other summary would reveal conclusions from records that the caller may not see.
         let counts = answer.summary_sentence(!live.is_empty());
         answer.sentences = vec![format!("You see only your own jobs. {counts}")];
     }
-    // A device's last act that has ended says little while the next one runs.
+    // For a device, list a running act first, because it matters more than the last finished one.
     let live_comes_first = matches!(about, HistorySubject::Device(_)) && !is_partial;
     let at = if live_comes_first { 0 } else { answer.sentences.len() };
     answer.sentences.splice(at..at, live);
@@ -111,7 +111,7 @@ fn what_happened(question: &TimelineRequest<'_>) -> Result<Value, JobError> {
 
     let surplus = answer.rows.len().saturating_sub(question.limit);
     answer.rows.drain(..surplus);
-    // A change that waits for its stamp has no record yet.
+    // A change that has not been stamped yet has no record index.
     for row in answer.rows.iter_mut().filter(|row| row.record > question.state.chain.index) {
         row.record = 0;
     }

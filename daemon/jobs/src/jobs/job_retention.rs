@@ -8,7 +8,7 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::settings::Setting;
 use tiebeam_proto::RpcError;
 
-/// Each parameter and the setting of section `history` that it is.
+/// Maps each parameter to its setting in the section `history`.
 const SETTINGS: [(&str, &str); 3] = [
     ("keep_bytes", "bytes_max"),
     ("keep_count", "reads_keep_count"),

@@ -10,7 +10,7 @@ use tiebeam_core::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, RpcError};
 
-/// Seconds that a node gets to answer, if the caller does not say.
+/// Default timeout for a node's response, in seconds.
 const TIMEOUT_S: u64 = 60;
 
 pub(crate) static JOB: Job = Job {

@@ -1,8 +1,8 @@
 //! Builds the arguments of `journalctl` for `log_collect`, and parses its output.
 //!
-//! Times, lengths of time and severities are read and written anew, so that nothing of a caller's
-//! own text reaches the command, save names that were checked. It is asked for the newest line
-//! first: before systemd 254 `--lines` with `--since` gives the oldest ones otherwise.
+//! Times, durations and severities are parsed and formatted again, so no caller input reaches the
+//! command except validated names. The command prints the newest line first, because before systemd
+//! 254 `--lines` with `--since` otherwise returns the oldest lines.
 
 use crate::Run;
 use crate::error::invalid;
@@ -11,12 +11,13 @@ use serde_json::Value;
 use tiebeam_core::declaration::Params;
 use tiebeam_proto::{RpcError, time::Time};
 
-/// Lines that are gathered of a node; the record keeps the first and last of them.
+/// Maximum number of lines collected from one node. The record stores only the first and the last
+/// ones.
 const LINES_MAX: u32 = 5_000;
-/// Seconds that are looked back when the caller does not say.
+/// Default length of the collected period, in seconds.
 const INTERVAL_S: u64 = 3600;
 
-/// Seconds since 1970, by RFC 3339 or as ConfD writes it.
+/// Parses a time in RFC 3339 or ConfD format into seconds since 1970.
 pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
     let time = Time::parse(text).or_else(|| {
         let (date, clock) = text.split_once(' ')?;
@@ -25,7 +26,7 @@ pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
     time.map(|time| time.0.div_euclid(1_000_000))
 }
 
-/// Refuses a time `to` that is before the time `from`: nothing was written between the two.
+/// Rejects a period whose end `to` is before its start `from`.
 pub(crate) fn check_span(params: &Params, from: &str, to: &str) -> Result<(), RpcError> {
     let time = |name: &str| params.get(name).and_then(Value::as_str).and_then(parse_timestamp);
     match (time(from), time(to)) {
@@ -36,7 +37,8 @@ pub(crate) fn check_span(params: &Params, from: &str, to: &str) -> Result<(), Rp
     }
 }
 
-/// Seconds of `90`, `15m` or `1w 2d 3h 4m 5s`; at most ten years.
+/// Parses a duration such as `90`, `15m` or `1w 2d 3h 4m 5s` into seconds. The maximum is ten
+/// years.
 pub(crate) fn parse_interval(text: &str) -> Option<u64> {
     let mut sum = 0_u64;
     for word in text.split_whitespace() {
@@ -54,7 +56,7 @@ pub(crate) fn parse_interval(text: &str) -> Option<u64> {
     (1..=315_360_000).contains(&sum).then_some(sum)
 }
 
-/// The priority that journalctl is given.
+/// Converts a severity name to a journalctl priority.
 pub(crate) fn parse_priority(text: &str) -> Option<&'static str> {
     let names = ["emerg", "alert", "crit", "err", "warning", "notice", "info", "debug"];
     let text = text.to_ascii_lowercase();
@@ -66,14 +68,14 @@ pub(crate) fn parse_priority(text: &str) -> Option<&'static str> {
     names.into_iter().find(|name| *name == text)
 }
 
-/// Whether a text can be a syslog identifier.
+/// Whether a string is a valid syslog identifier.
 pub(crate) fn is_identifier(text: &str) -> bool {
     (1..=64).contains(&text.len())
         && text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.@:/-".contains(c))
 }
 
-/// The whole command.
+/// Builds the `journalctl` command line.
 pub(crate) fn build_argv(run: &Run) -> Vec<String> {
     let time = |name: &str| run.str_param(name).and_then(parse_timestamp);
     let back = run.str_param("default_interval").and_then(parse_interval).unwrap_or(INTERVAL_S);
@@ -102,8 +104,8 @@ pub(crate) fn build_argv(run: &Run) -> Vec<String> {
 /// journalctl's message when there is no journal.
 const NO_JOURNAL: &str = "No journal files were found.";
 
-/// The lines that a journal printed, the oldest first; `None` if there is no journal. Of an output
-/// that the record has in part, whole lines only.
+/// Parses journalctl's output into lines, oldest first. Returns `None` if there is no journal. If
+/// the output was truncated, partial lines are dropped.
 pub(crate) fn parse_lines(output: &str) -> Option<Vec<&str>> {
     if output.lines().any(|line| line == NO_JOURNAL) {
         return None;
@@ -112,7 +114,8 @@ pub(crate) fn parse_lines(output: &str) -> Option<Vec<&str>> {
     let mut cut = false;
     for line in output.lines() {
         if is_truncation_marker(line) {
-            // The line before is cut, and so is the one behind, with what belongs to it.
+            // The lines before and after the marker are partial. Drop both, and the rest of the
+            // second line's entry.
             if let Some(last) = entries.last_mut() {
                 last.pop();
             }
@@ -131,18 +134,19 @@ pub(crate) fn parse_lines(output: &str) -> Option<Vec<&str>> {
     Some(entries.into_iter().rev().flatten().collect())
 }
 
-/// `[4711 bytes not shown]`, which the recorder puts between both ends of a long output.
+/// Whether this is the marker `[4711 bytes not shown]`, which replaces the middle of a long output.
 fn is_truncation_marker(line: &str) -> bool {
     let number = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(" bytes not shown]"));
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
-/// `-- No entries --`, `-- Boot … --`.
+/// Whether this is a notice from journalctl itself, such as `-- No entries --` or `-- Boot … --`.
 fn is_journal_notice(line: &str) -> bool {
     line.starts_with("-- ") && line.ends_with(" --")
 }
 
-/// An entry begins with its time; further lines of its text are indented.
+/// Whether the line starts an entry. An entry starts with a timestamp, and its continuation lines
+/// are indented.
 fn begins_entry(line: &str) -> bool {
     let date = line.get(..11).unwrap_or_default();
     date.bytes().enumerate().all(|(at, byte)| match at {

@@ -1,4 +1,4 @@
-//! `log_collect`: gathers what services wrote to the journal of nodes.
+//! `log_collect`: collects the journal entries of services from nodes.
 
 use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
 use crate::error::{check_range, invalid};
@@ -102,8 +102,8 @@ fn check(params: &Params) -> Result<(), RpcError> {
         return Err(invalid("identifier", text));
     }
     if params.contains_key("tag") {
-        // In ConfD it is a cursor that the server keeps. With another meaning here, ConfD's clients
-        // would get empty lists.
+        // In ConfD, `tag` names a cursor that the server stores. Giving it another meaning here
+        // would return empty lists to ConfD's clients.
         let error = invalid("tag", "`tag`, to go on behind the last call, is not in this version");
         return Err(error.hint("give the last call's end as `start_time`"));
     }

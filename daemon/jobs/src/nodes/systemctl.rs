@@ -1,7 +1,7 @@
 //! Builds `systemctl` commands, and parses their output.
 //!
-//! The jobs of services share it. A unit's name is checked before it goes into a command, so it
-//! can be neither an option nor a path.
+//! All service jobs share this module. A unit name is validated before it is put into a command, so
+//! it cannot be an option or a path.
 
 use crate::batch::{self, BatchPolicy, NodeResult, run_in_batches};
 use crate::error::{check_range, invalid};
@@ -53,15 +53,15 @@ pub(crate) const PARAMS: &[Param] =
 pub(crate) const START_PARAMS: &[Param] =
     &[SERVICE, NODES, TIMEOUT, batch::BATCH, batch::STOP_AFTER_FAILURES, SETTLE];
 
-/// Seconds after which a service that was started must still be up: many daemons read their
-/// configuration first and give up after a second or two.
+/// Default for how long a started service must stay up. Many daemons read their configuration first
+/// and exit after a second or two.
 const SETTLE_S: u64 = 3;
 
 /// systemd's names of the jobs that can be pending for a unit.
 const SYSTEMD_JOB_TYPES: [&str; 7] =
     ["nop", "reload", "reload-or-start", "restart", "start", "stop", "verify-active"];
 
-/// The properties that are asked for, and the names under which they are shown.
+/// The systemd properties to query, each with its key in the job's output.
 const PROPERTIES: [(&str, &str); 9] = [
     ("Id", "unit"),
     ("LoadState", "load"),
@@ -74,7 +74,7 @@ const PROPERTIES: [(&str, &str); 9] = [
     ("NRestarts", "restarts"),
 ];
 
-/// The unit's full name; `None` if the text cannot be one.
+/// Returns the unit's full name, or `None` if the string is not a valid unit name.
 pub(crate) fn parse_unit_name(text: &str) -> Option<String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":_.@\\-".contains(c);
     let fits =
@@ -101,7 +101,7 @@ pub(crate) fn check(params: &Params) -> Result<(), RpcError> {
     batch::check_batch_params(params)
 }
 
-/// One operation at a time on a service of a node.
+/// Locks the service on each selected node, so that only one operation runs on it at a time.
 pub(crate) fn write_lock(state: &State, params: &Params) -> Vec<Lock> {
     let service =
         params.get("service").and_then(Value::as_str).and_then(parse_unit_name).unwrap_or_default();
@@ -111,14 +111,14 @@ pub(crate) fn write_lock(state: &State, params: &Params) -> Vec<Lock> {
     }
 }
 
-/// A command of the daemon's own.
+/// Builds a request for a built-in command, which is not subject to `exec.allow`.
 pub(crate) fn command_request(run: &Run, key: String, node: u32, argv: &[&str]) -> CommandRequest {
     let timeout_s = run.int_param("timeout_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(60);
     let argv = argv.iter().map(|argument| (*argument).to_owned()).collect();
     CommandRequest { key, node, argv, timeout_s, own: true, ..CommandRequest::default() }
 }
 
-/// Starts, stops or restarts the service on each node and tells its state after.
+/// Starts, stops or restarts the service on each node, and reports its resulting state.
 pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Value, JobError> {
     let nodes = node_selector::select_active_nodes(&run, "nodes")?;
     let service = run.str_param("service").and_then(parse_unit_name).unwrap_or_default();
@@ -130,7 +130,8 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
     run_in_batches(&run, &nodes, BatchPolicy::from_params(&run, nodes.len()), each).await
 }
 
-/// A deferred job has the locks of its call, and labels may name other nodes by now.
+/// Declines a deferred job whose selector matches a node that it has not locked. Its locks were
+/// computed at submission, and labels may have changed since.
 fn check_locked(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
     let state = run.world().latest_state();
     let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
@@ -164,8 +165,8 @@ async fn control_on_node(run: &Run, node: u32, service: &str, verb: &str) -> Nod
     NodeResult { output, ..end }.into_failure(why)
 }
 
-/// The end of a start, once the service had time to fail. One that has ended well by then, as a
-/// oneshot does, has started.
+/// Waits `settle_s` and checks that the started service has not failed. A service that exited
+/// successfully, such as a oneshot, counts as started.
 async fn verify_start(run: &Run, node: u32, service: &str, begun: NodeResult) -> NodeResult {
     let begun = check_still_up(begun, service);
     let settle_s =
@@ -184,8 +185,8 @@ async fn verify_start(run: &Run, node: u32, service: &str, begun: NodeResult) ->
     after
 }
 
-/// The end of a start: a service that ended at once is a failure. Between two tries of systemd's
-/// own to start it again it is not `failed`, and does not run either.
+/// Marks the result as failed if the service has failed. That includes a service that is waiting
+/// for an automatic restart, which systemd does not report as `failed`.
 fn check_still_up(mut after: NodeResult, service: &str) -> NodeResult {
     let sub = after.output["sub"].as_str().unwrap_or_default();
     if after.output["active"] != "failed" && !sub.starts_with("auto-restart") {
@@ -195,7 +196,8 @@ fn check_still_up(mut after: NodeResult, service: &str) -> NodeResult {
     after.into_failure(format!("{service} failed after it began"))
 }
 
-/// The exit status, and systemctl's first line: the rest of what it says is advice.
+/// Returns the exit status and the first line of systemctl's output. The remaining lines are only
+/// advice.
 fn failure_message(end: &NodeResult) -> String {
     let output = end.output["output"].as_str().unwrap_or_default();
     match output.lines().next().map(str::trim) {
@@ -204,7 +206,7 @@ fn failure_message(end: &NodeResult) -> String {
     }
 }
 
-/// Whether systemd does not know the unit. One whose file is gone may still run.
+/// Whether systemd does not know the unit. A unit whose file was deleted may still be running.
 fn is_unknown_unit(state: &Value) -> bool {
     state["load"] == "not-found" && state["active"] == "inactive"
 }
@@ -220,7 +222,7 @@ pub(crate) async fn state_on_node(run: &Run, node: u32, service: &str) -> NodeRe
     if is_unknown_unit(&state.output) { no_such_service(state, service) } else { state }
 }
 
-/// Queries systemd for the service on a node. `what` is the command's key within the job.
+/// Queries systemd for the service on a node. `key_prefix` starts the command's key within the job.
 async fn query_unit(run: &Run, key_prefix: &str, node: u32, service: &str) -> NodeResult {
     let names: Vec<&str> = PROPERTIES.iter().map(|(property, _)| *property).collect();
     let properties = format!("--property={}", names.join(","));
@@ -252,9 +254,9 @@ pub(crate) fn parse_unit_state(text: &str) -> Value {
     Value::Object(shown.collect::<Map<String, Value>>())
 }
 
-/// Reads `systemctl list-units --plain --no-legend`: unit, load, active, sub, description. While a
-/// job waits there is one column more, `start` or so, that is blank for other units; descriptions
-/// stand in the last one.
+/// Parses `systemctl list-units --plain --no-legend`: unit, load, active, sub, description. While a
+/// systemd job is pending, an extra column holds its type, such as `start`, and is blank for other
+/// units. The description is always the last column.
 pub(crate) fn parse_unit_list(record: &CommandRecord) -> Value {
     let rows: Vec<UnitRow<'_>> = record.output.lines().filter_map(UnitRow::parse).collect();
     let last = rows.iter().filter(|row| !row.has_pending_job()).filter_map(|row| row.fifth).max();

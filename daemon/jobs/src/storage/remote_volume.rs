@@ -1,4 +1,4 @@
-//! ConfD's four jobs on remote volumes: stores of files outside the cluster.
+//! The four ConfD-compatible jobs on remote volumes, which are file stores outside the cluster.
 
 use crate::devices::params;
 use crate::error::check_range;
@@ -17,7 +17,7 @@ use tiebeam_proto::{Kind, RpcError};
 const SECTION: &str = "remote_volumes";
 const NAME: &str = "remote_volume_name";
 const ID: &str = "remote_volume_id";
-/// ConfD numbers remote volumes from here.
+/// The first id that ConfD gives to a remote volume.
 const FIRST_ID: u32 = 10_000;
 
 const MODIFY: Declaration =

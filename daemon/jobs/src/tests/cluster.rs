@@ -1,4 +1,5 @@
-//! A State with three nodes and a history, to run jobs against: admission, plan, one entry.
+//! A test cluster with three nodes and a history. It runs a job through admission and planning, and
+//! applies it as one log entry.
 
 use super::world::FakeWorld;
 use crate::{Job, Run, declared_rights, find_job};
@@ -18,7 +19,7 @@ pub(super) struct Cluster {
     pub world: Arc<FakeWorld>,
 }
 
-/// How a job ended.
+/// The result of an applied job.
 #[derive(Debug)]
 pub(super) struct AppliedJobResult {
     pub outcome: Outcome,
@@ -36,7 +37,6 @@ pub(super) fn parse_path(text: &str) -> Path {
     Path::parse(text).unwrap()
 }
 
-/// A command's record.
 pub(super) fn command_record(key: &str, node: u32, result: &str, output: &str) -> CommandRecord {
     let status = match result {
         "ok" => Some(0),
@@ -54,7 +54,7 @@ pub(super) fn command_record(key: &str, node: u32, result: &str, output: &str) -
     }
 }
 
-/// The record of a part that has ended.
+/// Returns the record of a finished child job.
 pub(super) fn child_record(id: &str, outcome: Outcome) -> JobRecord {
     let bad = outcome != Outcome::Ok;
     let result = json!({
@@ -71,7 +71,8 @@ pub(super) fn child_record(id: &str, outcome: Outcome) -> JobRecord {
     .unwrap()
 }
 
-/// The fake world answers at once, so a job function never has to wait.
+/// Polls a future to completion without a runtime. The fake world responds immediately, so a job
+/// function never has to wait.
 pub(super) fn run_now<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     let mut context = Context::from_waker(Waker::noop());
@@ -84,7 +85,8 @@ pub(super) fn run_now<T>(future: impl Future<Output = T>) -> T {
 }
 
 impl Cluster {
-    /// Nodes 11, 12 and 13 in racks a, a and b; users root and admin.
+    /// Creates a cluster with nodes 11 and 12 in rack a, node 13 in rack b, and the users root and
+    /// admin.
     pub fn new() -> Cluster {
         let genesis = Genesis {
             cluster_id: "c1".to_owned(),
@@ -107,7 +109,7 @@ impl Cluster {
         cluster
     }
 
-    /// The same with users, a group and values, as the examples of the jobs name them.
+    /// Like `new`, with the user, group and config values that the jobs' examples refer to.
     pub fn with_sample_data() -> Cluster {
         let mut cluster = Cluster::new();
         for (job, params) in [
@@ -130,7 +132,7 @@ impl Cluster {
         self.world.history.lock().unwrap().insert(self.state.revision, (record, tree));
     }
 
-    /// Runs the job function alone. Panics if the parameters are refused.
+    /// Runs only the job function, without applying its plan. Panics if the parameters are invalid.
     pub fn plan(&self, user: &str, job: &Job, params: Value, dry_run: bool) -> Plan {
         let params = check_params(&job.declaration, params.as_object().unwrap()).unwrap();
         let state = Arc::new(self.state.clone());
@@ -140,7 +142,7 @@ impl Cluster {
         run.into_plan(result, dry_run)
     }
 
-    /// Makes everything for one entry.
+    /// Validates and plans a job, and returns the contents of its log entry.
     pub fn prepare(&self, user: &str, job: &Job, params: Value) -> Result<UnappliedPlan, RpcError> {
         let d = &job.declaration;
         let checked = check_params(d, params.as_object().unwrap())?;
@@ -166,7 +168,7 @@ impl Cluster {
         Ok(UnappliedPlan(RunOnce { submission, plan, times }))
     }
 
-    /// Applies what was prepared; `None` if it was stale.
+    /// Applies a prepared plan. Returns `None` if the plan is stale.
     pub fn apply(&mut self, pending: UnappliedPlan) -> Option<AppliedJobResult> {
         let header = Header { wall: Time(1_800_000_000_000_000), elapsed_us: 1000, proposer: 11 };
         let proposal = Proposal { header, body: Body::RunOnce(Box::new(pending.0)) };
@@ -200,7 +202,7 @@ impl Cluster {
         self.exec_job(user, find_job(name).unwrap(), params)
     }
 
-    /// The refusal of a call that makes no job.
+    /// Returns the admission error of a call that must not create a job.
     pub fn admission_error(&self, name: &str, params: Value) -> RpcError {
         match self.prepare("root", find_job(name).unwrap(), params) {
             Err(error) => error,

@@ -1,4 +1,4 @@
-//! Commands on nodes: which, in which order, and what comes of it.
+//! Tests of jobs that run commands on nodes: node selection, order and results.
 
 use super::cluster::{Cluster, command_record, parse_path};
 use crate::error::JobError;
@@ -207,7 +207,7 @@ fn service_start_reports_the_state_of_the_unit() {
     cluster.world.script("state-n11", Ok(command_record("state-n11", 11, "ok", unknown)));
     let ended = cluster.exec("root", "service_start", params.clone());
     ended.assert_outcome(Failed, "there is no service web.service");
-    // Another job's commands.
+    // Discard the previous job's commands.
     cluster.world.take_requests();
     let ended = cluster.exec("root", "service_state", params.clone());
     ended.assert_outcome(Failed, "there is no service web.service");
@@ -252,7 +252,7 @@ fn a_service_in_a_restart_loop_counts_as_failed() {
     }
 }
 
-/// What `systemctl show` says of a unit that is loaded.
+/// Returns a `systemctl show` result for a loaded unit.
 fn systemctl_show(key: &str, more: &str) -> Result<CommandRecord, JobError> {
     let text = format!("Id=web.service\nLoadState=loaded\n{more}\n");
     Ok(command_record(key, 11, "ok", &text))

@@ -1,4 +1,4 @@
-//! The configuration's jobs: values, secrets, schemas, settings, history.
+//! Tests of the config jobs: values, secrets, schemas, settings and history.
 
 use super::cluster::{Cluster, parse_path};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! The registry's rules, and what `device_power` makes of each answer.
+//! Tests of the device registry's rules, and of how `device_power` handles each response.
 
 use super::cluster::{Cluster, command_record};
 use crate::{CommandRequest, JobError};
@@ -11,7 +11,7 @@ use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
 
-/// Devices `d1` to `d3` with BMCs.
+/// Creates a cluster with the devices `d1` to `d3`, each with a BMC.
 fn cluster_with_devices() -> Cluster {
     let mut cluster = Cluster::new();
     let fields = json!({"bmc": {"address": "{name}-bmc", "credential": "a"}, "down_s": 1});
@@ -142,8 +142,8 @@ fn the_polled_power_state_decides_the_outcome_and_reruns_match() {
     }
 }
 
-/// An intent holds the digest of this JSON. One more member would end every command in doubt that
-/// runs during an upgrade.
+/// A journal intent stores the digest of this JSON. An extra field would change the digest, so
+/// every command that runs during an upgrade would end as indeterminate.
 #[test]
 fn a_command_without_an_act_serializes_as_in_the_first_release() {
     let released = json!({"key": "", "node": 0, "argv": [], "user": null, "cwd": null, "env": {},

@@ -1,4 +1,4 @@
-//! Members: tokens, seats, labels, the master's place.
+//! Tests of the membership jobs: join tokens, roles, labels and leadership transfer.
 
 use super::cluster::{AppliedJobResult, Cluster};
 use crate::{NODE_JOIN, find_job};
@@ -9,7 +9,7 @@ use tiebeam_core::proposal::Plan;
 use tiebeam_core::state::Member;
 use tiebeam_proto::Outcome::{self, Declined, Failed, Ok as Well, Timeout};
 
-/// Three voters, all of which answer.
+/// Creates a cluster of three online voters.
 fn three_voters() -> Cluster {
     let mut cluster = Cluster::with_sample_data();
     for node in [11_u32, 12, 13] {
@@ -26,14 +26,14 @@ fn three_voters() -> Cluster {
     cluster
 }
 
-/// The same, of which node 11 alone is a member.
+/// Like `three_voters`, but node 11 is the only member.
 fn single_voter() -> Cluster {
     let mut cluster = three_voters();
     cluster.state.members = [(11_u32, cluster.state.members[&11].clone())].into_iter().collect();
     cluster
 }
 
-/// What a new job comes to.
+/// Plans a job from scratch, without values recorded by earlier runs.
 fn plan(cluster: &Cluster, name: &str, params: Value) -> Plan {
     cluster.world.recorded.lock().unwrap().clear();
     cluster.plan("root", find_job(name).unwrap(), params, false)
@@ -51,7 +51,7 @@ fn issue_token(cluster: &mut Cluster, params: Value) -> AppliedJobResult {
     cluster.exec("admin", "node_token", params).assert_ok()
 }
 
-/// A node with this key presents the newest token.
+/// Plans the join of a node that presents this key and the issued token.
 fn join(cluster: &Cluster, key: &str, more: Value) -> Plan {
     let id = cluster.state.join_tokens.keys().next().unwrap().to_string();
     let mut params = json!({"name": "n14", "address": "127.0.0.14:20003", "token_id": id,
@@ -60,7 +60,7 @@ fn join(cluster: &Cluster, key: &str, more: Value) -> Plan {
     cluster.plan("admin", &NODE_JOIN, params, false)
 }
 
-/// What apply does with a plan that changes a member.
+/// Simulates the apply of a plan that changes the membership.
 fn apply_member_change(cluster: &mut Cluster, plan: &Plan) {
     let change = plan.member.as_ref().expect("it changes a member");
     assert!(cluster.state.can_change_member(change), "{change:?}");
@@ -200,7 +200,7 @@ fn a_node_is_removed_only_if_the_rest_keep_a_quorum() {
     let params = json!({"nid": 13});
     assert_plan_outcome(&plan(&cluster, "node_remove", params.clone()), Declined, "2 voters");
     assert_plan_outcome(&plan(&cluster, "node_demote", params.clone()), Declined, "no majority");
-    // A master that has just begun has not heard everybody.
+    // A newly elected master has not yet heard from every node.
     cluster.world.late.lock().unwrap().push(12);
     assert_plan_outcome(&plan(&cluster, "node_remove", params), Well, "");
     cluster.world.offline.lock().unwrap().push(12);
@@ -214,7 +214,7 @@ fn a_node_is_removed_only_if_the_rest_keep_a_quorum() {
     assert_plan_outcome(&plan(&alone, "node_remove", params), Declined, "the only voter");
 }
 
-/// The nodes whose removal was asked for, in order.
+/// Takes the ids of the nodes whose removal was requested, in order.
 fn take_removed_nodes(cluster: &Cluster) -> Vec<Value> {
     let parts = std::mem::take(&mut *cluster.world.children.lock().unwrap());
     parts.into_iter().map(|part| part.params["nid"][0].clone()).collect()
@@ -300,7 +300,8 @@ fn a_removal_resumed_on_a_new_master_keeps_its_first_decision() {
     let request = json!({"nid": [11, 13]});
     assert_plan_outcome(&plan(&cluster, "node_remove", request.clone()), Well, "");
     assert_eq!(take_removed_nodes(&cluster), ["13", "11"]);
-    // The master is lost while node 13 goes: with 12 alone the same wish would be declined.
+    // The master fails while node 13 is being removed. With nodes 11 and 12 offline, the same
+    // request would be declined as a new job.
     cluster.world.master.store(12, Relaxed);
     cluster.world.offline.lock().unwrap().extend([11, 12]);
     let again = cluster.plan("root", find_job("node_remove").unwrap(), request.clone(), false);
@@ -379,7 +380,7 @@ fn learners_become_voters_when_they_have_caught_up() {
         Failed,
         "node 12 is offline",
     );
-    // The job goes on on a master that has not heard the node yet.
+    // The job resumes on a master that has not yet heard from the node.
     cluster.world.late.lock().unwrap().push(12);
     let promoted = plan(&cluster, "node_promote", json!({"nid": 12}));
     assert_eq!(promoted.output, Some(json!({"nid": 12, "voters": 3}).into()));
@@ -417,7 +418,7 @@ fn nodes_are_suspended_labelled_and_modified() {
     let moved = json!({"nid": 13, "address": "10.0.0.13:20003"});
     let entry = exec(&mut cluster, "node_modify", moved).assert_ok().output;
     assert_eq!((&entry["address"], &entry["id"]), (&json!("10.0.0.13:20003"), &json!(13)));
-    // ConfD's name of it, in its place and not beside it.
+    // `priv_net` is ConfD's name for `address`. A request may use either, but not both.
     let renamed = json!({"nid": 13, "priv_net": "10.0.0.13:20004"});
     let entry = exec(&mut cluster, "node_modify", renamed).assert_ok().output;
     assert_eq!(entry["address"], "10.0.0.13:20004");
@@ -448,7 +449,7 @@ fn node_waits_report_the_actual_node_states() {
         "not offline: node 12",
     );
     assert_plan_outcome(&plan(&cluster, "node_wait_offline", json!({"nids": 13})), Well, "");
-    // A master that has just begun has not heard everybody.
+    // A newly elected master has not yet heard from every node.
     cluster.world.offline.lock().unwrap().push(12);
     cluster.world.late.lock().unwrap().push(12);
     let short = json!({"nids": 12, "timeout": 1});

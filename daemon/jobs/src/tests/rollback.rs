@@ -1,4 +1,4 @@
-//! What a rollback brings back, and what it never does.
+//! Tests of the values that `config_rollback` restores, and of those that it must never restore.
 
 use super::cluster::{Cluster, parse_path};
 use serde_json::{Value, json};
@@ -190,7 +190,7 @@ fn an_old_tls_key_and_its_certificate_are_not_restored() {
     assert_eq!(cluster.value("ssl"), None);
 }
 
-/// Whoever could roll back but not use a section's jobs would get around rights.
+/// A rollback must not let a user change a section whose jobs that user may not run.
 #[test]
 fn rolling_back_a_section_requires_the_rights_to_its_jobs() {
     let cluster = Cluster::with_sample_data();

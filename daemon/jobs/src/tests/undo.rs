@@ -1,4 +1,4 @@
-//! What taking one change back does, and when it refuses.
+//! Tests of `config_undo`: reverting one change, and the cases in which that is refused.
 
 use super::cluster::{AppliedJobResult, Cluster};
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Users, groups, rights.
+//! Tests of the jobs for users, groups and rights.
 
 use super::cluster::Cluster;
 use super::world::sha256_hex;
@@ -7,7 +7,7 @@ use serde_json::json;
 use tiebeam_core::proposal::RequiredRights;
 use tiebeam_proto::Outcome::{Declined, Failed, Ok as Well};
 
-/// The fake world derives this secret's hash for alice.
+/// Alice's one-time secret, whose hash the fake world derives.
 const SECRET: &str = "user_init of alice";
 
 fn init_alice(cluster: &mut Cluster, secret: &str) -> super::cluster::AppliedJobResult {
@@ -101,7 +101,7 @@ fn user_create_explains_invalid_input() {
     assert!(nothing.hint.unwrap().contains("login_enabled"));
 }
 
-/// Two administrators take each other away at the same time: whatever comes first, one stays.
+/// Two administrators are removed concurrently. In either order, the second removal is declined.
 #[test]
 fn the_last_administrator_cannot_be_removed() {
     let modify = |name: &str| {

@@ -1,4 +1,4 @@
-//! A world that does what it was told: commands by a script, history by hand.
+//! A fake world for job tests, with scripted command results and an in-memory history.
 
 use crate::CommandRequest;
 use crate::error::JobError;
@@ -28,48 +28,48 @@ use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
-/// What is kept of a revision: the record that made it, and the tree.
+/// The record that created a revision, and the revision's config tree.
 type StoredRevision = (Option<Arc<JobRecord>>, Tree);
 
 #[derive(Default)]
 pub(super) struct FakeWorld {
-    /// What commands end with, by key; every other one ends well.
+    /// Scripted command results by key. All other commands succeed.
     script: Mutex<BTreeMap<String, Result<CommandRecord, JobError>>>,
-    /// What was asked for, in order.
+    /// Requested commands, in order.
     requests: Mutex<Vec<CommandRequest>>,
-    /// What surveys find of their first device, one after the other.
+    /// Queued probe results. Each survey returns the next one for its first device.
     pub findings: Mutex<VecDeque<DeviceReport>>,
-    /// The job in State, for functions that ask.
+    /// The running job's entry in `State`, for job functions that read it.
     pub own_job: Mutex<Option<Arc<tiebeam_core::Job>>>,
-    /// Cluster time; a second passes with each survey.
+    /// Cluster time in seconds. Each survey advances it by one.
     clock_s: AtomicU32,
-    /// What parts end with, by key; every other one ends well.
+    /// Scripted child job outcomes by key. All other child jobs succeed.
     pub child_outcomes: Mutex<BTreeMap<String, Result<Outcome, JobError>>>,
-    /// Parts that were asked for, in order.
+    /// Requested child jobs, in order.
     pub children: Mutex<Vec<ChildJob>>,
-    /// What was recorded.
+    /// Values that the job has memoized, by key.
     pub recorded: Mutex<BTreeMap<String, Value>>,
     /// Records and trees by revision.
     pub history: Mutex<BTreeMap<u64, StoredRevision>>,
-    /// By how much the wall clock is off.
+    /// Offset of the wall clock, in microseconds.
     pub clock_off_us: Mutex<Option<i64>>,
     /// Nodes that never publish.
     pub silent: Mutex<Vec<u32>>,
-    /// Nodes that answer after the next pause.
+    /// Offline nodes that come online after the next sleep.
     pub late: Mutex<Vec<u32>>,
-    /// Nodes that do not answer, beside 13.
+    /// Offline nodes, in addition to node 13.
     pub offline: Mutex<Vec<u32>>,
-    /// Node 13 answers too.
+    /// If set, node 13 is online. It is offline by default.
     pub all_online: AtomicBool,
-    /// The master; 11 if it is 0.
+    /// The master's node id. 0 means node 11.
     pub master: AtomicU32,
-    /// Who was asked to take the leadership.
+    /// The candidate nodes of each requested leadership transfer.
     pub transfers: Mutex<Vec<Vec<u32>>>,
     /// The newest State.
     pub newest: Mutex<Arc<State>>,
 }
 
-/// Hex SHA-256.
+/// Returns the SHA-256 of `text` in hex.
 pub(super) fn sha256_hex(text: &str) -> String {
     Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -8,7 +8,7 @@ use tiebeam_core::lock::Lock;
 use tiebeam_core::path::path;
 use tiebeam_core::schema::BUILT_IN_GROUPS;
 
-/// Users that the refusal names.
+/// Maximum number of users that the error message lists.
 const NAMED_MAX: usize = 5;
 
 pub(crate) static JOB: Job = Job {

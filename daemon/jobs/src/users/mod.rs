@@ -1,7 +1,7 @@
 //! Jobs about users and groups, and the lookups and password handling that they share.
 //!
-//! Password hashes are not in the configuration. So that a new password is a revision, and ends
-//! the user's tokens, each one counts `users/<name>/credential` up.
+//! Password hashes are not stored in the configuration. Each new password increments
+//! `users/<name>/credential`, so that it creates a revision and invalidates the user's tokens.
 
 pub mod group_create;
 pub mod group_delete;
@@ -26,10 +26,10 @@ use tiebeam_core::proposal::Write;
 use tiebeam_core::{Path, State};
 use tiebeam_proto::RpcError;
 
-/// Longest password in bytes: hashing must not take a caller's megabytes.
+/// Maximum password length in bytes, so that a caller cannot make the daemon hash megabytes.
 const PASSWORD_BYTES_MAX: usize = 512;
 
-/// The largest user or group id: the one above it means "no change" to the operating system.
+/// The largest user or group id. The operating system reads the next value as "no change".
 pub(crate) const ID_MAX: i64 = u32::MAX as i64 - 1;
 
 /// The path of a user's entry.
@@ -51,7 +51,7 @@ pub(crate) fn section_entries(state: &State, section: &str) -> Map<String, Value
     }
 }
 
-/// The user that `username` or `userid` names; remembered as read.
+/// Finds the user that `username` or `userid` names, and adds the entry to the read set.
 pub(crate) fn find_user(run: &Run) -> Result<(String, Value), JobError> {
     let name = match (run.str_param("username"), run.int_param("userid")) {
         (Some(name), _) => name.to_owned(),
@@ -71,7 +71,7 @@ pub(crate) fn find_user(run: &Run) -> Result<(String, Value), JobError> {
     }
 }
 
-/// The name of the group that a text means, by name or id.
+/// Resolves a group's name or id to its name.
 pub(crate) fn group_name(run: &Run, text: &str) -> Result<String, JobError> {
     let groups = section_entries(&run.state(), "groups");
     if groups.contains_key(text) {
@@ -85,7 +85,8 @@ pub(crate) fn group_name(run: &Run, text: &str) -> Result<String, JobError> {
     found.map(|(name, _)| name).ok_or_else(missing)
 }
 
-/// The names of the groups in a list parameter; a text with commas counts as several.
+/// Resolves the groups in a list parameter. One string may name several groups, separated by
+/// commas.
 pub(crate) fn group_names(run: &Run, param: &str) -> Result<Vec<String>, JobError> {
     let mut names: Vec<String> = Vec::new();
     let given = run.list_param(param);
@@ -98,7 +99,7 @@ pub(crate) fn group_names(run: &Run, param: &str) -> Result<Vec<String>, JobErro
     Ok(names)
 }
 
-/// The group that `groupname` or `groupid` names; remembered as read.
+/// Finds the group that `groupname` or `groupid` names, and adds the entry to the read set.
 pub(crate) fn find_group(run: &Run) -> Result<(String, Value), JobError> {
     let id = run.int_param("groupid").map(|id| id.to_string());
     let name = match run.str_param("groupname") {
@@ -134,7 +135,7 @@ const ROOT_GUARD_ERROR: &str = "only root itself may change the user root";
 /// The jobs that [`guard_root`] guards, for `right_check`.
 const GUARDED_JOBS: [&str; 2] = ["user_modify", "user_passwd"];
 
-/// Only root changes root: else every member of exaadm could become root.
+/// Only root may change the user root. Otherwise any member of exaadm could become root.
 pub(crate) fn guard_root(run: &Run, user: &str) -> Result<(), JobError> {
     if user == "root" && run.caller() != "root" {
         return Err(JobError::Declined(ROOT_GUARD_ERROR.to_owned()));
@@ -142,7 +143,7 @@ pub(crate) fn guard_root(run: &Run, user: &str) -> Result<(), JobError> {
     Ok(())
 }
 
-/// Predicts [`guard_root`]'s refusal of a job with these parameters.
+/// Returns the error that [`guard_root`] would give for a job with these parameters, if any.
 pub(crate) fn root_guard_error(
     state: &State,
     caller: &str,
@@ -166,8 +167,8 @@ pub(crate) fn check_password(params: &Params, name: &str) -> Result<(), RpcError
     Ok(())
 }
 
-/// Whether a text stands for a user who cannot log in by password: nothing, `*`, or a ready hash
-/// that is locked, as /etc/shadow has it.
+/// Whether the string disables password login: it is empty, `*`, or a precomputed hash that is
+/// locked as in /etc/shadow.
 pub(crate) fn disables_password(run: &Run, text: &str) -> bool {
     matches!(text, "" | "*") || is_locked_hash(text, run.bool_param("encode_passwd", true))
 }
@@ -176,8 +177,8 @@ fn is_locked_hash(text: &str, encode: bool) -> bool {
     !encode && text.starts_with(['!', '*'])
 }
 
-/// As [`check_password`], and refuses what elsewhere stands for a user without a password: an
-/// attempt to lock a user out must not set a password of one character.
+/// Like [`check_password`], but also rejects the values that mean "no password" elsewhere.
+/// Otherwise an attempt to lock a user out would set a one-character password.
 pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     check_password(params, "password")?;
     let encode = params.get("encode_passwd").and_then(Value::as_bool).unwrap_or(true);
@@ -189,10 +190,10 @@ pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-/// A shorter password can be found by trying, once its hash has leaked.
+/// Recommended minimum length. A shorter password can be brute-forced if its hash leaks.
 const ADVISED_CHARS: u64 = 12;
 
-/// The hash of a new password that is long enough.
+/// Checks the length of a new password and hashes it.
 async fn hash_new_password(run: &Run, password: String) -> Result<String, JobError> {
     let least =
         tiebeam_core::settings::integer_setting(&run.state().config, "login", "password_chars_min");
@@ -210,7 +211,8 @@ async fn hash_new_password(run: &Run, password: String) -> Result<String, JobErr
     run.secrets().hash_password(password).await
 }
 
-/// The hash of the parameter `password`: made here, or with `encode_passwd: false` given.
+/// Hashes the parameter `password`. With `encode_passwd: false`, it is already a hash and is only
+/// validated.
 pub(crate) async fn password_hash(run: &Run) -> Result<String, JobError> {
     let password = run.str_param("password").unwrap_or_default().to_owned();
     if run.bool_param("encode_passwd", true) {
@@ -220,7 +222,7 @@ pub(crate) async fn password_hash(run: &Run) -> Result<String, JobError> {
     Ok(password)
 }
 
-/// Puts a password hash in place of what the user had, and counts it.
+/// Replaces the user's password hash and increments the credential counter.
 pub(crate) fn set_password(run: &Run, user: &str, hash: String) -> Result<(), JobError> {
     let at = user_path(user).child("credential");
     let count = run.get(&at).and_then(|count| count.as_i64()).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! `right_check`: tells whether a user may run a job, and by which rule.
+//! `right_check`: reports whether a user may run a job, and by which rule.
 
 use crate::error::invalid;
 use crate::{Job, JobError, Run, users};
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Name,
                 "whom it is about; the caller if not given",
             ),
-            // A password may be among them.
+            // The parameters may contain a password.
             Param::optional("params", ParamType::Dict, "the job's parameters")
                 .secret(Secrecy::Secret),
         ],
@@ -61,7 +61,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     let none = Map::new();
     let params = run.param("params").and_then(Value::as_object).unwrap_or(&none);
     let guarded = users::root_guard_error(&state, user, name, params);
-    // Permits are compared with parameters in the form that admission gives them.
+    // Normalise the parameters as admission does, because permits are matched against that form.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
     let principal = Principal { user, ..run.principal() };
     let needs = crate::scoped_rights(&state, principal, &job.declaration, &admitted);

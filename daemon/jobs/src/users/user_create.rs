@@ -10,7 +10,7 @@ use tiebeam_core::tree::Node;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
-/// Microseconds for which a one-time secret is good: 72 hours, a weekend.
+/// Validity of a one-time secret in microseconds. 72 hours cover a weekend.
 const ONE_TIME_US: u64 = 72 * 3600 * 1_000_000;
 
 pub(crate) static JOB: Job = Job {

@@ -1,7 +1,7 @@
-//! `user_init`: sets the first password of a user who was made without one.
+//! `user_init`: sets the first password of a user who was created without one.
 //!
-//! Not in the catalogue: the method `user_init` of the wire runs it, as the user it is about, who
-//! has no other way to log in yet.
+//! This job is not in the catalogue. The RPC method `user_init` runs it as the affected user, who
+//! cannot log in yet.
 
 use crate::users;
 use crate::{Job, JobError, Run};
@@ -54,7 +54,7 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
     let credential = state.credentials.get(name);
     let hash = credential.and_then(|credential| credential.one_time_hash(run.principal().now));
     if hash != Some(&hex_sha256(given)) {
-        // One text for every cause: the caller is not logged in.
+        // Use the same message for every cause, because the caller is not authenticated.
         return Err(JobError::Declined(
             "the one-time secret is wrong, used or too old; ask an administrator for user_passwd"
                 .to_owned(),

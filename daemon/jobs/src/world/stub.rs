@@ -1,14 +1,15 @@
 //! Default implementations of the [`World`] traits, for tests and the simulation.
 //!
-//! A test implements `StubClock`, say, and overrides only the methods that its jobs need. Any other
-//! call returns an error or nothing, or panics where its type allows neither.
+//! A test implements a trait such as `StubClock` and overrides only the methods that its jobs need.
+//! Every other method returns an error or an empty value, or panics if its return type allows
+//! neither.
 
 use super::*;
 use tiebeam_devices::check_result::CheckFailureKind;
 
 type StubFuture<T> = BoxFuture<'static, T>;
 
-/// Overrides nothing.
+/// A stub that uses the default of every method.
 pub struct DefaultStub;
 
 impl StubClock for DefaultStub {}
@@ -26,7 +27,8 @@ fn unexpected<T>(method: &str) -> T {
     panic!("{}", not_provided(method))
 }
 
-/// Declares a trait with default methods, whose implementers get the real trait.
+/// Declares a stub trait with default methods, and implements the real trait for every type that
+/// implements the stub.
 macro_rules! stub {
     ($stub:ident for $real:ident; $(
         fn $name:ident(&$this:ident $(, $param:ident: $kind:ty)*) -> $result:ty $default:block

@@ -1,4 +1,5 @@
-//! HTTP to one BMC: only to the trusted key, with bounded answers, and with a session if needed.
+//! The HTTPS client for one BMC. It talks only to the trusted key, limits the size of responses,
+//! and opens a session if needed.
 
 use super::redfish::ROOT;
 use super::{BmcContext, BmcOperation, tls};
@@ -19,25 +20,25 @@ use std::time::Duration;
 use tiebeam_devices::check_result::{self, CheckFailure, CheckFailureKind, sanitized_string};
 use tiebeam_devices::device_config::BmcConnection;
 
-/// The largest system of the recorded BMCs has a fiftieth of this.
+/// Maximum size of a response. The largest system resource of the recorded BMCs is a fiftieth of
+/// this.
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// BMCs redirect to add or drop a slash.
 const REDIRECTS_MAX: usize = 3;
-/// Real BMCs need this long for a power request.
+/// Minimum timeout of a POST. Real BMCs need this long for a power request.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The usual place of sessions, for a service root that names none.
+/// The default path of the session collection, used if the service root has no link to it.
 const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
 /// The header with a session's token.
 const TOKEN_HEADER: &str = "x-auth-token";
 
 type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// The body of a request. The default is none.
+/// The body of a request. The default is an empty body.
 #[derive(Default)]
 pub struct RequestPayload {
-    /// The media type and the length. BMCs take no chunked bodies.
+    /// The media type and the length. BMCs do not accept chunked bodies.
     pub type_and_length: Option<(String, u64)>,
-    /// The bytes.
     pub body: Body,
     /// The value of `If-Match`.
     pub if_match: Option<String>,
@@ -52,20 +53,20 @@ impl From<&Value> for RequestPayload {
     }
 }
 
-/// Connections to one key.
+/// A reconnecting HTTPS connection that accepts only one server key.
 struct PinnedConnection {
     bmc: BmcConnection,
     address: SocketAddr,
     key: String,
     timeout: Duration,
     open: Option<SendRequest<Body>>,
-    /// The header that logs in.
+    /// The authentication header.
     login: Option<(&'static str, String)>,
     /// The URL at which the session is deleted.
     session: Option<String>,
 }
 
-/// A client of a BMC that is trusted.
+/// A Redfish client for a BMC whose key is trusted.
 pub struct RedfishClient<'a> {
     pub conversation: BmcContext<'a>,
     link: PinnedConnection,
@@ -79,7 +80,8 @@ fn certificate_changed() -> CheckFailure {
     CheckFailureKind::Changed.with_reason("the BMC's certificate has changed; see device_trust")
 }
 
-/// The path of a link. A host in the link is dropped: requests go to the trusted BMC or nowhere.
+/// The path of a link. Any host in the link is dropped, so that requests only go to the trusted
+/// BMC.
 fn path_of(link: &str) -> Option<String> {
     Some(link.parse::<Uri>().ok()?.path_and_query()?.to_string())
 }
@@ -89,7 +91,7 @@ pub fn header<'a>(answer: &'a Response<Value>, name: &str) -> Option<&'a str> {
     answer.headers().get(name)?.to_str().ok()
 }
 
-/// The path that an answer points to.
+/// The path in the `Location` header of a response.
 pub fn location(answer: &Response<Value>) -> Option<String> {
     path_of(header(answer, LOCATION.as_str())?)
 }
@@ -99,7 +101,7 @@ impl PinnedConnection {
         if peer.key != self.key {
             return Err(certificate_changed());
         }
-        // Some firmware compares the names of headers letter by letter.
+        // Some firmware treats header names as case-sensitive.
         let handshake =
             http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(peer.stream));
         let (sender, connection) = handshake.await.map_err(http_failure)?;
@@ -119,7 +121,7 @@ impl PinnedConnection {
         self.open.take().ok_or_else(|| http_failure("no connection"))
     }
 
-    /// Sends one request, once. A body that is no JSON comes back as null.
+    /// Sends one request without retrying. A response body that is not JSON is returned as null.
     async fn send(
         &mut self,
         method: Method,
@@ -187,14 +189,15 @@ impl PinnedConnection {
 
     async fn log_out(&mut self) {
         if let Some(session) = self.session.take() {
-            // The BMC ends the session by itself after a while.
+            // Ignore errors, because the BMC expires the session by itself.
             let _ = self.send(Method::DELETE, &session, RequestPayload::default()).await;
         }
     }
 }
 
 impl Drop for RedfishClient<'_> {
-    /// BMCs have few sessions, so one is deleted also when the survey has run out of time.
+    /// Deletes the session even if the survey has timed out, because BMCs allow only a few
+    /// sessions.
     fn drop(&mut self) {
         let link = &mut self.link;
         if link.session.is_some() {
@@ -207,7 +210,7 @@ impl Drop for RedfishClient<'_> {
 }
 
 impl<'a> RedfishClient<'a> {
-    /// Connects, if the BMC's key is one that may get a password.
+    /// Connects, and fails unless the BMC's key is trusted to receive a password.
     pub async fn connect(conversation: BmcContext<'a>) -> Result<RedfishClient<'a>, CheckFailure> {
         let BmcContext { bmc, address, target, operation: purpose, .. } = conversation;
         let limit = conversation.response_timeout();
@@ -240,12 +243,12 @@ impl<'a> RedfishClient<'a> {
         self.link.key.clone()
     }
 
-    /// Asks for a resource without logging in first.
+    /// Reads a resource without logging in first.
     pub async fn get_public(&mut self, path: &str) -> Result<Response<Value>, CheckFailure> {
         self.link.get_with_redirects(path).await
     }
 
-    /// The status of an answer, with the BMC's own message if it has one.
+    /// Formats the status of a response, with the BMC's own message if there is one.
     pub fn describe_response(&self, answer: &Response<Value>) -> String {
         let error = answer.body().get("error").unwrap_or(answer.body());
         let detail = &error["@Message.ExtendedInfo"][0];
@@ -288,7 +291,8 @@ impl<'a> RedfishClient<'a> {
             }
             StatusCode::NOT_FOUND => Ok(Value::Null),
             StatusCode::OK | StatusCode::ACCEPTED if answer.body().is_object() => {
-                // The root needs no login, so reading it proves none.
+                // The service root needs no login, so reading it does not prove that the credential
+                // is valid.
                 if path != ROOT {
                     let BmcContext { state: memory, login, .. } = &mut self.conversation;
                     memory.logins.record_accepted(login, &self.link.key);
@@ -305,8 +309,9 @@ impl<'a> RedfishClient<'a> {
         }
     }
 
-    /// Sends an action, after a [`RedfishClient::get`] has logged in. It is sent again only where the
-    /// answer says that it was not carried out, and how to repeat it. `etag` is its resource's.
+    /// Posts an action. Call `get` first, which logs in. The request is repeated only if the
+    /// response says that it was not executed and how to retry. `etag` is the ETag of the action's
+    /// resource.
     pub async fn post(
         &mut self,
         path: &str,
@@ -323,7 +328,7 @@ impl<'a> RedfishClient<'a> {
                 _ if repeats > REDIRECTS_MAX => return Ok(answer),
                 (307 | 308, Some(next)) => path = next,
                 (428, _) if if_match.is_none() => if_match = Some(etag.unwrap_or("*").to_owned()),
-                // Some BMCs compare with another tag than the resource shows.
+                // Some BMCs compare against a different ETag than the one that the resource shows.
                 (412, _) if if_match.as_deref().is_some_and(|tag| tag != "*") => {
                     if_match = Some("*".to_owned());
                 }
@@ -333,18 +338,19 @@ impl<'a> RedfishClient<'a> {
         }
     }
 
-    /// Gives each later request at least this time for its answer.
+    /// Raises the timeout of later requests to at least `limit`.
     pub fn extend_timeout(&mut self, limit: Duration) {
         self.link.timeout = self.link.timeout.max(limit);
     }
 
-    /// Connects again if the BMC has hung up, so that this failure is known to have sent nothing.
+    /// Reconnects if the BMC has closed the connection. A failure here is known to have sent
+    /// nothing.
     pub async fn reconnect(&mut self) -> Result<(), CheckFailure> {
         self.link.open = Some(self.link.sender().await?);
         Ok(())
     }
 
-    /// Sends any request, once.
+    /// Sends an arbitrary request without retrying.
     pub async fn send(
         &mut self,
         method: Method,
@@ -354,8 +360,8 @@ impl<'a> RedfishClient<'a> {
         self.link.send(method, path, body).await
     }
 
-    /// Reads a task, after a [`RedfishClient::get`] has logged in. A task's monitor may tell by its status
-    /// alone that the task runs, and a forgotten task gets all kinds of errors.
+    /// Reads a task. Call `get` first, which logs in. A task monitor may signal a running task by
+    /// its HTTP status alone, and BMCs return all kinds of errors for an expired task.
     pub async fn get_task(&mut self, path: &str) -> Result<Value, CheckFailure> {
         let answer = self.link.get_with_redirects(path).await?;
         match answer.status() {
@@ -375,7 +381,7 @@ impl<'a> RedfishClient<'a> {
         self.link.log_out().await;
     }
 
-    /// Notes that the BMC has denied the login.
+    /// Records that the BMC has denied the login, and returns the failure.
     pub fn record_denial(&mut self, detail: &str) -> CheckFailure {
         self.conversation.state.logins.record_denied(
             self.conversation.login,
@@ -384,7 +390,7 @@ impl<'a> RedfishClient<'a> {
         )
     }
 
-    /// HTTP Basic leaves nothing behind on the BMC, so it is the first choice.
+    /// Sets up authentication. HTTP Basic is preferred, because it leaves no session on the BMC.
     async fn log_in(&mut self) -> Result<(), CheckFailure> {
         let login = self.conversation.login;
         self.conversation.check_login_allowed(&self.link.key)?;
@@ -410,7 +416,8 @@ impl<'a> RedfishClient<'a> {
                     format!("the BMC has no session free: {}", self.describe_response(&answer));
                 return Err(CheckFailureKind::Failed.with_reason(why));
             }
-            // HTTP Basic was denied before, so the password may be wrong whatever this status is.
+            // HTTP Basic has already been denied, so the password may be wrong regardless of this
+            // status.
             return Err(match answer.status() {
                 StatusCode::UNAUTHORIZED => self.record_denial(""),
                 _ => self.record_denial(&format!(

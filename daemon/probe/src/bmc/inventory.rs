@@ -13,7 +13,8 @@ use tiebeam_devices::probe_protocol::BmcSystem;
 use tiebeam_devices::select::string_items;
 use tiebeam_proto::time::Time;
 
-/// One look at the system at `path`. The maker's profile adds to `described`.
+/// Reads the firmware inventory of the system at `path`. The vendor's profile adds details to
+/// `described`.
 pub async fn read_inventory(
     client: &mut RedfishClient<'_>,
     (path, system): (&str, &Value),
@@ -49,7 +50,7 @@ pub async fn read_inventory(
     Ok(found)
 }
 
-/// Reads everything that decides whether and how the BMC gets an image.
+/// Reads the conditions that decide whether and how the BMC can receive an image.
 async fn read_conditions(
     client: &mut RedfishClient<'_>,
     bmc: &mut UpdateService<'_>,
@@ -84,7 +85,8 @@ async fn read_conditions(
     Ok(())
 }
 
-/// The items with their paths. A BMC needs about a second for each request, so one is tried first.
+/// Reads the firmware items with their paths. Tries a single `$expand` request first, because a BMC
+/// needs about a second for each request.
 async fn read_installed(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,
@@ -97,7 +99,7 @@ async fn read_installed(
         let expanded = json!({"@odata.id": format!("{path}?$expand=.")});
         match read_collection(client, &expanded).await {
             Err(failure) if failure.is_denial() => return Err(failure),
-            // The plain list below tells whether the BMC works at all.
+            // Ignore other errors. The plain listing below shows whether the BMC works at all.
             entries => listed = entries.unwrap_or_default(),
         }
     }
@@ -122,7 +124,7 @@ async fn read_installed(
     Ok(resources)
 }
 
-/// The reason for which the BMC does not fetch from a member.
+/// The reason why the BMC cannot download an image from a node.
 fn download_blocker(bmc: &UpdateService<'_>, protocols: &[String]) -> Option<String> {
     if bmc.service["ServiceEnabled"] == false {
         Some("its update service is switched off".to_owned())

@@ -1,7 +1,7 @@
-//! IPMI, by the program `ipmitool`.
+//! IPMI through the program `ipmitool`.
 //!
-//! `ipmitool` has one message for a wrong password and for a dead BMC, and needs 20 s for the
-//! latter. So the BMC is first asked without a login.
+//! `ipmitool` prints the same message for a wrong password and for a dead BMC, and takes 20 s for
+//! the latter. So an unauthenticated request checks first that the BMC responds.
 
 use super::{BmcContext, BmcOperation, BmcReport};
 use crate::limits::with_socket;
@@ -19,12 +19,12 @@ use tokio::net::UdpSocket;
 /// the message with its two checksums.
 const PRESENCE_REQUEST: [u8; 23] =
     [6, 0, 0xff, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0x20, 0x18, 0xc8, 0x81, 0, 0x38, 0x8e, 4, 0xb5];
-/// Cipher suites, the stronger first. Without one `ipmitool` may search for 10 s.
+/// Cipher suites, strongest first. If none is specified, `ipmitool` may search for 10 s.
 const CIPHERS: [u8; 2] = [17, 3];
-/// Times that one call of `ipmitool` may wait for `bmc.answer_s`.
+/// The timeout of one `ipmitool` call, as a multiple of `bmc.answer_s`.
 const EXCHANGES: u32 = 4;
 
-/// Whether a BMC answers there.
+/// Checks that a BMC responds at `address`.
 pub async fn check_presence(address: SocketAddr) -> Result<(), CheckFailure> {
     with_socket(async {
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
@@ -38,7 +38,7 @@ pub async fn check_presence(address: SocketAddr) -> Result<(), CheckFailure> {
     .await
 }
 
-/// Has one conversation.
+/// Performs one BMC operation over IPMI.
 pub async fn run_operation(mut conversation: BmcContext<'_>) -> Result<BmcReport, CheckFailure> {
     if !conversation.login.ipmi {
         return Err(
@@ -81,21 +81,21 @@ async fn ipmitool(
     args: &[&str],
 ) -> Result<SubprocessOutput, CheckFailure> {
     let BmcContext { address, login, operation: purpose, .. } = conversation;
-    // The least level that the words need, so an account that may only read works for looks.
+    // Request the lowest privilege level that suffices, so that a read-only account can still poll.
     let level = if matches!(purpose, BmcOperation::Switch { .. }) { "OPERATOR" } else { "USER" };
     let mut command = subprocess::command("ipmitool");
     command.args(["-I", "lanplus", "-C", &cipher.to_string(), "-L", level]);
     let wait_s = conversation.bmc.answer_s.unwrap_or(1).max(1);
     command.args(["-N", &wait_s.to_string(), "-R", "2"]);
     command.args(["-H", &address.ip().to_string(), "-p", &address.port().to_string()]);
-    // Arguments are for all users to see; the environment is not.
+    // Pass the password in the environment, because all users can see the arguments.
     command.args(["-U", &login.user, "-E"]).env("IPMI_PASSWORD", &login.secret).args(args);
     // A login and one command are several exchanges, each of which may be slow.
     let limit = conversation.response_timeout().max(EXCHANGES * Duration::from_secs(wait_s.into()));
     subprocess::run(command, limit, OUTPUT_BYTES_MAX).await
 }
 
-/// The power, and the cipher suite with which the login worked.
+/// Reads the power state. Also returns the cipher suite with which the login succeeded.
 async fn read_power(conversation: &mut BmcContext<'_>) -> Result<(u8, PowerRequest), CheckFailure> {
     conversation.check_login_allowed("")?;
     let pinned =
@@ -111,7 +111,8 @@ async fn read_power(conversation: &mut BmcContext<'_>) -> Result<(u8, PowerReque
             conversation.state.logins.record_accepted(conversation.login, "");
             return Ok((cipher, power));
         }
-        // ipmitool repeats a suite that the BMC ignores for longer than its time limit.
+        // If the BMC ignores a suite, ipmitool retries it beyond our timeout. Treat that as a
+        // rejected suite.
         let is_ignored = ended.timed_out.then_some(LoginFailure::Suite);
         if LoginFailure::from_stderr(&ended.errors).or(is_ignored) != Some(LoginFailure::Suite) {
             break;
@@ -144,15 +145,16 @@ enum LoginFailure {
     NoResponse,
     /// The user or the password is wrong.
     Denied,
-    /// The password is right, and the session's key is not.
+    /// The password is correct, but the session key is wrong because the BMC requires a key (Kg).
     BmcKey,
 }
 
 impl LoginFailure {
-    /// Reads the messages of `ipmitool -v`. `None` if a session was opened, or the BMC has no room.
+    /// Parses the messages of `ipmitool -v`. Returns `None` if a session was opened or the BMC has
+    /// no free session.
     fn from_stderr(errors: &str) -> Option<LoginFailure> {
         let has = |text: &str| errors.contains(text);
-        // A late answer arrives during the next try, and fails there like a wrong password.
+        // A late response arrives during the next attempt, where it looks like a wrong password.
         if has("no response from RAKP") || has("Unexpected RAKP") {
             Some(LoginFailure::NoResponse)
         } else if !has("Unable to establish") || has("insufficient resources") {

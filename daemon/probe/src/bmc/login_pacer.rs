@@ -1,5 +1,5 @@
-//! Paces the logins to one BMC. BMCs lock accounts after a few wrong passwords, but some also deny
-//! a right one now and then, above all after their own restart.
+//! Paces the logins to one BMC. BMCs lock an account after a few wrong passwords. Some also reject
+//! a correct password occasionally, especially after their own restart.
 
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind, DENIED, TRIED_AGAIN};
 use tiebeam_devices::probe_protocol::DeviceCredential;
 
-/// The pause for a login that is taken to be wrong.
+/// The pause after a denial of a credential that is assumed to be wrong.
 pub const PAUSE_AFTER_DENIAL: Duration = Duration::from_secs(600);
-/// The pauses after the first denials in a row of a login that has worked.
+/// The pauses after the first consecutive denials of a credential that has worked before.
 const SHORT_PAUSES: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(30)];
 
@@ -37,11 +37,13 @@ impl LoginHistory {
 #[derive(Default)]
 pub struct LoginPacer {
     histories: BTreeMap<(u64, String), LoginHistory>,
-    /// The last accepted login. A credential that is stored again unchanged has a new revision.
+    /// Fingerprint of the last accepted credential. It recognises a credential that was stored
+    /// again unchanged, which has a new revision.
     accepted: Option<Fingerprint>,
     /// Whether the first login that this process tries is known to have worked before.
     pub is_first_proven: bool,
-    /// The pause after which the last denied login is worth one more try in the same conversation.
+    /// The delay after which the last denied login should be retried once within the same
+    /// operation.
     retry_after: Option<Duration>,
 }
 
@@ -53,7 +55,7 @@ impl LoginPacer {
         self.histories.entry((login.revision, key.to_owned())).or_insert_with(new)
     }
 
-    /// Refuses a login during its pause, which is cut to `pause_max`.
+    /// Fails while the credential is paused after a denial. The pause is capped at `pause_max`.
     pub fn check_not_paused(
         &mut self,
         login: &DeviceCredential,
@@ -74,7 +76,8 @@ impl LoginPacer {
         self.accepted = Some(fingerprint(login, key));
     }
 
-    /// Begins a pause. `detail` is empty, or says what else the BMC answered.
+    /// Records a denial and starts a pause. `detail` is empty or contains the rest of the BMC's
+    /// response.
     pub fn record_denied(
         &mut self,
         login: &DeviceCredential,
@@ -96,7 +99,8 @@ impl LoginPacer {
         failure
     }
 
-    /// The time to wait, if the last denial was a stray one that callers need not see.
+    /// Takes the retry delay, if the last denial was probably spurious and should be hidden from
+    /// callers.
     pub fn take_retry(&mut self) -> Option<Duration> {
         self.retry_after.take()
     }

@@ -1,4 +1,5 @@
-//! Sessions with BMCs. Each BMC gets one at a time, and a denied login is not repeated at once.
+//! Sessions with BMCs. Each BMC has one session at a time, and a denied login is not retried
+//! immediately.
 
 mod https;
 mod inventory;
@@ -26,9 +27,9 @@ use tiebeam_devices::device_config::{BmcConnection, BmcProtocol, Pins, ProbeTarg
 use tiebeam_devices::firmware::inventory::{Inventory, PollDepth};
 use tiebeam_devices::probe_protocol::{BmcSystem, DeviceCredential, DeviceCredentials};
 
-/// The longest pause after a denied login for a machine that is to get its power back.
+/// The maximum pause after a denied login when a machine has to be powered on.
 const PAUSE_BEFORE_ON: Duration = Duration::from_secs(3);
-/// Seconds for an answer, unless the profile says more.
+/// Default response timeout in seconds. `bmc.answer_s` overrides it.
 const ANSWER_S: u16 = 10;
 
 /// The state of each BMC. Its inner lock serializes the sessions with that BMC.
@@ -38,37 +39,39 @@ static BMC_STATES: Mutex<BTreeMap<SocketAddr, Arc<tokio::sync::Mutex<BmcLoginSta
 #[derive(Default)]
 struct BmcLoginState {
     logins: LoginPacer,
-    /// Whether the BMC takes sessions only.
+    /// Whether the BMC accepts only session logins, not HTTP Basic.
     needs_session: bool,
-    /// When the BMC was last silent. The other systems behind it need not wait for that again.
+    /// The time at which the BMC last failed to respond. Queued requests for its other systems fail
+    /// immediately instead of timing out again.
     last_timeout: Option<(Instant, CheckFailure)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BmcOperation<'a> {
-    /// Power and health, as cheaply as possible.
+    /// Reads power and health with as few requests as possible.
     ReadStatus,
     /// Reads the status, and always the machine's identity.
     Identify,
-    /// The same, and a key without a pin is taken.
+    /// Reads the identity too, and accepts a key that is not pinned.
     Trust,
-    /// All systems; a key without a pin is taken.
+    /// Lists all systems, and accepts a key that is not pinned.
     Discover,
-    /// One request to the right machine, if so many seconds of the act are left.
+    /// Verifies the machine's identity and sends one power request, if `needed_s` seconds remain
+    /// before the deadline.
     Switch { to: PowerRequest, needed_s: u64 },
-    /// The machine and its firmware.
+    /// Reads the machine's status and firmware inventory.
     Inventory(&'a PollDepth),
-    /// One request of a firmware update, to the right machine.
+    /// Verifies the machine's identity and sends one firmware update request.
     Update(&'a UpdateRequest),
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct BmcReport {
-    /// The way to the system, for `device_trust`.
+    /// The key, system path and cipher suite that reached the system, for `device_trust`.
     pub pins: Pins,
-    /// The device's system; in a discovery, all.
+    /// The device's system, or all systems for a discovery.
     pub systems: Vec<BmcSystem>,
-    /// The request that was sent, and what became of it. Only a later poll shows its effect.
+    /// The request that was sent, and the response. Only a later poll shows its effect.
     pub sent: String,
     /// For [`BmcOperation::Inventory`].
     pub firmware: Option<Inventory>,
@@ -90,7 +93,7 @@ impl BmcContext<'_> {
         Duration::from_secs(self.bmc.answer_s.unwrap_or(ANSWER_S).into())
     }
 
-    /// Refuses a login that is in its pause after a denial.
+    /// Fails while the credential is paused after a denial.
     fn check_login_allowed(&mut self, key: &str) -> Result<(), CheckFailure> {
         let pause_max = match self.operation {
             BmcOperation::Switch { to: PowerRequest::On, .. } => PAUSE_BEFORE_ON,
@@ -99,7 +102,8 @@ impl BmcContext<'_> {
         self.state.logins.check_not_paused(self.login, key, pause_max)
     }
 
-    /// Addresses of BMCs move, and a look at the wrong machine would be a lie.
+    /// Fails if the system is not the expected machine. BMC addresses get reassigned, and a report
+    /// on the wrong machine would be misleading.
     fn check_identity(&self, system: &BmcSystem) -> Result<(), CheckFailure> {
         let other = self.target.is.mismatch(&system.is);
         other.map_or(Ok(()), |why| {
@@ -108,12 +112,12 @@ impl BmcContext<'_> {
     }
 }
 
-/// The address to connect to.
+/// Resolves the BMC's socket address.
 pub async fn resolve_address(bmc: &BmcConnection) -> Result<SocketAddr, CheckFailure> {
     net::resolve(&bmc.address.host, bmc.address.port.unwrap_or(bmc.kind.default_port())).await
 }
 
-/// Whether the BMC answers at all; no password is sent.
+/// Checks that the BMC responds. No password is sent.
 pub async fn check_reachable(bmc: &BmcConnection) -> Cell {
     let address = resolve_address(bmc).await?;
     let limit = Duration::from_secs(bmc.answer_s.unwrap_or(ANSWER_S).into());
@@ -124,7 +128,8 @@ pub async fn check_reachable(bmc: &BmcConnection) -> Cell {
     check_result::ok()
 }
 
-/// Talks to a device's BMC. An error means that nothing was sent which could change the device.
+/// Performs one operation on a device's BMC. An error means that nothing was sent that could change
+/// the device.
 pub async fn run_operation(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
@@ -144,7 +149,8 @@ pub async fn run_operation(
     {
         return Err(failure.clone());
     }
-    // `device_trust` notes these after a login, and a job looks at the BMC before it acts.
+    // The credential has worked before if `device_trust` stored these pins, or if this is an act,
+    // because a job polls the BMC before it acts.
     memory.logins.is_first_proven = target.pins.system.is_some()
         || target.pins.cipher.is_some()
         || matches!(operation, BmcOperation::Switch { .. } | BmcOperation::Update(_));
@@ -157,7 +163,7 @@ pub async fn run_operation(
             }
             BmcProtocol::Ipmi => Box::pin(ipmi::run_operation(conversation)).await,
         };
-        // An error means that nothing was sent, so the whole conversation can be repeated.
+        // An error means that nothing was sent, so the entire operation can be retried.
         match memory.logins.take_retry().filter(|_| report.is_err() && !has_retried) {
             Some(pause) => tokio::time::sleep(pause).await,
             None => break report,

@@ -1,5 +1,5 @@
-//! The few resources of Redfish that describe and switch a computer. Every path but the root comes
-//! from the BMC's own links, because makers name their systems as they like.
+//! The Redfish resources that describe a computer and control its power. Every path except the root
+//! comes from the BMC's own links, because vendors name their systems differently.
 
 use super::https::RedfishClient;
 use super::update_service::UpdateService;
@@ -17,14 +17,14 @@ use tiebeam_devices::select::string_items;
 
 /// The one path that is the same on every BMC.
 pub const ROOT: &str = "/redfish/v1/";
-/// Members of a collection that are looked at: a server full of disks has 100 firmware items.
+/// Maximum number of members of a collection. A server full of disks has 100 firmware items.
 const MEMBERS_MAX: usize = 256;
-/// Pages of a collection. Links that run in a circle end here.
+/// Maximum number of pages of a collection. This bounds endless chains of links.
 const PAGES_MAX: usize = 64;
-/// Statuses after which the same power request cannot work either.
+/// HTTP statuses after which retrying the same power request is pointless.
 const FINAL_STATUSES: [u16; 10] = [301, 307, 308, 403, 404, 405, 412, 415, 428, 501];
 
-/// Has one conversation.
+/// Performs one BMC operation over Redfish.
 pub async fn run_operation(conversation: BmcContext<'_>) -> Result<BmcReport, CheckFailure> {
     let mut client = RedfishClient::connect(conversation).await?;
     let report = match client.conversation.operation {
@@ -52,7 +52,7 @@ async fn operate_on_system(client: &mut RedfishClient<'_>) -> Result<BmcReport, 
     client.conversation.check_identity(&system)?;
     if matches!(client.conversation.operation, BmcOperation::Identify | BmcOperation::Inventory(_))
     {
-        // Many BMCs stay at the last step of the self-test, or at OSBootStarted, for good.
+        // Many BMCs report the last step of the self-test, or OSBootStarted, forever.
         let is_self_test = |step: &String| step.ends_with("Started") && step != "OSBootStarted";
         let step = sanitized_string(&resource["BootProgress"]["LastState"]).filter(is_self_test);
         let none = &Value::Null;
@@ -105,7 +105,7 @@ async fn running_update_task(
     Ok(own.filter(|task| task.phase == TaskPhase::Running).map(|task| task.said))
 }
 
-/// The device's system: at the path that trust noted, or else among those that the BMC lists.
+/// Finds the device's system, at its pinned path or otherwise among the systems that the BMC lists.
 async fn find_system(client: &mut RedfishClient<'_>) -> Result<(String, Value), CheckFailure> {
     let BmcContext { target, bmc, .. } = client.conversation;
     let is_selected = |path: &&String| bmc.system.as_ref().is_none_or(|id| id == resource_id(path));
@@ -132,7 +132,8 @@ async fn read_system(client: &mut RedfishClient<'_>, path: &str) -> Result<Value
 
 /// The paths of the systems; for a controller without systems, the path of its enclosure.
 async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, CheckFailure> {
-    // The root needs no login, so a web server that is no BMC never sees a password.
+    // Read the root without a login first, so that a web server that is not a BMC never sees a
+    // password.
     let answer = client.get_public(ROOT).await?;
     if matches!(answer.status().as_u16(), 401 | 403 | 429 | 500..) {
         let why = format!("the service root answers {}", client.describe_response(&answer));
@@ -154,7 +155,7 @@ async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, Che
     Err(CheckFailureKind::Failed.with_reason("the BMC lists neither a system nor an enclosure"))
 }
 
-/// The resource behind a link; null without a link or a resource.
+/// Reads the resource that a link points to. Returns null if the link or the resource is missing.
 pub async fn get_linked(
     client: &mut RedfishClient<'_>,
     link: &Value,
@@ -163,7 +164,7 @@ pub async fn get_linked(
     client.get(path).await
 }
 
-/// The paths in the collection behind a link.
+/// The paths of the members of a linked collection.
 pub async fn member_paths(
     client: &mut RedfishClient<'_>,
     link: &Value,
@@ -178,7 +179,7 @@ pub async fn member_paths(
     Ok(paths)
 }
 
-/// The members of the collection behind a link, from all of its pages.
+/// Reads the members of a linked collection, from all of its pages.
 pub async fn read_collection(
     client: &mut RedfishClient<'_>,
     link: &Value,
@@ -199,7 +200,7 @@ pub async fn read_collection(
         }
         pages.push(path);
     }
-    // A list that changes between two pages repeats a member.
+    // A collection that changes between two pages may list a member twice.
     let mut seen = std::collections::BTreeSet::new();
     entries.retain(|entry| seen.insert(entry["@odata.id"].to_string()));
     Ok(entries)
@@ -246,7 +247,8 @@ async fn reset_types(
     allowed_values(client, reset_action(system), "ResetType").await
 }
 
-/// The values of a parameter. Half of the makers list them in the action, the others elsewhere.
+/// The allowed values of an action's parameter. Some vendors list them in the action, and others in
+/// a linked ActionInfo resource.
 pub async fn allowed_values(
     client: &mut RedfishClient<'_>,
     action: &Value,
@@ -262,7 +264,7 @@ pub async fn allowed_values(
     Ok(string_items(&allowed).map(check_result::sanitize_line).take(MEMBERS_MAX).collect())
 }
 
-/// Sends a reset type that the BMC lists, to the address that the BMC names.
+/// Sends a power request, using a reset type and a target URL that the BMC advertises.
 async fn send_reset(
     client: &mut RedfishClient<'_>,
     system: &Value,
@@ -282,7 +284,7 @@ async fn send_reset(
     let fitting: &[&str] = match to {
         PowerRequest::On => &["On", "ForceOn"],
         PowerRequest::Off => &["ForceOff"],
-        // HPE Cray EX lists `Off` beside `ForceOff`, for the same.
+        // HPE Cray EX lists `Off` in addition to `ForceOff`, and means a graceful shutdown by it.
         PowerRequest::SoftOff => &["GracefulShutdown", "Off"],
         PowerRequest::Reset => &["ForceRestart"],
     };

@@ -1,4 +1,5 @@
-//! Reading a BMC's tasks. A task may go on as a job, and a job may outlive its task.
+//! Reads a BMC's tasks. A Redfish task may continue as a Redfish job, and the job may outlive the
+//! task.
 
 use super::https::RedfishClient;
 use super::redfish::{get_linked, read_collection};
@@ -8,10 +9,10 @@ use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
 use tiebeam_devices::firmware::inventory::resource_id;
 use tiebeam_devices::firmware::update_task::{BmcTask, TaskPhase};
 
-/// Tasks or jobs of one list that are looked at, the newest: each costs a request.
+/// Number of the newest tasks or jobs that are read from one list. Each costs a request.
 const TASKS_MAX: usize = 12;
 
-/// The task at a path, or else the job of the same id.
+/// Reads the task at a path, or otherwise the Redfish job with the same id.
 pub async fn read_task(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,
@@ -28,7 +29,8 @@ pub async fn read_task(
     Ok(None)
 }
 
-/// Reads a task. One that has handed over to a job has that job's state, under its own path.
+/// Parses a task. If it has handed over to a Redfish job, returns that job's state under the task's
+/// path.
 async fn resolve_task(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,
@@ -38,7 +40,7 @@ async fn resolve_task(
     let task = bmc.profile().parse_task(path, resource);
     let Some(job) = BmcTask::successor_job(resource) else { return Ok(task) };
     let job = bmc.profile().parse_task(path, &client.get_task(job).await?);
-    // Without the job nobody knows how the write ended.
+    // If the job is missing, the outcome of the write is unknown.
     Ok(job.or(task.map(|task| BmcTask { phase: TaskPhase::Failed, is_unclear: true, ..task })))
 }
 
@@ -47,7 +49,8 @@ pub async fn list_update_tasks(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,
 ) -> Result<Vec<(BmcTask, Value)>, CheckFailure> {
-    // The root links to the task service, and the service to its collection, under one name.
+    // The root's link to the task service and the service's link to its collection are both named
+    // `Tasks`.
     let service = get_linked(client, &bmc.root["Tasks"]).await?;
     let mut paths = newest_task_paths(client, &service["Tasks"]).await?;
     for list in bmc.profile().job_collections(bmc.resources()) {
@@ -76,7 +79,8 @@ async fn newest_task_paths(
     let links = read_collection(client, list).await?;
     let mut paths =
         Vec::from_iter(links.iter().filter_map(|link| sanitized_string(&link["@odata.id"])));
-    // Some BMCs list numbered tasks in no order. Of other ids only the list tells the age.
+    // Some BMCs list numbered tasks in arbitrary order. For other ids, the list order is the only
+    // sign of age.
     let number = |path: &String| resource_id(path).parse::<u64>().ok();
     if paths.iter().all(|path| number(path).is_some()) {
         paths.sort_by_key(number);

@@ -24,9 +24,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
-/// A connection to somebody who is not trusted yet.
+/// A TLS connection to a server that is not trusted yet.
 pub struct UntrustedPeer {
-    /// The connection.
     pub stream: TlsStream<TcpStream>,
     /// The pin of the peer's public key.
     pub key: String,
@@ -34,7 +33,7 @@ pub struct UntrustedPeer {
     pub is_ca_signed: bool,
 }
 
-/// Takes any certificate, and checks the signatures of the handshake.
+/// Accepts any certificate, but verifies the handshake signatures.
 #[derive(Debug)]
 struct KeyProofVerifier;
 
@@ -75,8 +74,9 @@ impl ServerCertVerifier for KeyProofVerifier {
     }
 }
 
-/// Checks a signature of the handshake for a certificate that rustls cannot read, such as one of
-/// X.509 version 1. A pin is about the key alone. For any other certificate `error` stands.
+/// Verifies a handshake signature for a certificate that rustls cannot parse, such as X.509 version
+/// 1. That is enough, because a pin covers only the key. For any other certificate, returns
+/// `error`.
 fn verify_by_key(
     message: &[u8],
     leaf: &CertificateDer<'_>,
@@ -110,7 +110,7 @@ fn public_key_pin(leaf: &CertificateDer<'_>) -> Result<String, Error> {
     Ok(format!("sha256:{}", hex(&digest)))
 }
 
-/// Connects; the handshake may take `limit`.
+/// Connects to the BMC. `limit` is the timeout of the handshake.
 pub async fn connect(
     bmc: &BmcConnection,
     address: SocketAddr,
@@ -159,7 +159,7 @@ fn tls_failure(error: &Error) -> CheckFailure {
         Error::PeerIncompatible(_) | Error::AlertReceived(ProtocolVersion) => {
             format!("its TLS is too old; use kind: ipmi ({error})")
         }
-        // The alert does not say which of the two the BMC lacks.
+        // The alert does not say whether the key type or the cipher is the problem.
         Error::AlertReceived(HandshakeFailure | InsufficientSecurity) => format!(
             "the BMC refuses the TLS handshake: its certificate needs {KEYS}, and it needs a \
              cipher with ECDHE and AES-GCM; else use kind: ipmi ({error})"

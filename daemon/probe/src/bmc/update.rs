@@ -1,4 +1,5 @@
-//! The requests of an update: the image or its address, the BMC's restart, a task's deletion.
+//! Sends the requests of a firmware update: the image or its URL, a restart of the BMC, and the
+//! deletion of a task.
 
 use super::https::{RedfishClient, RequestPayload, header, location};
 use super::redfish::allowed_values;
@@ -78,7 +79,7 @@ pub async fn send_update(
     })
 }
 
-/// The parameters that say what an image is for, in the maker's form.
+/// The parameters that name an image's target, in the vendor's format.
 pub async fn target_parameters(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,
@@ -97,7 +98,8 @@ pub async fn target_parameters(
         .map_err(|why| CheckFailureKind::Refused.with_reason(why))
 }
 
-/// A task outlives its monitor, so the task's own path comes first.
+/// Extracts the task's path from a response. Prefers the task itself to its monitor, because the
+/// task outlives the monitor.
 fn task_path(answer: &Response<Value>) -> Option<String> {
     let own = sanitized_string(&answer.body()["@odata.id"]);
     let is_task = answer.body()["TaskState"].is_string();
@@ -108,7 +110,8 @@ fn task_path(answer: &Response<Value>) -> Option<String> {
         .filter(|_| answer.status().is_success())
 }
 
-/// BMCs refuse parameters that they do not know, so only those are sent that the action lists.
+/// Builds a SimpleUpdate request. It contains only parameters that the action lists, because BMCs
+/// reject unknown ones.
 async fn simple_update_request(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,

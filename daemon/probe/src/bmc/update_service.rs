@@ -1,4 +1,4 @@
-//! A BMC's update service with the resources around it, and the maker's profile that fits them.
+//! A BMC's update service, its related resources, and the vendor profile that matches them.
 
 use super::https::RedfishClient;
 use super::redfish::{ROOT, get_linked, member_paths};
@@ -7,7 +7,8 @@ use tiebeam_devices::check_result::{CheckFailure, sanitized_string};
 use tiebeam_devices::firmware::inventory::resource_id;
 use tiebeam_devices::firmware::makers::{self, RedfishResources, VendorProfile};
 
-/// A BMC's resources. `manager` and `enclosure` are null until they are asked for.
+/// A BMC's update service and related resources. `manager` and `enclosure` are null until they are
+/// read.
 pub struct UpdateService<'a> {
     pub root: Value,
     pub system: &'a Value,
@@ -26,7 +27,8 @@ impl<'a> UpdateService<'a> {
         Ok(UpdateService { root, system, service, manager: Value::Null, enclosure: Value::Null })
     }
 
-    /// Reads the BMC's own resource. Blades also list controllers that cannot be restarted.
+    /// Reads the BMC's manager resource. Prefers a manager that can be restarted, because blades
+    /// also list controllers that cannot.
     pub async fn read_manager(
         &mut self,
         client: &mut RedfishClient<'_>,
@@ -72,7 +74,7 @@ impl<'a> UpdateService<'a> {
         &self.service["Actions"]["#UpdateService.SimpleUpdate"]
     }
 
-    /// The path of that action.
+    /// The target path of the SimpleUpdate action.
     pub fn simple_update_path(&self) -> Option<String> {
         sanitized_string(&self.simple_update()["target"])
     }

@@ -1,4 +1,5 @@
-//! An image as the body of a request, for BMCs that do not fetch. The file is never in memory.
+//! Uploads an image as a request body, for BMCs that cannot download it. The file is streamed and
+//! never fully in memory.
 
 use super::https::{RedfishClient, RequestPayload};
 use super::update::{PreparedRequest, not_offered, target_parameters};
@@ -14,7 +15,7 @@ use tiebeam_devices::select::string_items;
 use tokio::io::AsyncReadExt;
 
 const MULTIPART: &str = "MultipartHttpPushUri";
-/// The older way: the file alone, and the BMC finds the target in it.
+/// The older upload method. The body is only the file, from which the BMC determines the target.
 const PLAIN: &str = "HttpPushUri";
 const CHUNK_BYTES: usize = 1 << 16;
 
@@ -23,7 +24,7 @@ pub fn supports_upload(service: &Value) -> bool {
     service[MULTIPART].is_string() || service[PLAIN].is_string()
 }
 
-/// The address and the body of an upload.
+/// Builds the path and the body of an upload request.
 pub async fn upload_request(
     client: &mut RedfishClient<'_>,
     bmc: &UpdateService<'_>,
@@ -49,7 +50,7 @@ pub async fn upload_request(
     if upload.at_once || string_items(&offered["SupportedValues"]).any(|one| one == time) {
         parameters["@Redfish.OperationApplyTime"] = json!(time);
     }
-    // The file cannot hold a boundary that is made of the file's own hash.
+    // Derive the boundary from the file's hash, so that the file cannot contain it.
     let boundary = format!("tiebeam-{:.40}", upload.file.sha256);
     let start = |name: &str, kind: &str| {
         format!(
@@ -66,7 +67,7 @@ pub async fn upload_request(
     Ok(PreparedRequest::Upload(path, file_payload(upload, kind, around).await?))
 }
 
-/// The member's copy of the file between two texts.
+/// Streams the node's copy of the file, between the strings `before` and `after`.
 async fn file_payload(
     upload: &ImageUpload,
     kind: String,

@@ -1,5 +1,5 @@
-//! Loads the packages that Dell's catalog names. Each file is checked against the catalog, and one
-//! that fails is refused alone.
+//! Imports the packages that a Dell catalog lists. Each file is verified against the catalog. A
+//! file that fails is rejected without affecting the others.
 
 use super::source::ImageSource;
 use super::{add_image, package, split_path, xml};
@@ -13,7 +13,8 @@ use tiebeam_devices::firmware::image::{Image, ImageFile};
 use tiebeam_devices::firmware::image_requests::{CatalogSelection, ImportResult, ListedPackage};
 use tiebeam_proto::canonical::hex;
 
-/// Images of one load. Their fields pass through the log, and must fit into the configuration.
+/// Maximum number of images in one import. Their fields go through the raft log and must fit into
+/// the configuration.
 const PACKAGES_MAX: usize = 500;
 
 /// Whether a file in a folder or a zip is a catalog, by its name.
@@ -27,7 +28,7 @@ pub fn is_xml(name: &str) -> bool {
     name.to_lowercase().trim_end_matches(".gz").ends_with(".xml")
 }
 
-/// A catalog that is at hand.
+/// A Dell catalog whose file is available locally.
 pub struct DellCatalog<'a> {
     /// The source of the catalog and of its packages.
     pub source: &'a ImageSource,
@@ -49,7 +50,7 @@ fn is_selected(package: &DellPackage, selection: &CatalogSelection) -> bool {
                 .any(|(system, items)| items.iter().any(|i| fits.mismatch(system, i).is_none())))
 }
 
-/// Drops the packages for 32 bits whose release has one for 64 bits, and repeated entries.
+/// Drops duplicate entries, and 32-bit packages whose release also has a 64-bit package.
 fn prefer_64_bits(packages: &mut Vec<DellPackage>) {
     let release =
         |one: &DellPackage| json!([one.fields["version"], one.fields["fits"]]).to_string();
@@ -84,7 +85,7 @@ impl DellCatalog<'_> {
         let mut packages = Vec::new();
         let base = self.for_each_component(|package| {
             count += 1;
-            // Twice the limit leaves room for the packages for 32 bits.
+            // Collect up to twice the limit, because 32-bit duplicates are dropped afterwards.
             if packages.len() <= 2 * PACKAGES_MAX {
                 packages.extend(package.filter(|package| is_selected(package, selection)));
             }
@@ -110,7 +111,8 @@ impl DellCatalog<'_> {
         Ok(())
     }
 
-    /// Adds a bare file, if the catalog has its checksum or its name.
+    /// Adds a standalone file if the catalog lists its checksum or its name. Returns whether it
+    /// does.
     pub fn add_if_listed(
         &self,
         file: &ImageFile,
@@ -133,7 +135,8 @@ impl DellCatalog<'_> {
         self.verify_and_add(package, file, loaded).map(|()| true)
     }
 
-    /// The file lies at its path beside the catalog. Some exports have no folders.
+    /// Fetches a package from its path relative to the catalog. Falls back to the file name alone,
+    /// because some exports have no directories, and then to a download from `base`.
     async fn fetch(
         &self,
         package: &DellPackage,

@@ -10,7 +10,7 @@ use tiebeam_devices::firmware::image_requests::ImportResult;
 
 const INNER_DESCRIPTION: &str = "payload.json";
 
-/// The name of the description that may lie beside a package.
+/// The name of the JSON description that may accompany a package.
 pub fn sidecar_name(name: &str) -> String {
     format!("{}.json", name.rsplit_once('.').map_or(name, |(stem, _)| stem))
 }
@@ -20,7 +20,8 @@ fn read_json(file: &ImageFile) -> Result<Value, String> {
     serde_json::from_str(&text).map_err(|why| format!("{} is no JSON: {why}", file.name))
 }
 
-/// Newer packages are no zip, and have their description beside them. That one wins.
+/// Imports a package. Newer packages are not zip files and come with a sidecar description. A
+/// sidecar takes precedence over the description inside.
 pub async fn import_fwpkg(
     source: &ImageSource,
     name: &str,
@@ -30,7 +31,7 @@ pub async fn import_fwpkg(
     let zip = ImageSource::zip(Path::new(&file.sha256));
     let description = match (source.fetch(&sidecar_name(name)).await, &zip) {
         (Ok(sidecar), _) if fwpkg::is_description(&read_json(&sidecar)?) => sidecar,
-        // The site has described the package itself.
+        // The sidecar is not in HPE's format, so it is the site's own description.
         (Ok(sidecar), _) => return import_described_files(source, name, &sidecar, loaded).await,
         (Err(_), Some((zip, names))) => {
             let inner = names.iter().find(|name| name.eq_ignore_ascii_case(INNER_DESCRIPTION));

@@ -1,7 +1,7 @@
-//! The probe process that imports images. Foreign archives are unpacked here, outside the daemon.
+//! The probe process that imports images. Untrusted archives are unpacked here, outside the daemon.
 //!
-//! Every file becomes a `spool` in the working folder, called by its SHA-256. No name from a
-//! `source` or a `package` is ever a path on this machine.
+//! Every file is spooled into the working directory and named by its SHA-256. A name from a
+//! `source` or a `package` is never used as a path on this machine.
 
 mod catalog;
 mod fwpkg;
@@ -20,15 +20,16 @@ use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::{ImportRequest, ImportResult};
 use tiebeam_devices::firmware::metadata::{self, ImageDescription};
 
-/// Memory for this process: an archive chooses the size of its own dictionary.
+/// Memory limit of this process. An archive declares its own dictionary size, which could be huge.
 const MEMORY_BYTES_MAX: u64 = 2 << 30;
-/// A description has a few hundred bytes for each image.
+/// Maximum size of a description file, which needs a few hundred bytes for each image.
 const DESCRIPTION_BYTES_MAX: u64 = 1 << 20;
 
-/// Reads a [`ImportRequest`], and prints a `Result<Loaded, String>`.
+/// Reads an [`ImportRequest`] from standard input, and prints a `Result<ImportResult, String>` as
+/// JSON.
 pub async fn main() -> ExitCode {
     let limit = Some(MEMORY_BYTES_MAX);
-    // Only a lower limit that is in force already makes this fail.
+    // This only fails if a lower limit is already in force.
     let _ = setrlimit(Resource::Data, Rlimit { current: limit, maximum: limit });
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
     let loaded = match serde_json::from_str(&input) {
@@ -39,7 +40,7 @@ pub async fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// The folder of a name, with its slash, and the rest.
+/// Splits a name into its directory, including the trailing slash, and its file name.
 fn split_path(name: &str) -> (&str, &str) {
     name.split_at(name.rfind('/').map_or(0, |slash| slash + 1))
 }
@@ -77,7 +78,7 @@ async fn import(request: &ImportRequest) -> Result<ImportResult, String> {
     Ok(loaded)
 }
 
-/// The files of a folder that describe images. A package's own description is not one of them.
+/// Lists the files in a directory that describe images, except the sidecars of fwpkg packages.
 async fn packages_in(source: &ImageSource, folder: &str) -> Result<Vec<String>, String> {
     let mut names = source.list(folder).await?;
     let packages = names.iter().filter(|name| extension(name) == "fwpkg");
@@ -109,7 +110,8 @@ async fn open_file(
         let catalog = names.into_iter().filter(|name| catalog::is_catalog_name(name)).min()?;
         Some(OpenedFile::Repository(zip, catalog))
     };
-    // An export of a repository is larger than a spool may be.
+    // Read a local repository export in place, because it may exceed the size limit of a spooled
+    // file.
     if let Some(opened) =
         source.local_path(name).filter(|_| request.sha256.is_none()).and_then(repository)
     {
@@ -176,8 +178,8 @@ async fn read_catalog(
     }
 }
 
-/// Describes one of Dell's packages by a catalog: one that was loaded before, or one in a folder
-/// above the file.
+/// Imports a Dell package with the metadata from a catalog. Searches the catalogs that were loaded
+/// before, and those in the directories above the file.
 async fn import_dell_package(
     request: &ImportRequest,
     source: &ImageSource,
@@ -229,7 +231,7 @@ fn read_description(file: &ImageFile) -> Result<Vec<u8>, String> {
     std::fs::read(&file.sha256).map_err(|error| error.to_string())
 }
 
-/// The name for one of `count` images that a file describes without naming them.
+/// Derives a name from the file name for image `nth` of `count`, if the description gives none.
 fn image_name(file: &ImageFile, nth: usize, count: usize) -> String {
     let stem = file.name.rsplit_once('.').map_or("", |(stem, _)| stem);
     let stem = stem.replace(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c), "-");
@@ -266,7 +268,7 @@ async fn import_described_files(
 
 fn read_package(file: &ImageFile, loaded: &mut ImportResult) -> Result<(), String> {
     let entries = package::unpack(file)?;
-    // macOS packs a hidden twin of each file.
+    // Skip hidden files, because macOS adds a hidden copy of each file to an archive.
     let describes = |name: &str| extension(name) == "json" && !split_path(name).1.starts_with('.');
     for (name, entry) in entries.iter().filter(|(name, entry)| describes(name) || entry.is_err()) {
         let add_one = |(image, ImageDescription { file, fields, .. })| {

@@ -1,4 +1,4 @@
-//! The files in a zip or an rpm.
+//! Unpacks zip and rpm packages.
 
 use super::spool::SpoolWriter;
 use rustix::fs::FileType;
@@ -7,19 +7,19 @@ use std::io::{self, BufRead, BufReader, Read};
 use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::FILE_BYTES_MAX;
 
-/// The refusal of a file that does not describe itself.
+/// The error message for a file that contains no description.
 pub const NO_DESCRIPTION: &str = "it is no package with a description; give `image` and `fields`";
-/// Makers pack one to three images.
+/// Maximum number of files in a package. Vendors pack only one to three images.
 const ENTRIES_MAX: usize = 1000;
-/// A small archive can unpack to any size.
+/// Limit on the total unpacked size, because a small archive can expand to any size.
 const UNPACKED_BYTES_MAX: u64 = 4 * FILE_BYTES_MAX;
-/// The fixed beginning of an rpm.
+/// The size of the fixed lead at the start of an rpm.
 const LEAD_BYTES: i64 = 96;
 
 /// Each file by its name in the package, or why that file is refused.
 pub type PackageEntries = BTreeMap<String, Result<ImageFile, String>>;
 
-/// Refuses a name that leads out of its folder.
+/// Rejects a name that escapes its directory.
 pub fn check_relative_path(name: &str) -> Result<(), String> {
     match name.starts_with('/') || name.split('/').any(|part| part == "..") {
         true => Err(format!("{name:.200} leads out of its folder")),
@@ -77,7 +77,7 @@ fn unpack_zip(reader: BufReader<std::fs::File>) -> io::Result<PackageEntries> {
     Ok(entries)
 }
 
-/// The archive behind an rpm's lead, signature and header. Nothing in those three is needed.
+/// Skips an rpm's lead, signature and header, and returns the decompressed payload.
 fn rpm_payload(mut reader: BufReader<std::fs::File>) -> io::Result<Box<dyn Read>> {
     reader.seek_relative(LEAD_BYTES)?;
     for alignment in [8, 1] {
@@ -102,7 +102,7 @@ fn unpack_cpio(mut archive: Box<dyn Read>) -> io::Result<PackageEntries> {
         let (name, kind) =
             (reader.entry().name().to_owned(), FileType::from_raw_mode(reader.entry().mode()));
         if reader.entry().is_trailer() {
-            // The checksum of the compressed stream comes last.
+            // Read to the end, so that the trailing checksum of the compressed stream is verified.
             return io::copy(&mut reader.finish()?.take(1 << 20), &mut io::sink()).and(Ok(entries));
         }
         if kind != FileType::Directory {

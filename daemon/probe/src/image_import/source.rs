@@ -13,23 +13,23 @@ use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::{ImportRequest, RemoteVolume};
 use zip::ZipArchive;
 
-/// The lifetime of a signature. S3 allows clocks to differ by as much.
+/// The lifetime of a signed URL. It equals the clock skew that S3 tolerates.
 const SIGNATURE_TTL: Duration = Duration::from_secs(900);
-/// Keys of one folder in a bucket.
+/// Maximum number of keys listed from one directory of a bucket.
 const KEYS_MAX: usize = 100_000;
 const PAGES_MAX: usize = 1000;
 
-/// A place with files.
+/// A location from which image files are fetched by name.
 pub enum ImageSource {
-    /// `images.folder`, without links.
+    /// The directory `images.folder`, with symlinks resolved.
     Folder(PathBuf),
-    /// Has no file: stands in for a web server that is not trusted.
+    /// A source without files. It replaces a web server that is not trusted.
     Empty,
-    /// Names are URLs.
+    /// A web server. File names are URLs.
     Web(Client),
-    /// Names are keys.
+    /// An S3 bucket. File names are object keys.
     Bucket(Client, Box<(Bucket, Option<Credentials>)>),
-    /// Names are those of a zip's members. Only what is asked for is unpacked.
+    /// A zip archive. File names are member names, and only requested members are unpacked.
     Zip(RefCell<ZipArchive<BufReader<std::fs::File>>>),
 }
 
@@ -62,7 +62,7 @@ impl ImageSource {
             .map_err(|error| format!("images.folder: {error}"))
     }
 
-    /// The source for URLs of this one's scheme.
+    /// Creates a web source for URLs with the same scheme as `url`.
     pub fn web(url: &str) -> Result<ImageSource, String> {
         http_client::client_builder(url, None)?
             .build()
@@ -159,7 +159,7 @@ async fn list_keys(
         if let Some(token) = token.take() {
             action.with_continuation_token(token);
         }
-        // Servers differ in whether they encode keys that they are asked to encode.
+        // Do not request URL-encoded keys, because not all servers honour that.
         action.query_mut().remove("encoding-type");
         let answer = http_get(client, prefix, action.sign(SIGNATURE_TTL).as_str()).await?;
         let page = ListObjectsV2::parse_response(
@@ -178,7 +178,8 @@ async fn list_keys(
     Err("the folder has more than 100,000 files; name a smaller one".to_owned())
 }
 
-/// One answer for a missing file and a file elsewhere, so that callers learn nothing of the latter.
+/// Resolves `name` inside `folder`. A path outside it gets the same error as a missing file, so
+/// callers cannot probe for other files.
 fn resolve_within(folder: &Path, name: &str) -> Result<PathBuf, String> {
     let climbs = Path::new(name).components().any(|part| part == Component::ParentDir);
     let path =

@@ -6,12 +6,12 @@ use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::FILE_BYTES_MAX;
 use tiebeam_proto::canonical::hex;
 
-/// One file is written at a time.
+/// The temporary file name. One name suffices, because only one file is written at a time.
 const UNFINISHED: &str = "spool";
-/// Room that a load leaves on the disk, which also has the log.
+/// Disk space that an import must leave free, because the raft log is on the same disk.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
-/// Counts and hashes what is written.
+/// A writer that stores a file while it counts and hashes the bytes.
 pub struct SpoolWriter {
     file: std::fs::File,
     hash: Sha256,
@@ -20,7 +20,7 @@ pub struct SpoolWriter {
 }
 
 impl SpoolWriter {
-    /// An empty file.
+    /// Creates an empty spool file.
     pub fn new() -> io::Result<SpoolWriter> {
         let disk = rustix::fs::statvfs(".")?;
         let bytes_max = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(FREE_BYTES_MIN);
@@ -32,14 +32,14 @@ impl SpoolWriter {
         })
     }
 
-    /// Spools all that a reader has.
+    /// Spools the entire content of a reader.
     pub fn copy(name: &str, reader: &mut impl Read) -> io::Result<ImageFile> {
         let mut spool = SpoolWriter::new()?;
         io::copy(reader, &mut spool)?;
         spool.finish(name)
     }
 
-    /// Calls the file by its hash.
+    /// Renames the file to its SHA-256, and returns its metadata.
     pub fn finish(self, name: &str) -> io::Result<ImageFile> {
         let sha256 = hex(&self.hash.finalize());
         std::fs::rename(UNFINISHED, &sha256)?;

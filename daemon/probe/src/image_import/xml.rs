@@ -10,10 +10,11 @@ use tiebeam_devices::firmware::image_requests::FILE_BYTES_MAX;
 
 /// Dell's components are nested six deep.
 const DEPTH_MAX: usize = 32;
-/// The text of one child of the root. Dell's largest has less than a tenth of this.
+/// Maximum size of one child of the root. Dell's largest is less than a tenth of this.
 const CHILD_BYTES_MAX: u64 = 8 << 20;
 
-/// The text of a file that may be compressed by gzip, and may be UTF-16 with a byte order mark.
+/// Opens a file as UTF-8 text. The file may be gzip-compressed, and may be UTF-16 with a byte order
+/// mark.
 fn open_as_text(path: &Path) -> std::io::Result<impl BufRead> {
     let mut file = BufReader::new(std::fs::File::open(path)?);
     let bytes: Box<dyn Read> = match file.fill_buf()? {
@@ -35,7 +36,7 @@ fn element(start: &BytesStart<'_>) -> XmlElement {
 /// Calls `each` with every child of the root, and returns the root without its children.
 ///
 /// # Errors
-/// The file is no whole XML document, or its root is not called `root_name`.
+/// The file is not a complete XML document, or its root is not named `root_name`.
 pub fn for_each_child(
     path: &Path,
     root_name: &str,

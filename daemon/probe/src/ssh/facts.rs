@@ -10,11 +10,12 @@ use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tiebeam_devices::program::parse_number;
 
 const PRELUDE: &str = "set -f; export LC_ALL=C;";
-/// Sets `$t`, which ends a look at a dead file server, so such looks do not pile up on the device.
-/// The `timeout` of BusyBox before 1.30 needs `-t`.
+/// Sets `$t` to a `timeout` command, so that checks of a dead file server do not pile up on the
+/// device. BusyBox's `timeout` needs `-t` before version 1.30.
 const FIND_TIMEOUT: &str = "for t in 'timeout -s KILL 4' 'timeout -t 4 -s KILL' ''; do \
                             $t true 2>/dev/null && break; done;";
-/// Does what `mountpoint "$1"` does, where that program is missing. The kernel escapes blanks.
+/// A fallback for `mountpoint "$1"` if that program is missing. The kernel escapes spaces in
+/// /proc/mounts.
 const IS_MOUNTED: &str = concat!(
     r#"cd -P "$1" || exit 1; grep -qF " $(pwd -P | sed 's/ /\\040/g') " /proc/mounts || "#,
     r#"{ echo "$1 is not a mountpoint"; exit 1; }"#
@@ -22,10 +23,10 @@ const IS_MOUNTED: &str = concat!(
 /// The exit status of a program that `timeout` killed.
 const KILLED: &str = "137";
 
-/// The cells of the login, or why there was no login.
+/// The cells that one ssh login collected, or the reason why the login failed.
 pub type SshFacts = Result<BTreeMap<Check, Cell>, CheckFailure>;
 
-/// The commands whose output is a fact.
+/// The shell command whose output is the value of `check`.
 fn fact_command(target: &ProbeTarget, check: &Check) -> Option<String> {
     let boot_id = target.ssh.as_ref().map_or(&[][..], |config| &config.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
@@ -51,8 +52,8 @@ fn fact_command(target: &ProbeTarget, check: &Check) -> Option<String> {
     })
 }
 
-/// Logs in once for all of these checks. The facts are read side by side, so a mount that hangs
-/// costs only its own cell.
+/// Runs all of these checks in one ssh login. They run concurrently, so a hanging mount fails only
+/// its own cell.
 pub async fn collect_facts(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
@@ -73,7 +74,7 @@ pub async fn collect_facts(
     Ok(cells.collect())
 }
 
-/// Reads an exit status and the output behind it.
+/// Parses a line that consists of an exit status and the command's output.
 fn parse_fact(check: &Check, line: &str) -> Cell {
     let (status, text) = line.split_once(' ').unwrap_or((line, ""));
     let value = match (check, status) {
@@ -95,7 +96,8 @@ fn parse_fact(check: &Check, line: &str) -> Cell {
     value.ok_or_else(|| CheckFailureKind::Failed.with_reason(format!("the device says: {text}")))
 }
 
-/// The column before the percentage: names of file systems and mount points may hold blanks.
+/// Parses the free space from `df`. Uses the column before the percentage, because file system
+/// names and mount points may contain spaces.
 fn free_gib(table: &str) -> Option<f64> {
     let words: Vec<&str> = table.split(' ').collect();
     let before_percent = words.windows(2).filter(|pair| pair[1].ends_with('%'));

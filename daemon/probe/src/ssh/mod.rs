@@ -1,4 +1,5 @@
-//! Logging in with OpenSSH's own program, so the site's keys, jump hosts and known hosts hold.
+//! Logs in to devices with the OpenSSH client, so that the site's keys, jump hosts and known hosts
+//! apply.
 
 pub mod facts;
 
@@ -11,13 +12,14 @@ use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tokio::process::Command;
 
-/// Time for a login.
+/// The timeout of a login.
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The exit status of ssh for a failure of its own.
 const SSH_FAILED: i32 = 255;
-/// The first line of every script: it proves the login whatever the script does afterwards.
+/// Every script prints this line first. It proves that the login succeeded, whatever the script
+/// does afterwards.
 const GREETING: &str = "tiebeam-logged-in\n";
-/// The host's name in a file of known hosts that holds one pin.
+/// The host alias in a temporary known-hosts file that contains one pin.
 const ALIAS: &str = "device";
 
 /// This key exchange costs the client a sixth of the processor time of OpenSSH's default.
@@ -27,8 +29,8 @@ const CONFIG_CACHE_TTL: Duration = Duration::from_secs(600);
 
 static EXCHANGES: ResultCache<Option<String>> = ResultCache::new();
 
-/// Options that no site may change: a shared connection would pass by the pin, and a device gets no
-/// way back to the member.
+/// Options that a site cannot override. A shared connection would bypass the pin, and forwarding
+/// would give a device access to this node.
 const OPTIONS: [&str; 10] = [
     "BatchMode=yes",
     "ClearAllForwardings=yes",
@@ -84,7 +86,7 @@ impl ScratchFile {
         }
     }
 
-    /// Makes this file the only one with known hosts.
+    /// Makes this file the only known-hosts file of `command`.
     fn as_known_hosts(&self, command: &mut Command) {
         command
             .arg(format!("-oUserKnownHostsFile={}", self.0))
@@ -103,14 +105,14 @@ impl Drop for ScratchFile {
     }
 }
 
-/// One word for the device's shell, whatever characters the word has. Inside quotes fish still
-/// reads backslashes and csh still reads `!`, so both stand outside.
+/// Quotes one argument for the device's shell. Backslashes and `!` are escaped outside the quotes,
+/// because fish and csh interpret them even inside.
 pub fn shell_quote(word: &str) -> String {
     let escape = |c: char| if "'\\!".contains(c) { format!("'\\{c}'") } else { c.to_string() };
     format!("'{}'", word.chars().map(escape).collect::<String>())
 }
 
-/// A command for the device's shell.
+/// Quotes and joins `argv` into a command line for the device's shell.
 pub fn command_line(argv: &[String]) -> String {
     Vec::from_iter(argv.iter().map(|word| shell_quote(word))).join(" ")
 }
@@ -140,8 +142,8 @@ async fn invoke_ssh(
     subprocess::run(ssh, limit, OUTPUT_BYTES_MAX).await
 }
 
-/// Explains a failed login. The server's banner is among ssh's messages and may hold any words,
-/// so the messages count only if ssh itself has failed.
+/// Classifies a failed login. ssh's messages include the server's banner, which may contain
+/// anything, so they are only matched if ssh itself has failed.
 fn login_failure(ended: &SubprocessOutput) -> CheckFailure {
     let printed = ended.output.trim();
     if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
@@ -155,7 +157,7 @@ fn login_failure(ended: &SubprocessOutput) -> CheckFailure {
     }
 }
 
-/// Runs a script of `sh` on the device. An error means that there was no login.
+/// Runs an `sh` script on the device. An error means that the login failed.
 pub async fn run_script(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
@@ -175,8 +177,9 @@ pub async fn run_script(
     if config.credential.is_some() {
         let login = crate::credential::find_credential(logins, config.credential.as_ref())?;
         user = user.or(Some(&login.user));
-        // ssh closes every other inherited file. It opens this one anew, and so reads from the
-        // start; as input for the device the file is at its end.
+        // Pass the key on standard input, because ssh closes every other inherited file. ssh
+        // reopens the file and reads it from the start. Seek to the end, so that the key is not
+        // forwarded to the device as input.
         let mut key =
             subprocess::memory_file(&format!("{}\n", login.secret.trim().replace('\r', "")))?;
         let _ = key.seek(SeekFrom::End(0));
@@ -193,7 +196,7 @@ pub async fn run_script(
     }
 }
 
-/// The host key, without a login. A key that differs from the pin is an error.
+/// Fetches the host key without logging in. A key that differs from the pin is an error.
 pub async fn host_key(target: &ProbeTarget) -> Result<String, CheckFailure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
     let known = ScratchFile::new(&pinned.unwrap_or_default())?;

@@ -14,7 +14,7 @@ const HOST: &str = "HostSystem";
 const HOST_PROPERTIES: [&str; 4] =
     ["name", "hardware.systemInfo", "runtime.connectionState", "runtime.inMaintenanceMode"];
 
-/// One host in full, or all hosts in short.
+/// Queries the details of the host `name`, or a summary of all hosts if `name` is `None`.
 pub async fn query_hosts(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
@@ -34,7 +34,7 @@ pub async fn query_hosts(
     })
 }
 
-/// Sends a host into maintenance mode or out of it, unless the host is there already.
+/// Makes a host enter or exit maintenance mode, unless it is already in the requested state.
 pub async fn set_maintenance_mode(
     target: &ProbeTarget,
     logins: &DeviceCredentials,
@@ -65,7 +65,8 @@ pub async fn set_maintenance_mode(
     done
 }
 
-/// Properties of the objects of a kind that `start` lists in its property `list`.
+/// Retrieves `properties` of each object of type `kind` that is listed in the property `list` of
+/// the object `start`.
 async fn retrieve_properties(
     session: &mut VcenterSession,
     (start, list): ((&str, &str), &str),
@@ -85,7 +86,7 @@ async fn retrieve_properties(
     session.call("RetrieveProperties", ("PropertyCollector", &collector), &wanted).await
 }
 
-/// The hosts with their ids. The view ends with the session.
+/// Lists all hosts with their ids. vCenter destroys the container view when the session ends.
 async fn list_hosts(
     session: &mut VcenterSession,
 ) -> Result<Vec<(String, VcenterHost)>, CheckFailure> {

@@ -1,4 +1,4 @@
-//! A session with vCenter's SOAP service, only with the pinned key.
+//! A client session for vCenter's SOAP API, which checks the server's key against the pin.
 
 use crate::bmc::{self, tls};
 use crate::credential;
@@ -15,12 +15,13 @@ use tiebeam_devices::check_result::{CheckFailure, CheckFailureKind};
 use tiebeam_devices::device_config::ProbeTarget;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
-/// Time for one answer.
+/// Timeout for one response.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The answer about 2,500 hosts, vCenter's own limit, has a tenth of this.
+/// Maximum size of a response. The response for 2,500 hosts, vCenter's own limit, is a tenth of
+/// this.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// A piece of an answer.
+/// A fragment of an XML response.
 #[derive(Clone, Copy, Default)]
 pub struct Xml<'a>(pub &'a str);
 
@@ -40,7 +41,7 @@ impl<'a> Xml<'a> {
         }
     }
 
-    /// The first of those; empty if there is none.
+    /// The content of the first element with this name, or an empty fragment if there is none.
     pub fn first(self, name: &str) -> Xml<'a> {
         self.find_all(name).first().copied().unwrap_or_default()
     }
@@ -57,12 +58,12 @@ impl<'a> Xml<'a> {
     }
 }
 
-/// A login.
+/// An authenticated session with vCenter.
 pub struct VcenterSession {
     sender: SendRequest<Full<Bytes>>,
     host: String,
     cookie: Option<String>,
-    /// Names vCenter's managers.
+    /// The `ServiceContent` XML, which holds the ids of vCenter's managers.
     service_content: String,
     /// The pin of vCenter's key.
     pub key: String,
@@ -72,13 +73,13 @@ fn connection_failure(error: impl std::fmt::Display) -> CheckFailure {
     CheckFailureKind::Silent.with_reason(format!("vCenter does not answer: {error}"))
 }
 
-/// An element that names an object.
+/// Formats a managed object reference as an XML element.
 pub fn reference(element: &str, (kind, id): (&str, &str)) -> String {
     format!(r#"<{element} type="{kind}">{}</{element}>"#, escape(id))
 }
 
 impl VcenterSession {
-    /// Logs in. A key without a pin gets the password only if `trusts_first`.
+    /// Logs in. If no key is pinned yet, sends the password only if `trust_on_first_use` is set.
     pub async fn open(
         target: &ProbeTarget,
         logins: &DeviceCredentials,
@@ -116,7 +117,8 @@ impl VcenterSession {
         Xml(&self.service_content).first(name).text()
     }
 
-    /// Calls a method of an object. vCenter's own no is [`CheckFailureKind::Refused`].
+    /// Calls a method of a managed object. A SOAP fault is returned as
+    /// [`CheckFailureKind::Refused`].
     pub async fn call(
         &mut self,
         method: &str,

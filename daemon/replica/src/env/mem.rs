@@ -1,16 +1,18 @@
-//! A disk in memory that loses what a real one may lose, and a seeded random source.
+//! An in-memory disk that simulates data loss in crashes, and a seeded random number generator.
 //!
-//! [`MemDisk`] owns the model of durability that simulations and tests rely on: bytes count only
-//! after `sync`, names only after `sync_folder`, a power cut keeps all, none, or a seeded subset of
-//! the 512-byte sectors written since; a failed sync drops the dirty sectors for good, as Linux
-//! does. It is public because the simulation lives outside this crate. It must stay deterministic:
-//! the same calls and seeds give the same bytes.
+//! [`MemDisk`] defines the durability model for simulations and tests. Content is durable only
+//! after `sync`, and names only after `sync_folder`. A power cut preserves all, none, or a seeded
+//! subset of the unsynced 512-byte sectors. A failed sync drops the dirty sectors permanently, as
+//! on Linux.
+//!
+//! The module is public because the simulation lives outside this crate. It must stay
+//! deterministic, so that the same calls and seeds produce the same bytes.
 
 use super::{Disk, DiskError, FileId, OpenMode, Rng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bytes that a disk writes as a whole or not at all.
+/// Size of a sector, the unit that a disk writes atomically.
 pub const SECTOR_BYTES: usize = 512;
 
 /// SplitMix64: small, good enough for schedules, the same on every platform.
@@ -47,19 +49,19 @@ impl Rng for SeededRng {
 /// The fate of unsynced writes and renames in a simulated crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CrashMode {
-    /// The process died, the machine lives: everything written is still visible, and still not
+    /// Only the process died. All writes are still visible, but unsynced ones are still not
     /// durable.
     Kill,
     /// The power failed and nothing unsynced reached the platter.
     LoseAll,
     /// The power failed after everything had reached the platter.
     KeepAll,
-    /// The power failed in between: a subset of sectors and a prefix of the name changes, drawn
-    /// from this seed, reached the platter.
+    /// The power failed during write-back. The seed selects the subset of sectors and the prefix of
+    /// name changes that reached the disk.
     Random(u64),
 }
 
-/// Calls that reached the disk, to prove costs ("one write, one sync per group").
+/// Counts of disk calls, with which tests assert costs such as one write and one sync per batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskCallCounts {
     /// Calls of `write_at`.
@@ -74,11 +76,12 @@ pub struct DiskCallCounts {
 struct MemFile {
     bytes: Vec<u8>,
     synced_len: usize,
-    /// All bytes before this one are what they were at the last [`MemDisk::find_new`].
+    /// Length of the prefix that is unchanged since the last [`MemDisk::find_new`].
     searched_len: usize,
     /// Durable content of every sector that was written since it was last synced.
     undo: BTreeMap<usize, [u8; SECTOR_BYTES]>,
-    /// Sectors whose write-back failed: no later sync brings them back, only a new write does.
+    /// Sectors whose write-back failed. A later sync does not persist them unless they are written
+    /// again.
     lost: BTreeSet<usize>,
 }
 
@@ -222,14 +225,14 @@ impl MemDisk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A copy of the disk as it is now, unsynced writes included, that shares nothing with it.
+    /// Returns an independent copy of the disk, including its unsynced writes.
     pub fn image(&self) -> MemDisk {
         let machine = self.lock().clone();
         MemDisk { state: Arc::new(Mutex::new(machine)) }
     }
 
-    /// Stops the node and starts it again: handles are gone, faults are disarmed, and unsynced
-    /// writes are treated as `stop` says.
+    /// Simulates a crash and a restart. Closes all handles, disarms injected faults, and treats
+    /// unsynced writes according to `mode`.
     pub fn restart(&self, mode: CrashMode) {
         let mut machine = self.lock();
         machine.handles.clear();
@@ -264,7 +267,7 @@ impl MemDisk {
         }
     }
 
-    /// Stops the node when `point` is reached for the `nth` time (0: the next time).
+    /// Crashes the node when `point` is reached for the `nth` time, where 0 is the next time.
     pub fn crash_at(&self, point: &str, nth: u64) {
         self.lock().armed_crash = Some((point.to_owned(), nth));
     }
@@ -274,17 +277,19 @@ impl MemDisk {
         self.lock().calls_left = Some(calls);
     }
 
-    /// Lets the sync after `successes` more successful ones fail with an I/O error, and all later.
+    /// Makes every sync fail with an I/O error after `successes` more successful ones.
     pub fn fail_sync_after(&self, successes: u64) {
         self.lock().syncs_until_failure = Some(successes);
     }
 
-    /// Lets writes fail with [`DiskError::NoSpace`] that would make all files together longer.
+    /// Limits the total size of all files. A write beyond the limit fails with
+    /// [`DiskError::NoSpace`].
     pub fn limit_bytes(&self, bytes_max: Option<u64>) {
         self.lock().bytes_max = bytes_max;
     }
 
-    /// Turns one bit of a file over, durably: rot. False if there is no such byte.
+    /// Durably flips one bit of a file to simulate bit rot. Returns false if the byte does not
+    /// exist.
     pub fn flip_bit(&self, path: &str, offset: u64, bit: u8) -> bool {
         let mut machine = self.lock();
         let Some(&inode) = machine.names.get(path) else { return false };
@@ -299,25 +304,25 @@ impl MemDisk {
         true
     }
 
-    /// Lets every sync succeed without doing anything: a disk that lies, to prove that a test
-    /// would notice.
+    /// Turns every sync into a successful no-op, to prove that a test detects missing syncs.
     pub fn lie_about_syncs(&self) {
         self.lock().ignores_syncs = true;
     }
 
-    /// Calls so far.
+    /// The numbers of disk calls so far.
     pub fn call_counts(&self) -> DiskCallCounts {
         self.lock().calls
     }
 
-    /// The content of a file as a reader sees it now.
+    /// The current content of a file, including unsynced writes.
     pub fn content(&self, path: &str) -> Option<Vec<u8>> {
         let machine = self.lock();
         let inode = machine.names.get(path)?;
         machine.files.get(inode).map(|file| file.bytes.clone())
     }
 
-    /// The first file whose content, as a reader sees it now, is such. Copies nothing.
+    /// Returns the path of the first file whose current content satisfies `predicate`. Does not
+    /// copy the content.
     pub fn find(&self, predicate: impl Fn(&[u8]) -> bool) -> Option<String> {
         let machine = self.lock();
         let is_match =
@@ -325,8 +330,8 @@ impl MemDisk {
         machine.names.iter().find(|(_, inode)| is_match(inode)).map(|(path, _)| path.clone())
     }
 
-    /// As [`MemDisk::find`], in what was written since the last look by this call alone: each file
-    /// from `overlap` bytes before its first new byte.
+    /// Like [`MemDisk::find`], but searches only data that changed since the previous `find_new`.
+    /// The search in each file starts `overlap` bytes before its first changed byte.
     pub fn find_new(&self, overlap: usize, predicate: impl Fn(&[u8]) -> bool) -> Option<String> {
         let mut machine = self.lock();
         let MemDiskState { names, files, .. } = &mut *machine;
@@ -341,7 +346,7 @@ impl MemDisk {
         found
     }
 
-    /// Replaces the content of a file, or makes it, durably: what a test plants.
+    /// Durably creates or replaces a file, as setup for a test.
     pub fn put_file(&self, path: &str, bytes: &[u8]) {
         let mut machine = self.lock();
         let inode = match machine.names.get(path) {
@@ -385,7 +390,7 @@ impl MemDiskState {
         }
     }
 
-    /// Counts a call that changes the disk, and dies when its number is up.
+    /// Counts a call that changes the disk, and crashes once `calls_left` is used up.
     fn count_mutation(&mut self) -> Result<(), DiskError> {
         self.check_alive()?;
         if let Some(left) = &mut self.calls_left {
@@ -407,7 +412,7 @@ impl MemDiskState {
 
     fn check_space(&mut self, file: FileId, end: u64) -> Result<(), DiskError> {
         let Some(bytes_max) = self.bytes_max else { return Ok(()) };
-        // A file that was removed takes no room once nobody has it open.
+        // A removed file uses no space once its last handle is closed.
         let open = self.handles.values().map(|(inode, _)| *inode);
         let used: BTreeSet<u64> = self.names.values().copied().chain(open).collect();
         let bytes = |inode: &u64| self.files.get(inode).map(|body| body.bytes.len() as u64);
@@ -597,7 +602,7 @@ mod tests {
         assert_eq!(disk.find_new(0, has(2)), None);
         disk.write_at(file, 1540, &[4; 4]).unwrap();
         assert_eq!(disk.find_new(1, has(3)).as_deref(), Some("f/a"), "a word may begin before");
-        // What a power cut brings back is new again.
+        // Content that a power cut restores counts as changed.
         disk.restart(CrashMode::LoseAll);
         assert_eq!(disk.find_new(0, has(1)).as_deref(), Some("f/a"));
         assert!(disk.flip_bit("f/a", 7, 3));

@@ -1,6 +1,6 @@
 //! The errors of the log, and the reports of corruption.
 //!
-//! Values only. Wording here is read by operators: a path, a place, what it means.
+//! Operators read these messages, so each gives a path, a position and the meaning.
 
 use crate::entry::LogPosition;
 use crate::env::DiskError;
@@ -11,20 +11,20 @@ pub enum DamageReason {
     RecordInvalid,
     /// Neither head sector can be read.
     HeadsUnreadable,
-    /// The segment has another format: nothing is wrong with it, but a later version wrote it.
+    /// The segment is intact, but a later version wrote it in an unknown format.
     Format,
     /// A segment between two others is gone.
     SegmentMissing,
-    /// Valid records in an order that no writer makes.
+    /// The records are valid, but in an order that the writer never produces.
     OutOfOrder,
 }
 
-/// Damage: bytes that had been durable and are not what they were.
+/// Corruption of data that had been durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
     /// Path of the segment.
     pub path: String,
-    /// Offset of the first byte in doubt.
+    /// Offset of the first byte that may be corrupt.
     pub offset: u64,
     pub reason: DamageReason,
     /// The log is intact up to here.
@@ -49,23 +49,23 @@ impl std::fmt::Display for Damage {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FindingKind {
-    /// Worth knowing, harmless.
+    /// A harmless anomaly.
     Note,
-    /// The end of a write that was never acknowledged; the next start cuts it.
+    /// The remains of a write that was never acknowledged. The next start discards them.
     TornTail,
-    /// One of two head sectors is unreadable; the next groups write it again.
+    /// One of the two head sectors is unreadable. Later appends rewrite it.
     HeadUnreadable,
-    /// A snapshot is unreadable, an older one may serve.
+    /// A snapshot is unreadable. An older one may still be usable.
     SnapshotUnreadable,
     /// Acknowledged bytes are lost: the node must not vote.
     Damage,
 }
 
-/// Something that an offline check found.
+/// A problem or note that an offline check reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     pub kind: FindingKind,
-    /// File.
+    /// Path of the affected file.
     pub path: String,
     /// Offset in the file.
     pub offset: u64,
@@ -83,7 +83,7 @@ pub enum LogError {
         #[source]
         source: DiskError,
     },
-    /// A group could not be written. The log is poisoned.
+    /// A batch could not be written. The log is poisoned.
     #[error("a group could not be written to {path}")]
     Append {
         /// The segment.
@@ -91,7 +91,7 @@ pub enum LogError {
         #[source]
         source: DiskError,
     },
-    /// A group could not be made durable. The log is poisoned.
+    /// A batch could not be synced. The log is poisoned.
     #[error("{path} could not be synced")]
     Persist {
         /// The segment.

@@ -10,15 +10,16 @@
 //! 8192   records  crc32c 4 | length 4 | index 8 | term 8 | kind 1 | zeros 3 | payload
 //! ```
 //!
-//! A record's checksum starts from the segment's generation (random, new at every reuse) and the
-//! checksum of the record before it. So no byte of a recycled segment, and none of a cut tail, is
-//! ever valid again.
+//! A record's checksum is seeded with the segment's generation (random, and new at every reuse) and
+//! the checksum of the previous record. Leftovers in a recycled segment or a discarded tail can
+//! therefore never become valid again.
 
 use crate::entry::{EntryKind, HardState};
 
-/// Offsets of the two head sectors. They lie in different 4 KiB blocks: one bad block spoils one.
+/// Offsets of the two head sectors. They are in different 4 KiB blocks, so one bad block corrupts
+/// only one of them.
 pub(crate) const HEAD_OFFSETS: [u64; 2] = [0, 4096];
-/// Bytes of a head: one sector, which a disk writes as a whole.
+/// Size of a head. It is one sector, which a disk writes atomically.
 pub(crate) const HEAD_BYTES: usize = 512;
 /// Offset of the first record.
 pub(crate) const RECORDS_START: u64 = 8192;
@@ -29,16 +30,16 @@ pub(crate) const FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"TBRAFTLG";
 
-/// The head of a segment.
+/// The header of a segment, stored in each of its two head sectors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHead {
-    /// Whether bytes behind the last record may be leftovers instead of zeros.
+    /// Whether the bytes after the last record may be old data instead of zeros.
     pub recycled: bool,
-    /// Random number of this use of the file.
+    /// A random number that changes each time the file is reused.
     pub generation: u64,
     /// Number of the segment, which is in its name too.
     pub sequence: u64,
-    /// Counts the heads written; the higher one is the newer one.
+    /// Incremented at each write of a head. The head with the higher stamp is the newer one.
     pub stamp: u64,
     /// Offset up to which the records were durable when the head was written.
     pub durable_to: u64,
@@ -59,14 +60,15 @@ impl SegmentHead {
         out
     }
 
-    /// The format of the whole head in `sector`, or nothing if it is not one.
+    /// Returns the format version of the head in `sector`, or `None` if its checksum or magic is
+    /// wrong.
     pub(crate) fn format_version(sector: &[u8; HEAD_BYTES]) -> Option<u32> {
         let crc = crc32c::crc32c(&sector[..HEAD_BYTES - 4]);
         let is_intact = read_u32(sector, HEAD_BYTES - 4) == crc && &sector[..8] == MAGIC;
         is_intact.then(|| read_u32(sector, 8))
     }
 
-    /// The head in `sector`, or nothing if it is not one of this format.
+    /// Decodes the head in `sector`. Returns `None` if it is invalid or has another format version.
     pub(crate) fn decode(sector: &[u8; HEAD_BYTES]) -> Option<SegmentHead> {
         if SegmentHead::format_version(sector)? != FORMAT {
             return None;
@@ -87,11 +89,12 @@ pub(crate) enum RecordKind {
     Entry(EntryKind),
     /// A hard state.
     HardState,
-    /// The log begins anew behind (index, term).
+    /// Discards all entries. The log restarts after the record's index and term.
     Reset,
-    /// First record of a segment: ties it to the one before.
+    /// The first record of a segment, which links it to the previous segment.
     Link,
-    /// First record after a start: a random number that keeps a cut tail from coming back.
+    /// The first record after the log is opened. Its nonce changes the checksum chain, so that a
+    /// discarded tail cannot become valid again.
     Opened,
 }
 
@@ -122,7 +125,7 @@ impl RecordKind {
     }
 }
 
-/// The first bytes of a record, not yet checked.
+/// The decoded header of a record whose checksum is not verified yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RecordHeader {
     pub crc: u32,
@@ -148,7 +151,8 @@ impl RecordHeader {
         RECORD_HEADER as u64 + u64::from(self.length)
     }
 
-    /// The kind, if `record` (header and payload) is valid behind a record with checksum `chain`.
+    /// Verifies `record` (header and payload) against `chain`, the checksum of the previous record.
+    /// Returns the record's kind if it is valid.
     pub(crate) fn verify(&self, generation: u64, chain: u32, record: &[u8]) -> Option<RecordKind> {
         if checksum(generation, chain, &record[4..]) != self.crc {
             return None;
@@ -164,7 +168,7 @@ fn checksum(generation: u64, chain: u32, rest: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&seed), rest)
 }
 
-/// Appends records to a buffer, keeping the chain.
+/// Appends records to a buffer and chains their checksums.
 pub(crate) struct RecordEncoder<'a> {
     pub buffer: &'a mut Vec<u8>,
     pub generation: u64,
@@ -197,14 +201,15 @@ pub(crate) struct SegmentLink {
     /// The end offset of the previous segment, and the checksum of its last record.
     pub previous_end: u64,
     pub previous_chain: u32,
-    /// Random: a torn link that is written again with the same content must not bring back the
-    /// records that followed it.
+    /// A random number. Without it, rewriting a torn link with the same content would make the
+    /// records after it valid again.
     pub nonce: u64,
-    /// The hard state then: so the newest segments alone are enough.
+    /// The hard state at the start of the segment, so that recovery does not need the older
+    /// segments.
     pub hard_state: HardState,
 }
 
-/// Bytes of a Link's payload.
+/// Size of a link record's payload.
 pub(crate) const LINK_BYTES: usize = 44;
 /// Bytes of a hard state's payload.
 pub(crate) const HARD_STATE_BYTES: usize = 24;

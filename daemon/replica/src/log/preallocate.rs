@@ -1,8 +1,9 @@
-//! Makes segments before they are needed: filled with zeros, or recycled from the log's old end.
+//! Preallocates segments, either by filling a new file with zeros or by recycling a compacted
+//! segment.
 //!
-//! A segment is made under the name `spare-…` and renamed to its `seg-…` name only when both its
-//! heads are durable; so a file named `seg-…` without a readable head is damage, never an accident.
-//! Only the log's writer calls this.
+//! A segment is created as `spare-…` and renamed to `seg-…` only when both of its heads are
+//! durable. A `seg-…` file without a readable head is therefore always corrupt, and never the
+//! result of a crash. Only the log writer uses this module.
 
 use super::format::{HEAD_BYTES, HEAD_OFFSETS, RECORDS_START, SegmentHead};
 use super::scan::segment_path;
@@ -10,13 +11,13 @@ use crate::env::{Disk, DiskError, FileId, OpenMode, Rng};
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Zeros written and synced per step of preparation: a group that comes meanwhile waits for one
-/// step, about a millisecond.
+/// Bytes of zeros that one preallocation step writes and syncs. A batch that arrives meanwhile
+/// waits for one step, about a millisecond.
 const FILL_BYTES: usize = 1 << 20;
 /// Zeros per write. Linux caches a file in folios as large as its writes, and ext4 walks all blocks
 /// of a folio at each later append and sync.
 static ZEROS: [u8; 16 << 10] = [0; _];
-/// Spares kept; more are removed.
+/// Maximum number of spare files. Further ones are removed.
 const SPARES_MAX: usize = 2;
 
 /// A segment that has heads and no records.
@@ -37,14 +38,15 @@ struct PartialSegment {
     filled: u64,
 }
 
-/// The maker of segments.
+/// Creates and recycles segment files.
 #[derive(Debug)]
 pub(crate) struct SegmentAllocator {
     folder: String,
     segment_bytes: u64,
     spares: Vec<String>,
     filling: Option<PartialSegment>,
-    /// In order. A start may find two: one prepared, and one before it whose link was torn.
+    /// Prepared segments, in sequence order. At startup there may be two: a preallocated one, and
+    /// its predecessor whose link record was torn.
     ready: VecDeque<PreparedSegment>,
     next_sequence: u64,
 }
@@ -66,7 +68,8 @@ impl SegmentAllocator {
         self.ready.push_back(prepared);
     }
 
-    /// Takes over the spares that a start found: whole ones are kept, half-filled ones removed.
+    /// Takes over the spare files found at startup. Keeps complete ones up to the limit, and
+    /// removes the rest.
     pub(crate) fn adopt_spares<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -85,7 +88,8 @@ impl SegmentAllocator {
         Ok(())
     }
 
-    /// One bounded step towards the next segment. False when it is ready.
+    /// Does one bounded step of preparing the next segment. Returns false once the segment is
+    /// ready.
     pub(crate) fn step<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -123,7 +127,8 @@ impl SegmentAllocator {
         Ok(false)
     }
 
-    /// The next segment, made at once if none is ready: not filled then, and slower to write to.
+    /// Returns the next segment. If none is ready, creates one immediately without zero-filling it,
+    /// which makes writes to it slower.
     pub(crate) fn take_next<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -145,7 +150,7 @@ impl SegmentAllocator {
         self.ready.pop_front().ok_or(DiskError::NotFound { path })
     }
 
-    /// The first segment of a new log, filled at once.
+    /// Creates the first segment of a new log and zero-fills it immediately.
     pub(crate) fn create_first<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -158,9 +163,9 @@ impl SegmentAllocator {
         self.take_next(disk, rng)
     }
 
-    /// Gives a segment back whose entries are no longer needed. One at a time and durably, oldest
-    /// first, so that what is left has no gap. One that is gone already went with a former call,
-    /// which could not sync the folder.
+    /// Recycles or removes a segment whose entries are no longer needed. Segments must be dropped
+    /// durably, one at a time and oldest first, so that the remaining ones have no gap. The file
+    /// may be missing if an earlier call dropped it and then failed to sync the directory.
     pub(crate) fn recycle<D: Disk>(
         &mut self,
         disk: &mut D,

@@ -1,7 +1,8 @@
 //! Replays valid records into the log's entries and hard state.
 //!
-//! Pure; `scan` feeds it. An entry inside the log replaces everything from its index on, as raft
-//! does when a new leader overrules an old one; nothing is ever erased on disk for that.
+//! `scan` supplies the records, and this module does no I/O. An entry at an existing index replaces
+//! the log from that index on, as when a new raft leader overwrites entries. The replaced entries
+//! are never erased on disk.
 
 use super::format::{RecordKind, SegmentLink, decode_hard_state};
 use crate::entry::{Entry, HardState, LogPosition};
@@ -14,7 +15,7 @@ pub(crate) struct Replay {
     pub floor: LogPosition,
     pub entries: Vec<Entry>,
     pub hard_state: HardState,
-    /// Whether a link was seen: the first one says where the log begins.
+    /// Whether a link record has been replayed. The first one determines where the log begins.
     started: bool,
 }
 
@@ -24,7 +25,7 @@ impl Replay {
         self.entries.last().map_or(self.floor, Entry::position)
     }
 
-    /// Takes one valid record. False if it cannot follow what came before.
+    /// Applies one valid record. Returns false if it cannot follow the previous records.
     pub(crate) fn apply_record(
         &mut self,
         kind: RecordKind,
@@ -74,8 +75,8 @@ impl Replay {
 
     fn apply_entry(&mut self, entry: Entry) -> bool {
         if entry.index <= self.floor.index {
-            // An override of entries whose segment is gone, so this one is covered by a snapshot
-            // too: the log begins behind it.
+            // This entry overwrites entries whose segment was compacted, so a snapshot covers it
+            // too. The log begins after it.
             self.floor = entry.position();
             self.entries.clear();
             return entry.index > 0;

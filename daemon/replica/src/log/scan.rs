@@ -1,9 +1,9 @@
-//! Scans the segments of a log, and tells valid entries, a torn tail and corruption apart.
+//! Scans the segments of a log and distinguishes valid entries, a torn tail and corruption.
 //!
-//! Reads only; [`super::Log::open`] and [`super::verify`] call it. The rule: an invalid record
-//! above what the segment's head promises as durable is a torn tail, at or below it is damage. A
-//! segment that has a successor was durable to its end before the successor's first record was
-//! written, and that record (the link) pins the end and the last checksum.
+//! The scan is read-only, and is called by [`super::Log::open`] and [`super::verify`]. An invalid
+//! record after the durable watermark in the segment's head is a torn tail. One before the
+//! watermark is corruption. A segment is fully durable before its successor's first record is
+//! written. That record, the link, stores the segment's end offset and last checksum.
 
 use super::format::{
     FORMAT, HEAD_BYTES, HEAD_OFFSETS, RECORD_HEADER, RECORDS_START, RecordHeader, RecordKind,
@@ -16,7 +16,8 @@ use crate::env::{Disk, DiskError, FileId, OpenMode};
 
 /// Bytes read at once.
 const WINDOW_BYTES: usize = 1 << 20;
-/// A tail counts as ended where this many zeros follow. Only the report of a cut depends on it.
+/// A run of this many zeros marks the end of a torn tail. It affects only the reported size of the
+/// tail.
 const ZERO_RUN_BYTES: usize = 64 << 10;
 
 /// A segment that was read.
@@ -28,15 +29,15 @@ pub(crate) struct ScannedSegment {
     pub head: SegmentHead,
     /// The head sector, of two, that holds `head`.
     pub head_slot: usize,
-    /// Offset behind the last valid record, and its checksum.
+    /// The end offset of the last valid record. `chain` is that record's checksum.
     pub end: u64,
     pub chain: u32,
     pub max_index: u64,
-    /// Whether it has records at all; one prepared for later has none.
+    /// Whether the segment has any records. A preallocated segment has none.
     pub linked: bool,
 }
 
-/// All segments together.
+/// The result of scanning all segments.
 #[derive(Debug, Default)]
 pub(crate) struct LogScan {
     pub replay: Replay,
@@ -52,7 +53,7 @@ pub(crate) fn segment_path(folder: &str, sequence: u64) -> String {
     format!("{folder}/seg-{sequence:020}")
 }
 
-/// Reads everything in `folder`.
+/// Scans the segments in `folder` in order, and stops at the first corruption.
 pub(crate) fn scan<D: Disk>(disk: &mut D, folder: &str) -> Result<LogScan, DiskError> {
     let mut scan = LogScan::default();
     let mut sequences = Vec::new();
@@ -173,8 +174,9 @@ impl LogScan {
         Ok(())
     }
 
-    /// Replays the segment's records up to the first invalid one. The inner error is damage that
-    /// the records themselves show.
+    /// Replays the segment's records up to the first invalid one. The inner error reports
+    /// corruption that is evident from the records alone, such as a wrong order or a mismatched
+    /// link.
     #[allow(clippy::type_complexity)]
     fn replay_records<D: Disk>(
         &mut self,
@@ -217,7 +219,7 @@ impl LogScan {
         Ok(Ok(()))
     }
 
-    /// Whether a segment with this link may follow the one read before.
+    /// Checks that `link` matches the end of the previously scanned segment.
     fn check_link(&self, link: Option<SegmentLink>) -> Result<(), (String, u64, DamageReason)> {
         let Some(before) = self.segments.last() else { return Ok(()) };
         let fits = link.is_some_and(|link| {
@@ -229,14 +231,14 @@ impl LogScan {
         Err((before.path.clone(), before.end, DamageReason::RecordInvalid))
     }
 
-    /// Counts what lies behind the last valid record, for the report.
+    /// Counts the bytes after the last valid record and reports them as a torn tail.
     fn count_torn<D: Disk>(&mut self, disk: &mut D) -> Result<(), DiskError> {
         if self.damage.is_some() {
             return Ok(());
         }
         let last = self.segments.iter().rposition(|found| found.linked).unwrap_or(0);
         for found in self.segments.iter().skip(last) {
-            // Behind the records of a recycled segment lie those of its former life.
+            // Old records in a recycled segment cannot be distinguished from a torn tail.
             if found.head.recycled {
                 continue;
             }
@@ -274,7 +276,7 @@ fn read_heads<D: Disk>(
     Ok(heads)
 }
 
-/// Whether a head of the segment is whole, and of a format that is not read here.
+/// Whether the segment has an intact head with an unsupported format version.
 fn has_other_format<D: Disk>(disk: &mut D, file: FileId) -> Result<bool, DiskError> {
     for offset in HEAD_OFFSETS {
         let mut sector = [0; HEAD_BYTES];
@@ -287,7 +289,7 @@ fn has_other_format<D: Disk>(disk: &mut D, file: FileId) -> Result<bool, DiskErr
     Ok(false)
 }
 
-/// A part of a file in memory.
+/// A read buffer that holds a range of a file.
 struct ReadWindow {
     file: FileId,
     file_len: u64,
@@ -300,7 +302,7 @@ impl ReadWindow {
         ReadWindow { file, file_len, start: 0, buffer: Vec::new() }
     }
 
-    /// `length` bytes from `offset`, or nothing if the file is shorter.
+    /// Returns `length` bytes at `offset`, or `None` if the file is too short.
     fn fetch<D: Disk>(
         &mut self,
         disk: &mut D,
@@ -325,7 +327,8 @@ impl ReadWindow {
         Ok(Some(&self.buffer[from..from + length]))
     }
 
-    /// Bytes from `offset` to the last byte that is not zero before a long run of zeros.
+    /// Returns the number of bytes from `offset` through the last non-zero byte before a long run
+    /// of zeros.
     fn torn_tail_len<D: Disk>(&mut self, disk: &mut D, offset: u64) -> Result<u64, DiskError> {
         let mut torn = 0;
         let mut at = offset;

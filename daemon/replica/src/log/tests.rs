@@ -1,4 +1,5 @@
-//! Tables for recovery, and the property that no acknowledged group is ever lost or invented.
+//! Table tests of log recovery, and a property test that recovery never loses an acknowledged batch
+//! or invents one.
 
 use super::*;
 use crate::entry::EntryKind;
@@ -41,7 +42,7 @@ fn expect_damage(disk: &MemDisk) -> Damage {
     }
 }
 
-/// Three synced groups of one entry each; returns the offset behind every record.
+/// Appends three synced batches of one entry each. Returns the end offset of each record.
 fn append_three_entries(disk: &MemDisk) -> Vec<u64> {
     let (mut log, _) = open(disk);
     (1..=3)
@@ -90,8 +91,8 @@ fn all_synced_data_is_recovered() {
     assert!(verify(&mut disk.clone(), "log").unwrap().is_empty());
 }
 
-/// A disk with this segment, of which nothing arrived from `cut` on, nor the mark of what was
-/// written last: both heads say that it is durable up to `durable_to`.
+/// Returns a disk with this segment zeroed from `cut` on. The last header update is lost too, so
+/// both header copies record `durable_to` as the durable offset.
 fn torn_disk(segment: &[u8], cut: u64, durable_to: u64) -> MemDisk {
     let mut content = segment.to_vec();
     content[cut as usize..].fill(0);
@@ -113,7 +114,8 @@ fn a_tail_torn_at_any_byte_is_truncated_and_appends_continue() {
         let torn = torn_disk(&segment, cut, ends[1]);
         let (mut log, recovered) = open(&torn);
         assert_eq!(recovered.last().index, 2, "cut at {cut}");
-        // The bytes of an index below 256 end in zeros, so a cut may hide behind them.
+        // An index below 256 is encoded with trailing zeros, so `torn_bytes` may be less than the
+        // number of bytes written.
         assert!(recovered.torn_bytes <= cut - ends[1]);
         log.append(&synced_batch(vec![entry(3, 2, b"other")])).unwrap();
         torn.restart(CrashMode::LoseAll);
@@ -123,8 +125,8 @@ fn a_tail_torn_at_any_byte_is_truncated_and_appends_continue() {
     }
 }
 
-/// A new leader's entries take the place of a tail, and their group says that they are committed:
-/// torn anywhere, it must not say so of the tail.
+/// A new leader's batch replaces a log suffix and marks its own entries as committed. If the batch
+/// is torn at any byte, that commit index must not cover the old suffix.
 #[test]
 fn a_torn_batch_does_not_commit_the_suffix_that_it_replaces() {
     let disk = MemDisk::new();
@@ -163,7 +165,7 @@ fn a_bit_flip_in_durable_data_is_reported_with_its_offset() {
         assert_eq!(damage.reason, DamageReason::RecordInvalid);
         let findings = verify(&mut rotten.clone(), "log").unwrap();
         assert_eq!(findings[0].kind, FindingKind::Damage);
-        // Whatever the operator tries, looking changes nothing.
+        // Opening and verifying a damaged log must not modify it.
         assert_eq!(rotten.content(SEGMENT).map(|c| c.len()), Some(16 << 10));
     }
 }
@@ -188,7 +190,7 @@ fn one_corrupt_header_copy_is_tolerated_and_two_are_damage() {
     assert_eq!(expect_damage(&disk).reason, DamageReason::HeadsUnreadable);
 }
 
-/// A log over many small segments, compacted so that segments were recycled.
+/// Returns a log that has used many small segments, and has recycled them after compaction.
 fn recycled_log(disk: &MemDisk) -> Log<MemDisk> {
     let (mut log, _) = open(disk);
     for index in 1..=400 {
@@ -232,7 +234,8 @@ fn a_missing_or_corrupt_middle_segment_is_damage() {
     let mut missing = disk.image();
     missing.remove(&middle).unwrap();
     assert_eq!(expect_damage(&missing).reason, DamageReason::SegmentMissing);
-    // The mark in a sealed segment may be old; the next segment's link pins its end.
+    // A sealed segment's durable offset may be stale. The link in the next segment determines where
+    // it ends.
     let mut content = disk.content(&middle).unwrap();
     for slot in HEAD_OFFSETS {
         let slot = slot as usize;
@@ -348,13 +351,13 @@ fn a_failed_directory_sync_does_not_block_later_compaction() {
     for index in 1..=150 {
         log.append(&synced_batch(vec![entry(index, 1, &[index as u8; 200])])).unwrap();
     }
-    // So the call leaves it whose last step failed.
+    // Simulate a compaction that renamed the segment and then failed to sync the directory.
     disk.rename(&log.sealed[0].path, "log/spare-00000000000000000001").unwrap();
     assert!(log.compact_to(100).unwrap() > 1);
 }
 
-/// What the outside was told: the log after the last acknowledged group, and after the group that
-/// was under way when the node stopped.
+/// The expected log contents, either after the last acknowledged batch or after the batch that was
+/// in flight when the node stopped.
 #[derive(Default, Clone)]
 struct Model {
     floor: LogPosition,
@@ -403,8 +406,9 @@ fn random_batch(rng: &mut SeededRng, model: &Model, committed: u64, term: u64) -
     group
 }
 
-/// The groups since the last acknowledged one, each with the log before it. A recovered log must
-/// be one of these, with any number of the leading records of the group that followed.
+/// Finds the model that matches a recovered log. `since` lists the batches since the last
+/// acknowledged one, each with the log before it. The recovered log must equal one of those logs
+/// plus a prefix of its batch's records.
 fn find_matching_model(
     recovered: &Recovered,
     since: &[(Model, WriteBatch)],
@@ -437,7 +441,7 @@ fn matches_model(model: &Model, recovered: &Recovered) -> bool {
         && mine.eq(theirs)
 }
 
-/// Opens the log, crashing on the way now and then, until it is open.
+/// Opens the log, retrying after crashes that are injected at random.
 fn reopen(disk: &MemDisk, rng: &mut SeededRng) -> Result<(Log<MemDisk>, Recovered), String> {
     loop {
         if rng.one_in(3) {
@@ -452,8 +456,8 @@ fn reopen(disk: &MemDisk, rng: &mut SeededRng) -> Result<(Log<MemDisk>, Recovere
     }
 }
 
-/// A life of random groups, crashes and starts. `early` acknowledges before the sync: the bug that
-/// the property must catch.
+/// Runs a random sequence of batches, crashes and restarts. With `early`, batches are acknowledged
+/// before the sync, which is the bug that the property must catch.
 fn run_crash_scenario(seed: u64, early: bool) -> Result<(), String> {
     let mut rng = SeededRng::new(seed);
     let disk = MemDisk::new();

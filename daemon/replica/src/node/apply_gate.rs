@@ -6,9 +6,10 @@ use crate::entry::{Entry, EntryKind};
 use crate::membership::decode_raw_change;
 use raft::eraftpb;
 
-/// The index up to which a log proves itself committed: a conf change is only proposed after the
-/// previous one is applied. A torn write may keep both and lose the commit index. A node that then
-/// campaigned among the older members could win beside the current leader.
+/// Returns the highest index that the entries themselves prove to be committed. A conf change is
+/// proposed only after the previous one is applied, so the second to last is committed. A torn
+/// write may persist both changes but lose the commit index. The node could then campaign with the
+/// old membership and be elected alongside the current leader.
 pub(super) fn proven_commit(entries: &[Entry]) -> u64 {
     let mut changes = entries.iter().rev().filter(|entry| entry.kind == EntryKind::Conf);
     changes.nth(1).map_or(0, |entry| entry.index)
@@ -32,7 +33,7 @@ impl Node {
         }
     }
 
-    /// Hands out what waited for groups up to this one.
+    /// Releases the held entries that were waiting for batches up to `group`.
     pub(super) fn release_held(&mut self, group: u64) {
         while self.held_entries.front().is_some_and(|(waits, _)| *waits <= group) {
             if let Some((_, entries)) = self.held_entries.pop_front() {
@@ -91,9 +92,9 @@ mod tests {
         let change =
             node.step(Input::ProposeConf { ticket: 1, change: add, context: Bytes::new() });
         let first = node.step(propose(2, "a"));
-        // The change is committed, and this group says so.
+        // The change is committed, and this batch persists that commit index.
         let commit_batch = group(&node.step(Input::Persisted { group: group(&change) }));
-        // More is under way all the time.
+        // Keep a later batch pending, as under constant load.
         let more = node.step(propose(3, "b"));
         assert!(
             committed_payloads(&node.step(Input::Persisted { group: group(&first) })).is_empty()

@@ -1,23 +1,26 @@
 //! Batches the leader's messages, because each one wakes every follower.
 //!
-//! **Proposals go in rounds.** While one is on its way to a majority, a shell keeps what comes
-//! meanwhile, and hands it in as the next one: one message, one write and one sync for all of it.
+//! **Proposals are sent in rounds.** While one round is being replicated to a majority, the shell
+//! queues new proposals. It submits them together as the next round, which costs one message, one
+//! write and one sync.
 //!
-//! **A commit is told with the next entries.** If none follow soon, a shell asks for it to be told
-//! by itself. What a member was told is kept for each member: one that missed it is told again.
+//! **The commit index is sent with the next entries.** If no entries follow soon, the shell asks
+//! for a separate message. The last commit index sent is tracked per member, so that it can be
+//! resent to a member that missed it.
 
 use super::Node;
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
 
 impl Node {
-    /// Whether proposals are to be handed in now.
+    /// Whether the shell should submit proposals. False on a leader whose previous round is not
+    /// committed yet.
     pub fn accepts_proposals(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         !self.is_leader() || log.committed >= self.last_proposed.min(log.last_index())
     }
 
-    /// Members that have committed entries and do not know yet that they are committed.
+    /// The members that have committed entries, but have not been sent the commit index for them.
     pub fn peers_lacking_commit(&self) -> impl Iterator<Item = u64> {
         let raft = &self.raw.raft;
         let leads = raft.state == StateRole::Leader;
@@ -30,8 +33,8 @@ impl Node {
         lagging.map(|(id, _)| *id)
     }
 
-    /// Tells a member what is committed. One that takes nothing now learns of it with the next
-    /// heartbeat.
+    /// Sends the commit index to a member. If replication to that member is paused, it gets the
+    /// index with the next heartbeat.
     pub(super) fn send_commit(&mut self, to: u64) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader && raft.prs().get(to).is_some() {

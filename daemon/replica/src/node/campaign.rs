@@ -5,9 +5,9 @@ use super::Node;
 use raft::StateRole;
 
 impl Node {
-    /// Lets raft's time pass, with the election timeout of this node's own source: raft draws one
-    /// of a thread's, which no simulation could repeat. Each election gets another one; with the
-    /// same ones, two nodes that once campaigned together would do so for ever.
+    /// Ticks raft with an election timeout derived from this node's seed. Raft would draw the
+    /// timeout from a thread-local RNG, which a simulation cannot reproduce. Each election gets a
+    /// new timeout, because with fixed ones two nodes that collide once would collide forever.
     pub(super) fn tick_raft(&mut self) {
         let ticks = self.settings.ticks_to_election(self.elections);
         self.raw.raft.set_randomized_election_timeout(ticks);
@@ -26,8 +26,9 @@ impl Node {
         self.raw.raft.raft_log.applied < self.installed_index
     }
 
-    /// Campaigns at once if nobody else could win and all of the log is persisted. Raft refuses
-    /// while a committed change of membership is not applied; the call is repeated then.
+    /// Campaigns immediately if this node is the only voter and its entire log is persisted. Raft
+    /// ignores the campaign while a committed conf change is not applied, so this is called again
+    /// after apply.
     pub(super) fn campaign_if_only_voter(&mut self) {
         let log = &self.raw.raft.raft_log;
         if self.membership.is_only_voter(self.settings.raft_id)
@@ -97,12 +98,12 @@ mod tests {
         let leads = |one: &Output| matches!(one, Output::Role(role) if role.role == Role::Leader);
         assert!(outputs.iter().any(leads) && !sends(&outputs), "{outputs:?}");
         assert!(sends(&node.step(Input::Persisted { group: 1 })));
-        // From then on it speaks while it writes.
+        // Once the term is durable, the leader sends without waiting for its writes.
         assert!(sends(&ticks(&mut node)));
     }
 
-    /// After that, nobody else can tell the one that is left that it is alone: if it started again
-    /// and did not know it, it would ask the other one for its vote for ever.
+    /// After the removal, no peer can inform the remaining voter that it is alone. If it restarted
+    /// without the commit index, it would request the removed peer's vote forever.
     #[test]
     fn removing_the_only_peer_is_synced_before_it_is_applied() {
         let mut bus = RaftTestNetwork::new(&[1, 2]);

@@ -1,6 +1,7 @@
-//! Three nodes with real logs on simulated disks, under loss, duplication, reordering, cut links,
-//! slow disks, power cuts and snapshots, from a seed. After every event: one leader per term, the
-//! same entry at every index on every node and for ever, and no read that misses an answer.
+//! A seeded chaos test of three nodes with real logs on simulated disks. It injects message loss,
+//! duplication, reordering, cut links, slow disks, power cuts and snapshots. After every event it
+//! checks that each term has one leader, that an applied entry is the same on every node and never
+//! changes, and that no read misses an acknowledged write.
 
 use super::*;
 use crate::entry::{Entry, EntryKind};
@@ -12,15 +13,15 @@ use crate::snapshot::{self, SnapshotMeta};
 use std::collections::BTreeSet;
 
 const IDS: [u64; 3] = [1, 2, 3];
-/// Messages under way at once; more are lost, as on a full queue.
+/// Maximum number of messages in transit. Further ones are dropped, as by a full queue.
 const IN_TRANSIT_MAX: usize = 60;
 
 struct ChaosMember {
     disk: MemDisk,
     node: Node,
     log: Log<MemDisk>,
-    /// The batches that the log writer has not persisted yet, each with a snapshot to install
-    /// first.
+    /// The batches that the log writer has not persisted yet, each with an optional snapshot to
+    /// install first.
     batches: VecDeque<(WriteBatch, Option<(SnapshotMeta, Bytes)>)>,
     committed: VecDeque<Entry>,
     state: Vec<u64>,
@@ -178,7 +179,7 @@ impl ChaosCluster {
         self.process_outputs(id);
     }
 
-    /// The log writer takes one group.
+    /// Acts as the log writer and persists one batch.
     fn write(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
         let Some((group, install)) = member.batches.pop_front() else { return };
@@ -200,7 +201,7 @@ impl ChaosCluster {
         }
     }
 
-    /// The apply thread takes one entry.
+    /// Acts as the apply thread and applies one entry.
     fn apply(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
         let Some(entry) = member.committed.pop_front() else { return };
@@ -332,7 +333,7 @@ fn three_nodes_agree_whatever_happens_to_disks_and_network() {
         installs += world.oracle.installs;
         terms += world.oracle.leaders.len();
     }
-    // A run in which little happened would prove nothing.
+    // Check that the runs had enough activity to be meaningful.
     let happened = (acknowledged, reads, installs, terms);
     let enough = acknowledged > 1000 && reads > 1000 && installs >= 5 && terms > 60;
     assert!(enough, "{happened:?}");

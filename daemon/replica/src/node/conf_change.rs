@@ -32,7 +32,8 @@ impl Node {
 
     pub(super) fn on_conf_applied(&mut self, index: u64, accepted: bool) {
         if index <= self.installed_index {
-            // A snapshot came in between; it knows the members.
+            // A snapshot was installed in the meantime, and its membership already covers this
+            // change.
             return;
         }
         let change = self.conf_waiting.remove(&index).expect("a change is applied once, in order");

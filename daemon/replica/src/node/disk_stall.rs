@@ -1,9 +1,9 @@
-//! Detects a disk that hangs under the log. Heartbeats need no disk, so such a leader would
-//! otherwise stay leader and commit nothing.
+//! Detects a stall of the log's disk. Heartbeats need no disk, so a stalled leader would otherwise
+//! stay leader and commit nothing.
 //!
-//! So it hands the place to a voter that has on its disk what this node has not. If there is none,
-//! all disks hang together, and nobody would do better. A node whose log hangs does not want to
-//! lead: it asks for no votes and takes no place that is offered.
+//! A stalled leader transfers leadership to a voter that has persisted more entries. If there is no
+//! such voter, all disks are stalled and a transfer would not help. A stalled node neither requests
+//! votes nor accepts a leadership transfer.
 
 use super::{Node, Output};
 
@@ -13,7 +13,7 @@ impl Node {
         self.electable && !self.is_stalled
     }
 
-    /// Looks how long the oldest group has been waiting for the disk.
+    /// Updates the stall state from how long the oldest pending batch has waited for the disk.
     pub(super) fn check_disk_stall(&mut self) {
         let since = self.unpersisted.front().map_or(self.ticks, |oldest| oldest.since);
         let is_stalled = self.ticks - since >= self.settings.stall_ticks;
@@ -22,7 +22,7 @@ impl Node {
             self.apply_priority();
             self.outputs.push(Output::LogStalled(is_stalled));
         }
-        // Raft gives a transfer up after an election timeout; then the next one is tried.
+        // Raft aborts a transfer after an election timeout. The next candidate is tried then.
         if is_stalled && self.is_leader() && self.raw.raft.lead_transferee.is_none() {
             self.transfer_to_healthy_voter();
         }
@@ -50,7 +50,7 @@ mod tests {
     use crate::node::{Input, Node, Output, Role};
     use std::collections::VecDeque;
 
-    /// Works all of this off, while the disks of `hanging` take nothing.
+    /// Processes the inputs and all that follows from them. The nodes in `hanging` persist nothing.
     fn process_inputs(
         bus: &mut RaftTestNetwork,
         hanging: &[u64],
@@ -66,7 +66,8 @@ mod tests {
         }
     }
 
-    /// Lets time pass while the disks of `hanging` take nothing; who leads then?
+    /// Advances time while the nodes in `hanging` persist nothing. Returns the nodes that are
+    /// leaders afterwards.
     fn leaders_after(bus: &mut RaftTestNetwork, hanging: &[u64], ticks: usize) -> Vec<u64> {
         let ids: Vec<u64> = bus.nodes.keys().copied().collect();
         for _ in 0..ticks {
@@ -83,7 +84,7 @@ mod tests {
         process_inputs(&mut bus, &[first], [(first, propose(1, "x"))]);
         let after = leaders_after(&mut bus, &[first], 15);
         let newest = after.iter().copied().find(|id| *id != first).expect("another one leads");
-        // It would be asked in vain, and does not ask.
+        // The stalled node ignores a transfer and does not campaign.
         bus.nodes.get_mut(&newest).expect("it leads").receive(Input::Transfer { to: Some(first) });
         let later = leaders_after(&mut bus, &[first], 60);
         assert!(!later.contains(&first), "{later:?}");
@@ -93,7 +94,7 @@ mod tests {
     fn leadership_does_not_move_while_all_disks_are_stalled() {
         let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
         let first = bus.elect();
-        // The entries arrive, and no disk takes them.
+        // The entries are replicated, but no node persists them.
         process_inputs(&mut bus, &[1, 2, 3], [(first, propose(1, "x"))]);
         let leads = leaders_after(&mut bus, &[1, 2, 3], 60);
         assert!(leads.iter().all(|id| *id == first), "{leads:?}");

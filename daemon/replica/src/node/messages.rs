@@ -1,6 +1,6 @@
 //! The inputs and outputs of a raft node.
 //!
-//! Values only. A shell turns the outside into [`Input`]s and carries [`Output`]s out, in order.
+//! The shell turns external events into [`Input`]s, and carries out the [`Output`]s in order.
 
 use crate::entry::{Entry, LogPosition, WriteBatch};
 use crate::membership::{Change, ChangeError, Membership};
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb;
 
-/// Something that happened to a node.
+/// An event that the driver passes to a node.
 #[derive(Debug, Clone)]
 pub enum Input {
     /// The next tick of the driver's monotonic clock (100 ms in production).
@@ -31,7 +31,6 @@ pub enum Input {
     ProposeConf {
         /// The driver's number for this call.
         ticket: u64,
-        /// The change.
         change: Change,
         /// The member's record, applied together with the change.
         context: Bytes,
@@ -42,48 +41,43 @@ pub enum Input {
         /// The driver's number for this call.
         ticket: u64,
     },
-    /// Group `group` and all before it are written, and synced if they had to be.
+    /// The batch `group` and all earlier ones are written, and synced if they required it.
     Persisted {
-        /// Number of the newest such group.
+        /// Number of the newest persisted batch.
         group: u64,
     },
-    /// A group could not be written or synced: the node stops for good.
+    /// A batch could not be written or synced. The node halts permanently.
     PersistFailed,
     /// All entries up to `index` are applied (or a snapshot at `index` is installed).
-    Applied {
-        /// The index.
-        index: u64,
-    },
+    Applied { index: u64 },
     /// The entry of kind `Conf` at `index` was applied; to be sent before the `Applied` that
     /// covers it.
     ConfApplied {
         /// Index of the entry.
         index: u64,
-        /// Whether the state took it. All nodes decide the same.
+        /// Whether the state machine accepted the change. The result is the same on all nodes.
         accepted: bool,
     },
-    /// A snapshot is durable on this node; members that are too far behind are sent it.
+    /// A snapshot is durable on this node. Raft sends it to members that are too far behind.
     SnapshotTaken {
-        /// Position of its last applied entry.
+        /// Position of the last entry that the snapshot covers.
         position: LogPosition,
-        /// The members there.
+        /// The membership at that position.
         membership: Membership,
         /// The manifest in raft's message, from which the receiver fetches the chunks.
         manifest: Bytes,
     },
-    /// Forget entries up to `index` in memory. Must not pass the oldest snapshot kept.
-    Compact {
-        /// The index.
-        index: u64,
-    },
-    /// Hand leadership to `to`, or to the voter that is furthest.
+    /// Drops the in-memory entries up to `index`, which must not exceed the oldest retained
+    /// snapshot.
+    Compact { index: u64 },
+    /// Transfers leadership to `to`, or by default to the most up-to-date voter.
     Transfer {
         /// Raft id of the next leader.
         to: Option<u64>,
     },
-    /// Sends the commit index to a member that lacks it: see [`Node::untold`].
+    /// Sends the commit index to a member that lacks it. See [`Node::peers_lacking_commit`].
     ///
-    /// [`Node::untold`]: crate::Node::untold
+    /// [`Node::peers_lacking_commit`]: crate::Node::peers_lacking_commit
     SendCommit {
         /// Raft id.
         to: u64,
@@ -93,40 +87,41 @@ pub enum Input {
         /// Raft id.
         peer: u64,
     },
-    /// The snapshot that [`Envelope::snapshot_index`] announced was delivered or not. Without this call
-    /// the peer gets no more entries.
+    /// Reports whether the snapshot announced by [`Envelope::snapshot_index`] was delivered. The
+    /// peer gets no more entries until this is reported.
     SnapshotSent {
         /// Raft id.
         peer: u64,
-        /// Whether the peer has it.
+        /// Whether the peer received the snapshot.
         delivered: bool,
     },
-    /// Whether this node may become leader. One that lacks acknowledged history must not.
+    /// Sets whether this node may become leader. A node that lacks acknowledged history must not.
     Electable(bool),
-    /// This node's leader priority above the default. It refuses its vote to a candidate with a
-    /// lower priority and no more entries, so it wins wherever its vote is needed. While it is not
-    /// electable it refuses nobody.
+    /// Sets this node's leader priority above the default. The node denies its vote to a candidate
+    /// with a lower priority and no more entries, so it wins whenever its vote is needed. The
+    /// priority has no effect while the node is not electable.
     Priority(u32),
 }
 
 /// An action for the driver. Actions must be performed in order.
 #[derive(Debug, Clone)]
 pub enum Output {
-    /// Hand the group to the log writer, in order; then [`Input::Persisted`] or
+    /// Pass the batch to the log writer, in order. Then send [`Input::Persisted`] or
     /// [`Input::PersistFailed`].
     Persist(WriteBatch),
-    /// Send to a peer now. Messages that promise something are held back until it is persisted.
+    /// Send these messages now. The node has already delayed those that depend on a write until it
+    /// was persisted.
     Send(Vec<Envelope>),
-    /// The proposal is in this leader's log at (index, term). Whether it takes effect is known when
-    /// that index is applied: with this term it did, with another it never will.
+    /// The proposal was appended to this leader's log at `position`. It has taken effect if the
+    /// entry that is applied at that index has the same term. Otherwise it never will.
     Proposed {
-        /// The call.
+        /// The ticket of the proposal.
         ticket: u64,
         position: LogPosition,
     },
-    /// The call changed nothing and never will.
+    /// The request was rejected and will never take effect.
     Refused {
-        /// The call.
+        /// The ticket of the request.
         ticket: u64,
         reason: Refusal,
     },
@@ -134,60 +129,61 @@ pub enum Output {
     Committed(Vec<Entry>),
     /// The read may be answered once `index` is applied on this node.
     ReadReady {
-        /// The call.
+        /// The ticket of the read.
         ticket: u64,
-        /// The index.
+        /// The read index.
         index: u64,
     },
     /// No quorum confirmed the read in time.
     ReadFailed {
-        /// The call.
+        /// The ticket of the read.
         ticket: u64,
     },
-    /// Whether the log's disk hangs. This node's proposals may then be in no other log.
+    /// Whether the log's disk is stalled. If so, this node's proposals may not be in any other log.
     LogStalled(bool),
     /// Role, term or leader changed.
     Role(RoleReport),
-    /// Raft's members changed, at the index of the entry or snapshot that did it.
+    /// Raft's membership changed.
     MembersChanged {
-        /// The index.
+        /// Index of the entry or snapshot that changed the membership.
         index: u64,
-        /// The members now.
+        /// The new membership.
         membership: Membership,
     },
-    /// A leader sent a snapshot. Fetch what `manifest` names, make it durable, restore the state
-    /// from it, then let the log writer have the [`Output::Persist`] with `group` that follows,
-    /// then [`Input::Applied`]. On failure do none of this and restart the node.
+    /// The leader sent a snapshot. Fetch the chunks listed in `manifest`, make them durable, and
+    /// restore the state from them. Then pass the following [`Output::Persist`] with the number
+    /// `group` to the log writer, and send [`Input::Applied`]. On failure, do none of this and
+    /// restart the node.
     InstallSnapshot {
-        /// The group that puts the snapshot in place of the log.
+        /// Number of the batch that replaces the log with the snapshot.
         group: u64,
-        /// Its position.
+        /// Position of the last entry that the snapshot covers.
         position: LogPosition,
-        /// The members there.
+        /// The membership at that position.
         membership: Membership,
         /// The manifest from the leader's [`Input::SnapshotTaken`].
         manifest: Bytes,
     },
-    /// `peer` needs a snapshot of at least `index` and there is none: take one.
+    /// Take a snapshot. `peer` needs one that covers at least `index`, and none exists.
     SnapshotWanted {
         /// Raft id.
         peer: u64,
-        /// The index.
+        /// The minimum index of the snapshot.
         index: u64,
     },
-    /// The node has stopped for good: it sends, acknowledges and proposes nothing any more.
+    /// The node has halted permanently. It sends, acknowledges and proposes nothing further.
     Halted(Halt),
 }
 
 /// The reason for a refusal. Nothing was proposed, so the call may go to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// Another node leads, or none.
+    /// This node is not the leader.
     NotLeader {
         /// Raft id of the leader, if known.
         leader: Option<u64>,
     },
-    /// Too much is under way (bytes uncommitted, reads, or a change of membership).
+    /// Too much is pending: uncommitted bytes, reads, or another membership change.
     TooBusy,
     /// Leadership is being handed over.
     Transferring,
@@ -205,8 +201,8 @@ pub enum Refusal {
 pub enum Halt {
     /// The log could not be written.
     PersistFailed,
-    /// A leader knows that this raft id had acknowledged `acknowledged`, and the log ends before.
-    /// The node must come back under a new raft id.
+    /// The log ends before an index that, according to the leader, this raft id has acknowledged.
+    /// The node must rejoin with a new raft id.
     LogLost {
         /// Index that was acknowledged.
         acknowledged: u64,
@@ -225,9 +221,8 @@ pub enum Halt {
 pub enum Role {
     /// Follows a leader or waits for one (learners too).
     Follower,
-    /// Asks for votes, or whether it would get them.
+    /// Requests votes or pre-votes.
     Candidate,
-    /// Leads.
     Leader,
 }
 
@@ -236,7 +231,7 @@ pub enum Role {
 pub struct RoleReport {
     /// This node's role.
     pub role: Role,
-    /// Its term.
+    /// The current term.
     pub term: u64,
     /// Raft id of the leader of that term, if known.
     pub leader: Option<u64>,
@@ -254,8 +249,8 @@ impl Envelope {
         self.message.to
     }
 
-    /// The index of the snapshot that this message offers, if it does: its chunks go by another
-    /// way, and [`Input::SnapshotSent`] must follow.
+    /// The index of the snapshot that this message offers, if any. The chunks are transferred
+    /// separately, and the driver must report the result with [`Input::SnapshotSent`].
     pub fn snapshot_index(&self) -> Option<u64> {
         (self.message.get_msg_type() == eraftpb::MessageType::MsgSnapshot)
             .then(|| self.message.get_snapshot().get_metadata().index)
@@ -266,7 +261,8 @@ impl Envelope {
         self.message.get_entries().len()
     }
 
-    /// The bytes for [`Input::Message`]. Done by the sender's thread, not by raft's.
+    /// Encodes the message for [`Input::Message`]. Call this on the sending thread, to keep the
+    /// work off the raft thread.
     pub fn encode(&self) -> Vec<u8> {
         self.message.write_to_bytes().expect("a message of a proto3 type without required fields")
     }
@@ -277,11 +273,11 @@ impl Envelope {
 pub struct PeerReport {
     /// Raft id.
     pub id: u64,
-    /// Index up to which it has acknowledged.
+    /// The highest index that the peer has acknowledged.
     pub matched: u64,
-    /// Whether it was heard of in the last election timeout.
+    /// Whether the peer responded within the last election timeout.
     pub recently_active: bool,
-    /// Whether it is being sent a snapshot.
+    /// Whether a snapshot is being sent to the peer.
     pub in_snapshot: bool,
 }
 
@@ -294,11 +290,11 @@ pub struct Status {
     pub role: RoleReport,
     /// The members.
     pub membership: Membership,
-    /// Known to be committed.
+    /// The highest index known to be committed.
     pub commit: u64,
-    /// Reported as applied.
+    /// The highest index reported as applied.
     pub applied: u64,
-    /// Durable in this node's log.
+    /// The highest index that is durable in this node's log.
     pub persisted: u64,
     /// Position before the first entry in memory.
     pub floor: LogPosition,
@@ -306,6 +302,6 @@ pub struct Status {
     pub last: LogPosition,
     /// The peers; empty unless this node leads.
     pub peers: Vec<PeerReport>,
-    /// Whether it has stopped for good.
+    /// The reason for the halt, if the node has halted.
     pub halted: Option<Halt>,
 }

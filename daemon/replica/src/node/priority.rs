@@ -1,10 +1,12 @@
 //! Leader priority, and its effect on this node's votes.
 //!
-//! Raft refuses a vote to a candidate of a lower priority that has no more entries than the voter.
-//! A node that may not lead refuses nobody for it, or there might be no leader at all; and a member
-//! that the leader itself chose is never refused for its priority. Nor is one whose log ends in a
-//! later term: raft compares the numbers of entries alone there, and a voter that kept some that
-//! nobody else has would refuse the only candidate that can win.
+//! Raft denies a vote to a candidate that has a lower priority and no more entries than the voter.
+//! This module turns that rule off in three cases.
+//!
+//! First, on a node that may not lead, because otherwise there might be no leader at all. Second,
+//! for the target of a leadership transfer. Third, for a candidate whose log ends in a later term.
+//! Raft compares only the last indexes here, so a voter with stale entries that no other node has
+//! would reject the only candidate that can win.
 
 use super::Node;
 use raft::eraftpb::{Message, MessageType};
@@ -25,7 +27,8 @@ impl Node {
         self.raw.raft.set_priority(i64::from(priority));
     }
 
-    /// Hands a message to raft.
+    /// Passes a message to raft, and ignores the priority for vote requests that are exempt from
+    /// it.
     pub(super) fn step_raft(&mut self, message: Message) -> raft::Result<()> {
         let kind = message.get_msg_type();
         let is_vote_request =

@@ -1,13 +1,13 @@
 //! Linearizable reads: many waiting reads share one round of the read index.
 //!
-//! Raft drops a read index silently when there is no leader, when a new leader has committed
-//! nothing yet, or when messages are lost. So a round that is not answered in time is asked again
-//! under a new number, and a read that waited too long is given up by name. The lease is never
-//! used. Pure bookkeeping; [`super::Node`] does the asking.
+//! Raft silently drops a read index request if there is no leader, if a new leader has committed
+//! nothing yet, or if messages are lost. A round that times out is therefore retried under a new
+//! number, and a read that has waited too long fails with its ticket. Leader leases are never used.
+//! This module only does the bookkeeping, and [`super::Node`] sends the requests.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Rounds under way at once: one asks while others are on the wire.
+/// Maximum number of rounds in flight. A new round can start before earlier ones are answered.
 const ROUNDS_MAX: usize = 4;
 
 #[derive(Debug)]
@@ -25,7 +25,8 @@ struct PendingRead {
 /// The reads that wait for an index.
 #[derive(Debug)]
 pub(super) struct PendingReads {
-    /// Random number of this run: an answer to the node's former life must not count.
+    /// A random number per process run, so that responses to requests from before a restart are
+    /// ignored.
     nonce: u64,
     next_round: u64,
     waiting: VecDeque<PendingRead>,
@@ -48,7 +49,7 @@ impl PendingReads {
         }
     }
 
-    /// Reads that wait.
+    /// Number of pending reads.
     pub(super) fn count(&self) -> usize {
         self.count
     }
@@ -58,7 +59,8 @@ impl PendingReads {
         self.count += 1;
     }
 
-    /// The context of the next round, if reads wait for one.
+    /// Starts a round for the waiting reads and returns its request context. Returns `None` if no
+    /// read is waiting or too many rounds are in flight.
     pub(super) fn start_round(&mut self, tick: u64) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
             return None;
@@ -72,7 +74,8 @@ impl PendingReads {
         Some(context)
     }
 
-    /// Tickets of the round that raft answered; none if it was asked again meanwhile.
+    /// Completes the round that raft answered and returns its tickets. Returns none if the round
+    /// has been retried in the meantime.
     pub(super) fn complete_round(&mut self, context: &[u8]) -> Vec<u64> {
         let (Some(nonce), Some(number)) = (context.get(..8), context.get(8..16)) else {
             return Vec::new();
@@ -89,7 +92,8 @@ impl PendingReads {
         round.reads.into_iter().map(|read| read.ticket).collect()
     }
 
-    /// Puts rounds back that were not answered in time, and returns the tickets given up.
+    /// Requeues the reads of rounds that timed out, and returns the tickets of reads that have
+    /// waited too long.
     pub(super) fn tick(&mut self, tick: u64) -> Vec<u64> {
         let late = |round: &ReadRound| tick >= round.requested_tick + self.retry_ticks;
         let late: Vec<u64> =
@@ -112,14 +116,14 @@ impl PendingReads {
         given_up
     }
 
-    /// Asks everything again: the leader that was asked is none any more.
+    /// Requeues all reads in flight, because their requests went to the previous leader.
     pub(super) fn on_leader_change(&mut self) {
         for (_, round) in std::mem::take(&mut self.rounds) {
             self.waiting.extend(round.reads);
         }
     }
 
-    /// All tickets, given up at once.
+    /// Abandons all pending reads and returns their tickets.
     pub(super) fn abandon_all(&mut self) -> Vec<u64> {
         self.on_leader_change();
         self.count = 0;

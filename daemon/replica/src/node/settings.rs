@@ -5,39 +5,40 @@
 /// Limits and timing of a node. Times are in ticks.
 #[derive(Debug, Clone)]
 pub struct NodeSettings {
-    /// This node's raft id: it never comes back to a node that lost its log.
+    /// This node's raft id. A node that has lost its log never gets the same id again.
     pub raft_id: u64,
-    /// Ticks without a leader before an election, at least.
+    /// Minimum number of ticks without a leader before an election.
     pub election_tick: usize,
-    /// Ticks added to that on this node for its first election; later ones are drawn from
-    /// `run_nonce`. Nodes should differ.
+    /// Extra ticks before this node's first election, which should differ between nodes. For later
+    /// elections they are derived from `run_nonce`.
     pub election_extra: usize,
     /// Ticks between heartbeats.
     pub heartbeat_tick: usize,
-    /// Ticks that a write of the log may take before its disk is said to hang. As many as an
-    /// election needs: then a hanging disk costs no more time than a dead node.
+    /// Ticks after which a pending log write counts as a disk stall. The default equals the
+    /// election timeout, so a stalled disk causes no longer an outage than a dead node.
     pub stall_ticks: u64,
-    /// Random number of this run; an answer to a read of a former run must not count. The times of
-    /// elections follow from it, too.
+    /// A random number per process run. It makes the node ignore read responses from an earlier
+    /// run, and seeds the election timeouts.
     pub run_nonce: u64,
-    /// Payload bytes of an append message. 1 MiB: a lost one costs little.
+    /// Maximum payload of an append message. With the default of 1 MiB, a lost message is cheap to
+    /// resend.
     pub message_bytes_max: u64,
-    /// Append messages under way to one peer.
+    /// Maximum number of append messages in flight to one peer.
     pub inflight_max: usize,
-    /// Payload bytes proposed and not committed; above, proposals are refused. 64 MiB: what a
-    /// slow disk works off in a second.
+    /// Maximum bytes of uncommitted payloads, above which proposals are rejected. A slow disk
+    /// writes the default of 64 MiB in a second.
     pub uncommitted_bytes_max: u64,
-    /// Payload bytes handed to apply at once, so that ticks come between.
+    /// Maximum payload bytes released for apply at once, so that ticks can run in between.
     pub committed_bytes_max: u64,
-    /// Payload bytes of one entry. 8 MiB: the largest configuration is 4 MiB.
+    /// Maximum payload of one entry. The default of 8 MiB is twice the largest configuration.
     pub entry_bytes_max: usize,
-    /// Reads that wait at once.
+    /// Maximum number of pending reads.
     pub reads_max: usize,
 }
 
 impl NodeSettings {
-    /// The defaults for a node: ticks of 100 ms, elections after 1 to 2 s. `seed` is random; it
-    /// gives the node its own election time and its run its number.
+    /// The default settings: ticks of 100 ms, and elections after 1 to 2 s. The random `seed`
+    /// determines the node's first election timeout and its run nonce.
     pub fn new(raft_id: u64, seed: u64) -> Self {
         NodeSettings {
             raft_id,
@@ -55,7 +56,7 @@ impl NodeSettings {
         }
     }
 
-    /// Ticks without a leader before the next election of a node that began `elections` before.
+    /// The election timeout in ticks for a node that has started `elections` elections so far.
     pub(super) fn ticks_to_election(&self, elections: u64) -> usize {
         let extra = match elections {
             0 => self.election_extra,
@@ -64,13 +65,13 @@ impl NodeSettings {
         self.election_tick + extra
     }
 
-    /// Between how many times elections are drawn: enough that two nodes rarely meet, and no more,
-    /// because it is time without a leader.
+    /// The number of different election timeouts. It is just large enough that two nodes rarely
+    /// collide, because a longer timeout means more time without a leader.
     fn election_spread(&self) -> usize {
         self.election_tick.div_ceil(2)
     }
 
-    /// The most that [`NodeSettings::ticks_to_election`] gives.
+    /// An upper bound for [`NodeSettings::ticks_to_election`].
     pub(super) fn election_ticks_max(&self) -> usize {
         self.election_tick + self.election_extra.max(self.election_spread())
     }
@@ -98,7 +99,7 @@ impl NodeSettings {
     }
 }
 
-/// A number that has nothing of its origin (splitmix64).
+/// Hashes a number with SplitMix64.
 fn splitmix64(number: u64) -> u64 {
     let mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -108,7 +109,7 @@ fn splitmix64(number: u64) -> u64 {
 
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The log begins behind the snapshot, or ends before it.
+    /// The log begins after the snapshot's index, or ends before it.
     #[error("the log from {floor} to {last} does not fit the snapshot at {snapshot}")]
     LogDoesNotFit {
         /// Index before the log's first entry.

@@ -1,7 +1,7 @@
 //! Raft's in-memory storage: the entries since the last compaction, at most a snapshot interval.
 //!
-//! Entries are here before they are on disk (raft asks for them at once); the node tells raft
-//! separately what is persisted. Only [`super::Node`] uses this.
+//! Entries are stored here before they are on disk, because raft reads them immediately. The node
+//! reports to raft separately which ones are persisted. Only [`super::Node`] uses this.
 
 use crate::entry::{Entry, EntryKind, HardState, LogPosition};
 use crate::membership::Membership;
@@ -19,7 +19,8 @@ pub(super) struct MemStorage {
     hard_state: HardState,
     membership: Membership,
     snapshot: eraftpb::Snapshot,
-    /// A member that needs a newer snapshot than there is, and from which index.
+    /// The raft id of a member that needs a newer snapshot than the current one, and the minimum
+    /// index of that snapshot.
     snapshot_request: Cell<Option<(u64, u64)>>,
 }
 
@@ -50,7 +51,7 @@ impl MemStorage {
         self.floor
     }
 
-    /// Appends entries; the first may lie inside, then it replaces what follows.
+    /// Appends entries, replacing any existing ones from the first new index on.
     pub(super) fn append(&mut self, entries: Vec<eraftpb::Entry>) {
         let Some(first) = entries.first() else { return };
         let prefix_len = first.index.checked_sub(self.floor.index + 1);
@@ -60,7 +61,7 @@ impl MemStorage {
         self.entries.extend(entries);
     }
 
-    /// Drops entries up to `index`, but never the last one's position.
+    /// Drops the entries up to `index`. The position of the last dropped entry becomes the floor.
     pub(super) fn compact(&mut self, index: u64) {
         while self.entries.front().is_some_and(|entry| entry.index <= index) {
             if let Some(entry) = self.entries.pop_front() {
@@ -69,13 +70,13 @@ impl MemStorage {
         }
     }
 
-    /// Takes a snapshot in place of everything.
+    /// Discards all entries in favour of a snapshot at `position`.
     pub(super) fn reset_to(&mut self, position: LogPosition) {
         self.floor = position;
         self.entries.clear();
     }
 
-    /// The snapshot that members which are behind the floor are sent.
+    /// Sets the snapshot that is sent to members that need compacted entries.
     pub(super) fn set_snapshot(
         &mut self,
         position: LogPosition,
@@ -159,7 +160,7 @@ impl Storage for MemStorage {
             self.snapshot_request.set(Some((to, newer_than)));
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
-        // A member ignores a snapshot that does not know it yet.
+        // A member ignores a snapshot whose membership does not include it.
         if !Membership::from_conf_state(meta.get_conf_state()).contains(to) {
             self.snapshot_request.set(Some((to, meta.index + 1)));
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());

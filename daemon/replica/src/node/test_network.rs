@@ -26,7 +26,8 @@ pub struct RaftTestNetwork {
     pub cut: BTreeSet<u64>,
     pub applied: BTreeMap<u64, Vec<Bytes>>,
     pub outputs: BTreeMap<u64, Vec<Output>>,
-    /// Bodies are not modelled: a snapshot stands for the payloads applied by its giver.
+    /// The payloads that the sender had applied, by snapshot index. They substitute for real
+    /// snapshot bodies.
     pub snapshots: BTreeMap<u64, Vec<Bytes>>,
 }
 
@@ -48,7 +49,7 @@ impl RaftTestNetwork {
         self.process_queue(VecDeque::from([(id, input)]));
     }
 
-    /// Inputs that come before what follows from any of them.
+    /// Processes the queued inputs first, and then all inputs that result from them.
     pub fn process_queue(&mut self, mut queue: VecDeque<(u64, Input)>) {
         while let Some((id, input)) = queue.pop_front() {
             let Some(node) = self.nodes.get_mut(&id) else { continue };

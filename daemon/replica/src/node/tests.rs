@@ -1,5 +1,5 @@
-//! Nodes without disks: one alone, and three over a bus of messages. Each of raft's known traps
-//! has its test here or beside the code that avoids it.
+//! Tests of diskless raft nodes: a single node, and three nodes on a message bus. Each known raft
+//! pitfall has a test here or next to the code that avoids it.
 
 use super::test_network::{RaftTestNetwork, initial_state, settings};
 use super::*;
@@ -12,7 +12,8 @@ pub(super) fn single_node() -> Node {
     Node::new(settings(1), initial_state(Membership::from_voters([1]))).unwrap()
 }
 
-/// Everything a shell with a perfect disk and instant apply would answer, until nothing is left.
+/// Drives the node until it is idle, as if persisting and applying were instant and never failed.
+/// Returns all outputs.
 pub(super) fn run_until_idle(node: &mut Node) -> Vec<Output> {
     let mut outputs = Vec::new();
     let mut queue = VecDeque::from(node.ready());
@@ -173,7 +174,7 @@ fn proposals_are_refused_while_uncommitted_bytes_exceed_the_limit() {
     assert!(outputs.iter().any(|one| matches!(one, Output::Proposed { ticket: 3, .. })));
 }
 
-/// A member of these voters, in whose log another one's removal is the newest entry.
+/// Returns a start state with these voters, whose last log entry removes the member `removed`.
 fn start_with_removal(removed: u64, voters: &[u64]) -> NodeStartState {
     let raw = Change::Remove(removed).to_raft(Bytes::new());
     let entry = Entry {
@@ -188,8 +189,8 @@ fn start_with_removal(removed: u64, voters: &[u64]) -> NodeStartState {
 
 #[test]
 fn a_sole_voter_becomes_leader_after_applying_its_conf_change() {
-    // The log of a cluster of two whose second member was removed: raft refuses to campaign while
-    // a committed change is not applied.
+    // This is the log of a two-node cluster whose second member was removed. Raft does not campaign
+    // while a committed conf change is unapplied.
     let hard_state = HardState { term: 1, vote: 1, commit: 2 };
     let begun = NodeStartState { hard_state, ..start_with_removal(2, &[1, 2]) };
     let mut node = Node::new(settings(1), begun).unwrap();
@@ -302,7 +303,7 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
         },
     );
     bus.input(1, Input::Compact { index: mark.index });
-    // The joining node is seeded as `join` does it: with a snapshot that already names it.
+    // Seed the joining node as `join` does, with a snapshot that already lists it as a member.
     let learner = Change::AddLearner(2);
     let joined = Membership::from_voters([1]).with_change(learner).unwrap();
     let mut seeded = initial_state(joined);
@@ -329,7 +330,7 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
         _ => false,
     };
     assert!(bus.outputs_of(2).iter().any(installed), "{:?}", bus.nodes[&2]);
-    // What apply still had to say of a log that the snapshot has replaced.
+    // Deliver a late apply result for an entry that the snapshot has replaced.
     bus.input(2, Input::ConfApplied { index: 1, accepted: true });
     bus.input(1, propose(21, "late"));
     bus.tick(6);
@@ -351,7 +352,7 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
 #[test]
 fn a_leader_that_commits_its_own_removal_steps_down() {
     let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
-    // The leader of before proposed it, wrote it to this node alone, and was gone.
+    // The previous leader proposed the removal, replicated it only to this node, and then failed.
     let hard_state = HardState { term: 1, vote: 0, commit: 1 };
     let begun = NodeStartState { hard_state, ..start_with_removal(1, &[1, 2, 3]) };
     bus.nodes.insert(1, Node::new(settings(1), begun).unwrap());
@@ -513,7 +514,7 @@ fn a_snapshot_may_be_applied_before_it_is_persisted() {
     });
     let group = group.expect("the log begins anew");
     assert_eq!(group.reset, Some(LogPosition { index: 50, term: 2 }));
-    // State is there at once; the log's writer still waits for its disk.
+    // `State` installs the snapshot immediately, while the log writer still waits for the disk.
     node.step(Input::Applied { index: 50 });
     assert_eq!(node.status().applied, 1);
     let outputs = node.step(Input::Persisted { group: group.number });

@@ -6,15 +6,18 @@ use crate::membership::decode_change;
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{RaftLog, Storage};
 
-/// Whether a message asks for a vote, real or tentative.
+/// Whether a message requests a vote or a pre-vote.
 pub(super) fn is_vote_request(message: &Message) -> bool {
     let kind = message.get_msg_type();
     matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
 }
 
-/// Passes a message of member `from` to member `to`, or says why not. `from_learner` is what this
-/// node has applied: one that lags may know the leader of today as a learner, or as one that may
-/// not ask for votes, and learns better only from that leader. So a learner may speak like a voter.
+/// Validates a message from member `from` to member `to`, and returns the reason if it must be
+/// dropped.
+///
+/// `from_learner` reflects only the membership that this node has applied. A lagging node may still
+/// see the current leader or a candidate as a learner, and can catch up only through that leader. A
+/// learner may therefore send appends, heartbeats and vote requests.
 pub(super) fn validate_message(
     message: &Message,
     from: u64,
@@ -66,8 +69,8 @@ pub(super) fn validate_message(
     Ok(())
 }
 
-/// The first index at which a leader's append contradicts an entry that is committed here. Raft
-/// would keep the own entry and refuse all later appends, silently and for ever.
+/// Returns the first index at which a leader's append conflicts with a locally committed entry.
+/// Raft would keep its own entry and silently reject all later appends.
 pub(super) fn committed_conflict(append: &Message, log: &RaftLog<impl Storage>) -> Option<u64> {
     let entries = append.get_entries().iter().map(|entry| (entry.index, entry.term));
     let claims = [(append.index, append.log_term)].into_iter().chain(entries);

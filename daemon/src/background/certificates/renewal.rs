@@ -1,9 +1,10 @@
 //! Renews the node certificate, at two thirds of its life or after the node's address changed. The
 //! master signs the existing key, and the node switches without a restart.
 //!
-//! Peers know each other by the hash of that key, so a node whose certificate has expired still
-//! reaches the master and is renewed too. The master signs with the key of the authority, which
-//! every voter has; a sole voter so renews itself. What is written and served here is this node's.
+//! Peers identify each other by the hash of that key, so a node with an expired certificate can
+//! still reach the master and renew it. The master signs with the CA key, which every voter has, so
+//! a sole voter renews its own certificate. This module writes and serves only the local node's
+//! certificate.
 
 use crate::background::certificates::serving;
 use crate::cluster::Cluster;
@@ -27,21 +28,22 @@ use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// Pause after a renewal that failed.
+/// Delay before a failed renewal is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Pause while there may be no master yet, and how often that is believed.
+/// The delay and the number of the first, fast retries. After a start there may be no master yet.
 const FAST_RETRY_DELAY: Duration = Duration::from_secs(1);
 const FAST_RETRIES: u32 = 30;
-/// Warnings are logged every so many looks: once a day.
+/// Number of polls between logged warnings, which amounts to one day.
 const WARN_EVERY: u32 = 2880;
-/// Hosts beside the address that a certificate is made out to.
+/// Maximum number of host names in a certificate, in addition to the node's configured address.
 const HOSTS_MAX: usize = 8;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RenewalRequest {
-    /// A certificate request (PEM), which proves that it has the key.
+    /// A certificate signing request (PEM), which proves that the node has the private key.
     pub request: String,
-    /// Hosts, without port, that the certificate is to be valid for beside its address.
+    /// Host names, without ports, that the certificate must cover in addition to the node's
+    /// address.
     #[serde(default)]
     pub hosts: Vec<String>,
 }
@@ -51,30 +53,31 @@ pub enum RenewalError {
     /// A certificate or key cannot be read, made or written.
     #[error("a certificate cannot be made or kept")]
     Certificate(#[source] CaError),
-    /// The one that is there, or the new one, cannot be read.
+    /// The current or the new certificate is unparsable, or does not belong to this node.
     #[error("the {0} certificate is none of this node")]
     Foreign(&'static str),
-    /// This node does not have the key of the authority.
+    /// This node does not have the CA key.
     #[error("this node does not have the authority's key yet")]
     NoAuthority,
     /// State has no member with the requester's key.
     #[error("the request is not by the member's own key")]
     NotAMember,
-    /// Dates would be made from a wall clock that is not believed.
+    /// The wall clock is suspect, so the validity dates could be wrong.
     #[error("the wall clock of this node is suspect: put it right, or accept it with clock_accept")]
     ClockSuspect,
-    /// The wall clock shows a time at which there was no authority yet.
+    /// The wall clock is earlier than the start of the CA certificate's validity.
     #[error("the wall clock is behind: the cluster's authority begins at {0}; put it right")]
     ClockBehind(Time),
-    /// The master gave none.
+    /// The request to the master failed.
     #[error("the master was asked in vain")]
     Remote(#[source] RemoteError),
-    /// Peers cannot be shown the new one.
+    /// The new certificate cannot be used for peer connections.
     #[error("the new certificate cannot be used")]
     Peers(#[source] PeerTlsError),
 }
 
-/// Renews this node's certificate whenever it is due, and warns of every one that ends soon.
+/// Renews this node's certificate whenever it is due, and warns about any certificate that expires
+/// soon.
 pub async fn run(engine: Arc<Engine>) {
     let (mut polls, mut failures) = (0_u32, 0_u32);
     loop {
@@ -117,7 +120,8 @@ fn first_certificate(pem: &str, which: &'static str) -> Result<CertSummary, Rene
     all.into_iter().next().ok_or(RenewalError::Foreign(which))
 }
 
-/// The hosts by which this node is reached, by its own settings and by the configuration.
+/// The hosts at which this node is reachable, according to its node settings and the cluster
+/// configuration.
 fn own_hosts(engine: &Engine) -> Vec<String> {
     let mut hosts = engine.settings.load().hosts();
     let address = address_of(&engine.applied.state(), engine.identity.raft_id());
@@ -126,11 +130,11 @@ fn own_hosts(engine: &Engine) -> Vec<String> {
     hosts
 }
 
-/// Whether one of these hosts is not in the certificate: clients would refuse it there.
+/// Whether the certificate omits one of `hosts`. Clients that connect to that host would reject it.
 fn lacks_host(certificate: &CertSummary, hosts: &[String]) -> bool {
     hosts.iter().any(|host| {
         let name = match host.parse::<IpAddr>() {
-            // "All addresses" is in no certificate.
+            // A wildcard listen address never appears in a certificate.
             Ok(address) if address.is_unspecified() => return false,
             Ok(address) => format!("IP:{address}"),
             Err(_) => format!("DNS:{host}"),
@@ -179,8 +183,9 @@ fn check_clock(engine: &Engine) -> Result<(), RenewalError> {
     }
 }
 
-/// Nothing is signed before the authority began. A clock that shows such a time is behind, as after
-/// a start without a battery, and the certificate would be over as soon as it is right.
+/// Fails if `now` is before the CA certificate's validity. The clock is then behind, as after a
+/// boot without an RTC battery, and a new certificate could be expired as soon as the clock is
+/// corrected.
 fn check_ca_started(authority: &CertSummary, now: Time) -> Result<(), RenewalError> {
     match now < authority.not_before {
         true => Err(RenewalError::ClockBehind(authority.not_before)),
@@ -188,8 +193,8 @@ fn check_ca_started(authority: &CertSummary, now: Time) -> Result<(), RenewalErr
     }
 }
 
-/// A certificate for a member, signed here, for its own hosts and the configured one. The master
-/// alone signs, so one place compares the member's key with State.
+/// Issues a certificate for a member, which covers the requested hosts and its configured address.
+/// Only the master signs, so this is the only place that checks the member's key against State.
 ///
 /// # Errors
 /// [`RenewalError`]: this node cannot sign, or the key is not the one that State knows.
@@ -226,13 +231,14 @@ pub fn issue(
     authority.issue_node(&public_key, &node, &hosts, now).map_err(RenewalError::Certificate)
 }
 
-/// Hashes of keys are kept with and without the name of the function.
+/// Compares two key hashes, which may be stored with or without the `sha256:` prefix.
 fn is_same_key(one: &str, other: &str) -> bool {
     let hex = |text: &str| text.strip_prefix("sha256:").unwrap_or(text).to_owned();
     hex(one) == hex(other)
 }
 
-/// When certificates end, in seconds since 1970, for `/metrics`: name, and 0 if there is none.
+/// The name and the expiry of each certificate, in Unix seconds, for `/metrics`. The expiry of a
+/// missing certificate is 0.
 pub fn expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {
     let facts = serving::describe_certificates(engine);
     let end = |name: &str| {
@@ -246,7 +252,7 @@ pub fn expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {
     [("node", end("node")), ("clients", end("clients")), ("authority", end("authority"))]
 }
 
-/// A certificate for this node, signed by the cluster's authority.
+/// Requests a certificate for this node from the master, signed by the cluster's CA.
 async fn request_certificate(
     cluster: &Cluster,
     request: &RenewalRequest,
@@ -262,7 +268,8 @@ mod tests {
     use super::*;
     use crate::local::ca::tests::{NOW, Pki};
 
-    /// A node that started with such a clock took a certificate that was over once it was right.
+    /// With such a clock, a node would get a certificate that is expired once the clock is
+    /// corrected.
     #[test]
     fn a_clock_from_before_the_authority_signs_nothing() {
         let authority = first_certificate(&Pki::new().ca, "authority's").expect("it is read");

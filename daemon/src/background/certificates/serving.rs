@@ -1,7 +1,7 @@
-//! The certificates in use, the check of a new one, and the switch to it.
+//! Describes the certificates in use, validates a new one, and switches to it.
 //!
-//! State says which certificate clients are to see; this module makes the node serve it, without
-//! dropping a connection, as soon as the change is applied here.
+//! State determines which certificate clients see. This module starts to serve it as soon as the
+//! change is applied locally, without dropping connections.
 
 use crate::engine::Engine;
 use crate::local::ca;
@@ -30,10 +30,10 @@ pub enum CertificatesError {
     /// The stored private key cannot be opened with this node's keys.
     #[error("the private key of the certificate in ssl cannot be opened")]
     Open(#[source] crate::local::keys::KeyError),
-    /// TLS does not take them.
+    /// The TLS library rejects the certificates.
     #[error("the certificates cannot be served")]
     Serve(#[source] tiebeamd_front::tls::TlsError),
-    /// A stored certificate or key is not one.
+    /// A stored certificate or key cannot be parsed.
     #[error("a certificate or key is malformed")]
     Malformed(#[source] CertError),
 }
@@ -42,11 +42,11 @@ pub enum CertificatesError {
 pub struct ServedCertificate {
     /// The chain, PEM.
     pub chain: String,
-    /// Its key, PEM.
+    /// The private key, PEM.
     pub key: Secret<String>,
-    /// Authorities of client certificates, PEM.
+    /// The CA certificates that are trusted for client certificates, PEM.
     pub client_authorities: String,
-    /// Whether clients are asked for one.
+    /// Whether a client certificate is requested or required.
     pub mode: ClientCertMode,
 }
 
@@ -66,7 +66,8 @@ pub fn select_certificate(
     let authority = own(ca::CA_CERTIFICATE)?;
     let sealed = state.config.get(&path(&["ssl", "key"])).map(|node| node.to_sealed_value());
     let key = match sealed.as_ref().and_then(tree::sealed_text).map(|text| open_key(keys, text)) {
-        // A node that was away starts all the same, or it would never fetch the key.
+        // A node that was offline during a key rotation must still start, or it could never fetch
+        // the new key.
         Some(Err(CertificatesError::Open(KeyError::UnknownKey(number)))) => {
             let shown = "the node's own certificate is shown";
             tracing::warn!(number, "the cluster key of the certificate in ssl is missing: {shown}");
@@ -114,7 +115,7 @@ fn parse_material(serving: &ServedCertificate) -> Result<TlsMaterial, Certificat
     ))
 }
 
-/// TLS for `state`.
+/// Builds the TLS configuration for `state`.
 ///
 /// # Errors
 /// See [`CertificatesError`].
@@ -131,7 +132,7 @@ pub fn build_tls(
     Ok(Arc::new(tls))
 }
 
-/// To nodes that join, the node's own certificate is shown, with the authority that issued it.
+/// Serves the node's own certificate, with its CA certificate, to joining nodes.
 fn serve_joining(data: &Path, keys: &NodeKeys, tls: &TlsState) -> Result<(), CertificatesError> {
     let own = |name: &str| ca::read_certificate(data, name).map_err(CertificatesError::Read);
     let authority = own(ca::CA_CERTIFICATE)?;
@@ -153,7 +154,8 @@ fn switch_certificates(engine: &Engine, state: &State) -> Result<(), Certificate
     serve_joining(&engine.data, &engine.keys, &engine.tls)
 }
 
-/// Serves what the newest State and the files say: a certificate or a key is another one now.
+/// Reloads the served certificates from the latest State and the files. Call it after a certificate
+/// or a key has changed.
 pub fn reload_certificates(engine: &Engine) {
     if let Err(error) = switch_certificates(engine, &engine.applied.state()) {
         tracing::error!(error = %report::chain(&error), "certificates not switched");
@@ -165,8 +167,8 @@ fn ssl_revision(state: &State) -> Option<u64> {
     state.config.revision_at(&path(&["ssl"]))
 }
 
-/// Serves what the newest State says, and gives the revision of its section `ssl`. For the start:
-/// the snapshot, with which [`build_tls`] was made, may be older than the log.
+/// Serves the certificates of the latest State, and returns the revision of its `ssl` section.
+/// Called at startup, because [`build_tls`] used the snapshot, which may be older than the log.
 ///
 /// # Errors
 /// See [`CertificatesError`].
@@ -176,8 +178,8 @@ pub fn catch_up(engine: &Engine) -> Result<Option<u64>, CertificatesError> {
     Ok(ssl_revision(&state))
 }
 
-/// Follows the section `ssl` of State, of which `served` is in force, and serves what it says,
-/// until the node stops.
+/// Switches the certificates whenever State's `ssl` section changes, until the node stops. `served`
+/// is the revision that is being served initially.
 pub async fn watch_ssl_section(engine: Arc<Engine>, mut served: Option<u64>) {
     let mut changes = engine.applied.follow_cluster();
     loop {
@@ -204,10 +206,10 @@ pub async fn watch_ssl_section(engine: Arc<Engine>, mut served: Option<u64>) {
 const FOREIGN_CA_WARNING: &str = "clients that trust only the cluster's ca.crt refuse this certificate: give \
                        them its authority";
 
-/// Checks a certificate that somebody wants served.
+/// Validates a certificate that a user has submitted for serving.
 ///
 /// # Errors
-/// What is wrong, naming the parameter.
+/// The certificate is invalid. The message names the offending parameter.
 pub fn validate_certificate(
     engine: &Engine,
     offer: &CertificateInput,
@@ -285,7 +287,7 @@ fn first_certificate(pem: &str) -> Option<CertSummary> {
     certificate::summaries_from_pem(pem).ok()?.into_iter().next()
 }
 
-/// The certificates in use, without keys.
+/// Describes the certificates in use as JSON, without their keys.
 pub fn describe_certificates(engine: &Engine) -> Value {
     let state = engine.applied.state();
     let read = |name: &str| {
@@ -303,14 +305,15 @@ pub fn describe_certificates(engine: &Engine) -> Value {
     })
 }
 
-/// Warnings of certificates that end soon, lack their issuer, or do not cover all members.
+/// Warnings about certificates that expire soon, are not valid yet, lack their issuer, or do not
+/// cover all members.
 pub fn warnings(engine: &Engine) -> Vec<String> {
     let all = describe_certificates(engine);
     let now = crate::local::clock::wall_now();
     let state = engine.applied.state();
     let stored = |name| state.config.at(&["ssl"]).and_then(|ssl| ssl.string_field(name));
     let has_site_certificate = stored("certificate").is_some();
-    // An authority that has not begun comes first: its node certificates cannot be renewed.
+    // Check the CA first. Node certificates cannot be renewed while it is not valid yet.
     let early = ["authority", "node", "clients"].into_iter().find_map(|name| {
         let begins = tiebeam_proto::time::Time::parse(all[name]["not_before"].as_str()?)?;
         (begins > now).then(|| not_yet_valid_warning(name, begins, has_site_certificate))
@@ -346,8 +349,9 @@ fn not_yet_valid_warning(
     )
 }
 
-/// A member that joined after `cert_update`, or was restored at another address: clients refuse it,
-/// and all of them are lost when it becomes the master.
+/// Warns about members that the site certificate does not cover, because they joined after
+/// `cert_update` or were restored at another address. Clients reject such a member, so they all
+/// lose access if it becomes the master.
 fn coverage_warning(state: &State) -> Option<String> {
     let certificate = state.config.value(&path(&["ssl", "certificate"]))?;
     let address = |node: &u32| {

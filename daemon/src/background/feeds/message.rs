@@ -1,4 +1,4 @@
-//! Formats a record for a feed: JSON for programs, and one fixed text for people.
+//! Formats a record for a feed, as JSON for programs and in a fixed text format for people.
 
 use crate::engine::Engine;
 use serde::{Deserialize, Serialize};
@@ -6,16 +6,16 @@ use serde_json::{Value, json};
 use tiebeam_devices::check_result::sanitize_line;
 use tiebeam_proto::record::JobRecord;
 
-/// One message.
+/// A notification that is sent to a feed's receiver.
 #[derive(Serialize)]
 pub struct FeedMessage {
-    /// The same whenever the message is repeated.
+    /// Stays the same when the message is redelivered.
     pub id: String,
     #[serde(rename = "type")]
     kind: String,
     timestamp: Value,
     data: Value,
-    /// One line.
+    /// A one-line summary.
     #[serde(skip)]
     pub title: String,
 }
@@ -28,7 +28,7 @@ impl FeedMessage {
         title: &str,
     ) -> FeedMessage {
         let cluster = &engine.applied.state().cluster.name;
-        // A restored cluster uses the numbers of records again.
+        // A restored cluster reuses record numbers, so the id includes the incarnation.
         let incarnation = engine.applied.state().cluster.incarnation;
         let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
         let page = data["job"].as_str().map_or("history".to_owned(), |job| format!("jobs/{job}"));
@@ -42,7 +42,7 @@ impl FeedMessage {
         FeedMessage { id, kind: kind.to_owned(), timestamp, data, title }
     }
 
-    /// The message of a job or an event.
+    /// Builds the message for the record of a job or an event.
     pub fn from_record(engine: &Engine, index: u64, record: &Value) -> FeedMessage {
         let text = |key: &str| record[key].as_str().unwrap_or_default();
         let pick =
@@ -80,7 +80,8 @@ impl FeedMessage {
         FeedMessage { timestamp: record["stages"]["finished"].clone(), ..message }
     }
 
-    /// The message of records that are gone. No record can have its id any more.
+    /// Builds the message for records that were deleted before they were sent. Its id is the last
+    /// deleted index, which no other message can use.
     pub fn for_gap(engine: &Engine, from: u64, to: u64) -> FeedMessage {
         let title = format!("records {from} to {to} were deleted before this feed sent them");
         FeedMessage::new(engine, (to.to_string(), "gap"), json!({"from": from, "to": to}), &title)

@@ -21,21 +21,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CURSOR_EVERY: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a failure.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// Receivers restart, and nobody should be woken for that.
+/// Time after which a failing feed is reported as a problem. A mere restart of the receiver should
+/// not raise an alert.
 const STUCK_AFTER: Duration = Duration::from_secs(3600);
-/// Records in one reading.
+/// Number of records per read of the history.
 const PAGE: u64 = 500;
 
-/// One feed on this master.
+/// The sender task and the cursor of one feed on this master.
 #[derive(Default)]
 struct FeedSender {
-    /// Outlives a change of the feed's entry, so that such a change repeats nothing.
+    /// Index of the last record sent. It survives a change of the feed's configuration, so that no
+    /// message is repeated.
     sent: Arc<AtomicU64>,
-    /// The task, and the revision of the entry that it has read.
+    /// The sender task, and the revision of the feed's configuration that it uses.
     task: Option<(u64, AbortOnDropHandle<()>)>,
 }
 
-/// Keeps a task for each feed while this node is the master.
+/// Runs one sender task per feed while this node is the master.
 pub async fn run_feeds(engine: Arc<Engine>) {
     let (mut running, mut cursor_saved_at) =
         (BTreeMap::<String, FeedSender>::new(), Instant::now());
@@ -49,7 +51,8 @@ pub async fn run_feeds(engine: Arc<Engine>) {
         running.retain(|name, _| section.is_some() && state.config.at(&[SECTION, name]).is_some());
         for (name, entry) in section.into_iter().flat_map(|all| all.iter()) {
             let FeedSender { sent, task } = running.entry(name.to_string()).or_default();
-            // A sender formats users' text, so its panic restarts the sender and not the node.
+            // A sender formats user input, so a panic in it restarts only the sender and not the
+            // node.
             task.take_if(|(revision, work)| *revision != entry.revision() || work.is_finished());
             if task.is_none() {
                 sent.fetch_max(state.feed_cursor(name), Relaxed);
@@ -66,7 +69,7 @@ pub async fn run_feeds(engine: Arc<Engine>) {
             for fed in
                 all.filter(|fed| fed.cursor > state.feed_cursor(&fed.feed)).collect::<Vec<_>>()
             {
-                // A lost entry only makes the next master repeat more.
+                // If this proposal is lost, the next master only redelivers more messages.
                 let _ = engine.proposer.propose(Body::Fed(fed)).await;
             }
         }
@@ -113,13 +116,13 @@ async fn send_page(
         Some(receiver) => receiver,
         None => receiver.insert(FeedReceiver::from_config(engine, name)?),
     };
-    // Asked before the reading, which passes over gaps: one may be filled right after it.
+    // Get the gaps before the read. The read skips gaps, and one could be filled right after it.
     let gaps = engine.history.gaps(engine.applied.state().chain.floor_index.max(1));
     let read = tokio::task::spawn_blocking(move || history.range(from, to))
         .await
         .map_err(|error| error.to_string())?;
     let mut records = read.map_err(|error| report::chain(&error))?;
-    // Asked after the reading, so that no cut slips in between.
+    // Get the floor after the read, so that pruning during the read is noticed.
     let floor = engine.applied.state().chain.floor_index;
     let pruned = (from < floor).then(|| (from, floor - 1));
     let gap = pruned.or(gaps.into_iter().find(|(_, last)| *last >= from));
@@ -140,7 +143,8 @@ async fn send_page(
         sent.store(to, Relaxed);
     }
     for archived in records {
-        // This task is replaced only at the next look. Newer records belong to the new address.
+        // The feed has changed, but this task is replaced only at the next poll. Leave newer
+        // records for the new destination.
         if !receiver.is_current(&engine.applied.state(), name) {
             break;
         }
@@ -156,7 +160,7 @@ async fn send_page(
 /// Sends the message of `feed_test`.
 ///
 /// # Errors
-/// Says why the receiver did not take it.
+/// The reason why the delivery failed.
 pub async fn send_test(engine: &Engine, name: &str, job: &str) -> Result<(), String> {
     FeedReceiver::from_config(engine, name)?.send(&FeedMessage::for_test(engine, name, job)).await
 }

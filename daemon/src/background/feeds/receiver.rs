@@ -1,4 +1,4 @@
-//! Handing one message to a feed's receiver. No error holds the address, which may be a secret.
+//! Delivers one message to a feed's receiver. Errors never include the URL, which may be a secret.
 
 use super::message::FeedMessage;
 use crate::engine::Engine;
@@ -21,20 +21,20 @@ use zeroize::Zeroizing;
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A feed with its secrets opened.
+/// The destination of a feed, with its secrets decrypted.
 pub struct FeedReceiver {
-    /// The open fields.
+    /// The feed's non-secret settings.
     pub feed: Feed,
     to: Zeroizing<String>,
     key: Option<hmac::Key>,
     client: reqwest::Client,
     file: PathBuf,
-    /// Of the feed's entry.
+    /// The revision of the feed's entry in the configuration.
     revision: Option<u64>,
 }
 
 impl FeedReceiver {
-    /// The receiver of a feed as the configuration has it now.
+    /// Builds the receiver of the feed `name` from the current configuration.
     pub fn from_config(engine: &Engine, name: &str) -> Result<FeedReceiver, String> {
         let state = engine.applied.state();
         let feed = feeds(&state).remove(name).ok_or("there is no such feed any more")?;
@@ -63,12 +63,12 @@ impl FeedReceiver {
         })
     }
 
-    /// Whether the feed was neither changed nor removed since.
+    /// Whether the feed's configuration is unchanged since this receiver was built.
     pub fn is_current(&self, state: &State, name: &str) -> bool {
         self.revision == feed_revision(state, name)
     }
 
-    /// Returns once the receiver has the message.
+    /// Delivers a message, and returns once the receiver has accepted it.
     pub async fn send(&self, message: &FeedMessage) -> Result<(), String> {
         let sent = async {
             match self.feed.form {
@@ -126,7 +126,7 @@ impl FeedReceiver {
     async fn write_line(&self, message: &FeedMessage) -> io::Result<()> {
         let line = format!("{}\n", json!(message));
         if *self.to == "syslog" {
-            // The facility daemon, and the level info.
+            // Priority 30 is the syslog facility `daemon` with the level `info`.
             let packet = format!("<30>tiebeam: {line}");
             return tokio::net::UnixDatagram::unbound()?
                 .send_to(packet.as_bytes(), "/dev/log")
@@ -139,7 +139,7 @@ impl FeedReceiver {
         let before = file.metadata().await?.len();
         let written = file.write_all(line.as_bytes()).await.and(file.flush().await);
         if written.is_err() {
-            // The next try must not continue half a line.
+            // Truncate the partial line, so that the retry does not append to it.
             file.set_len(before).await?;
         }
         written.and(file.sync_data().await)
@@ -150,8 +150,8 @@ fn feed_revision(state: &State, name: &str) -> Option<u64> {
     state.config.at(&[SECTION, name]).map(|entry| entry.revision())
 }
 
-/// A mail as `sendmail` takes it. RFC 5322 allows 998 bytes in a line, so the recipients have a
-/// line each, and the body is quoted-printable.
+/// Formats a mail for `sendmail`. RFC 5322 limits a line to 998 bytes, so each recipient gets its
+/// own line and the body is quoted-printable.
 fn mail_text(sender: Option<&str>, recipients: &[&str], message: &FeedMessage) -> String {
     let subject = message.title.replace(|c: char| !c.is_ascii(), "?");
     let body = format!("{}\n{}\n", message.text(), message.url()).replace('\n', "\r\n");
@@ -168,15 +168,17 @@ fn mail_text(sender: Option<&str>, recipients: &[&str], message: &FeedMessage) -
     sender.map(|sender| format!("From: {sender}\n")).unwrap_or_default() + &lines.join("\n")
 }
 
-/// Users write reasons, and a mention in one would wake everybody. Slack reads `<!channel>`.
-/// Mattermost takes the same format, and reads `@channel` and links everywhere but in a code span.
+/// Formats the Slack payload, and escapes user text so that a mention in it cannot notify a whole
+/// channel. Slack interprets `<!channel>`. Mattermost accepts the same format, and interprets
+/// `@channel` and links everywhere except in a code span.
 fn slack_payload(message: &FeedMessage) -> Value {
     let text = message.text_quoted(|detail| format!("`{}`", detail.replace('`', "'")));
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     json!({"text": format!("{text}\n{}", message.url())})
 }
 
-/// An Adaptive Card. A run of text, unlike a block, is not read as Markdown.
+/// Formats the Teams payload as an Adaptive Card. It uses a `TextRun`, which unlike a `TextBlock`
+/// is not parsed as Markdown.
 fn teams_payload(message: &FeedMessage) -> Value {
     let text = json!({"type": "TextRun", "text": message.text()});
     let card = json!({

@@ -1,10 +1,10 @@
-//! Problems with addresses: a node's own settings and the configuration disagree.
+//! Detects addresses on which a node's settings and the cluster configuration disagree.
 
 use crate::local::settings::{Settings, host_and_port};
 use std::net::IpAddr;
 use tiebeam_core::State;
 
-/// The address problems of `node`, which has these settings.
+/// Describes each address in the configuration that contradicts the `settings` of `node`.
 pub fn address_problems(state: &State, node: u32, settings: &Settings) -> Vec<String> {
     let configured =
         |node: u32| state.config.at(&["nodes", &node.to_string()])?.string_field("address");
@@ -27,7 +27,8 @@ pub fn address_problems(state: &State, node: u32, settings: &Settings) -> Vec<St
     own.into_iter().chain(others).collect()
 }
 
-/// A host name may lead to the node under any address, so only its port is compared.
+/// Whether the configured address matches neither `advertise` nor `listen`. For a host name only
+/// the port is compared, because the name may resolve to any address of the node.
 fn has_moved(configured: &str, settings: &Settings) -> bool {
     let Some((host, port)) = host_and_port(configured) else { return false };
     let matches_own = |own: &str| {

@@ -1,6 +1,7 @@
 //! Counters of this node, and the text of `/metrics`.
 //!
-//! Labels are fixed words (method names, outcomes): nothing that a client sends becomes one.
+//! Labels come from fixed sets, such as method names and outcomes. Client input never becomes a
+//! label.
 
 use crate::engine::Engine;
 use crate::state::metrics::OutcomeLabel;
@@ -11,11 +12,12 @@ use prometheus_client::registry::Registry;
 use std::sync::atomic::Ordering;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
-/// The Prometheus text of a node.
+/// Renders this node's metrics in the Prometheus text format.
 pub fn render_metrics(engine: &Engine) -> String {
     let mut registry = Registry::with_prefix("tiebeam");
     let metrics = &engine.metrics;
-    // Prometheus sees no increase in a counter that appears with its first count.
+    // Initialize each counter with 0, because Prometheus misses the first increase of a counter
+    // that appears later.
     for outcome in tiebeam_proto::Outcome::ALL {
         metrics.jobs.get_or_create(&OutcomeLabel { outcome: outcome.name() }).inc_by(0);
     }
@@ -75,7 +77,7 @@ fn atomic_counters(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     counted
 }
 
-/// When certificates end.
+/// Gauges for the expiry times of the certificates.
 fn certificate_gauges(engine: &Engine) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
     let gauge = |(name, end)| match name {
         "node" => ("certificate_node_end_seconds", "End of the node's certificate, Unix time", end),

@@ -19,7 +19,7 @@ use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
 use tiebeamd_store::history::SecondChainBounds;
 
-/// Compaction that waits this long for a majority's histories is a problem.
+/// Time after which compaction that waits for a majority's histories is reported as a problem.
 const COMPACTION_WARN_AFTER: Duration = Duration::from_secs(120);
 
 /// When this machine booted, RFC 3339.
@@ -30,7 +30,8 @@ pub fn boot_time() -> Option<String> {
     Some(Time(seconds.checked_mul(1_000_000)?).to_rfc3339())
 }
 
-/// A node's facts. A node that does not respond has only those from the configuration.
+/// A node's facts. For another node these are the last ones polled, or empty if it does not
+/// respond.
 pub fn node_facts(engine: &Engine, node: u32) -> Value {
     if node != engine.identity.node_id {
         return engine.members_facts.load().get(&node).cloned().unwrap_or_else(|| json!({}));
@@ -74,7 +75,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
     })
 }
 
-/// The problem of a node that the others no longer accept as a member.
+/// Describes the problem if this node was removed, or if its peers reject it as a non-member.
 fn removal_problem(engine: &Engine) -> Option<String> {
     let is_member = engine.applied.state().members.contains_key(&engine.identity.node_id);
     let deniers = engine.cluster.peers().map(|peers| peers.denying_nodes()).unwrap_or_default();
@@ -88,13 +89,13 @@ fn removal_problem(engine: &Engine) -> Option<String> {
     }
 }
 
-/// Something that an operator should look at.
+/// A health problem that needs an operator's attention.
 pub struct Problem {
     /// The problem's stable identity. Its text may change while it lasts.
     pub key: &'static str,
-    /// The fault and the way out, for people.
+    /// A human-readable description of the fault and its remedy.
     pub text: String,
-    /// Whether every member sees the same.
+    /// Whether the problem concerns the whole cluster and not only this node.
     pub is_cluster_wide: bool,
 }
 
@@ -205,8 +206,8 @@ fn config_size_problem(state: &State) -> Option<String> {
     })
 }
 
-/// Names the members that do not answer. Only the master hears from every member often enough to
-/// say it; a member that has never run is not reported.
+/// Describes the members that do not respond, except those that are still joining. Only the master
+/// is in contact with every member often enough to know.
 fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Option<String> {
     let is_offline = |member: &Member| !member.joining && !is_online(member.raft_id);
     let members = state.members.iter().filter(|(_, member)| is_offline(member));
@@ -218,7 +219,7 @@ fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Op
     }
 }
 
-/// Names the members whose disks hang, as they said.
+/// Describes each other member that has reported a stalled disk.
 fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
     let own = engine.identity.node_id;
     let hangs = |(node, member): &(&u32, &Member)| {
@@ -229,7 +230,7 @@ fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
     state.members.iter().filter(hangs).map(text).collect()
 }
 
-/// Says that the log does not get shorter, when that has lasted.
+/// Describes the problem if compaction has been blocked for at least `COMPACTION_WARN_AFTER`.
 fn compaction_problem(held_back: &CompactionBacklog) -> Option<String> {
     let waited = held_back.wait_time().filter(|waited| *waited >= COMPACTION_WARN_AFTER)?;
     let (entries, seconds) = (held_back.entries(), waited.as_secs());
@@ -250,7 +251,7 @@ pub fn describe_gap(from: u64, to: u64, only_voter: bool) -> String {
     }
 }
 
-/// Verifies the kept history: every block, every link, and that it ends where State says.
+/// Verifies the retained history: every block, every chain link, and that its head matches State.
 ///
 /// # Errors
 /// The history cannot be read at all.
@@ -264,7 +265,7 @@ pub fn verify_history(engine: &Engine) -> Result<Value, JobError> {
         JobError::failed("the history cannot be read; the daemon's log has the reason")
     })?;
     report.require_range(chain.floor_index, report.to);
-    // State once more: it may have let go of reads while they were read.
+    // Read State again, because more records of reads may have been pruned during the verification.
     let reads_below = engine.applied.state().chain.reads_below;
     report.check_pruning(engine.history.folder(), reads_below);
     let mut problems: Vec<Value> = report
@@ -304,7 +305,8 @@ pub fn expected_proof(chain: &HistoryChain) -> SecondChainBounds {
     SecondChainBounds { first, begin, last: chain.index, head }
 }
 
-/// Whether the record at the floor follows the hash that the cut left in State.
+/// Whether the record at the floor links to the hash that State saved when older records were
+/// pruned.
 fn is_floor_linked(engine: &Engine, chain: &HistoryChain) -> bool {
     let is_linked = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
     chain.floor_index <= 1

@@ -1,9 +1,8 @@
 //! Collects the support archive of `debug_collect`, on one node and across all nodes.
 //!
-//! Nothing in it is a secret: settings have none, the log is written without parameters, records
-//! and the published configuration have commitments in the place of secrets. Keys, State itself and
-//! the command journal stay where they are. The job `debug_collect` asks for it; a peer gives its
-//! part over the peer channel.
+//! The archive contains no secrets. The settings have none, the log omits parameters, and records
+//! and the published configuration hold commitments instead of secrets. Keys, State and the command
+//! journal are not included. Each peer sends its files over the peer channel.
 
 use crate::background::health;
 use crate::background::health::metrics;
@@ -27,22 +26,22 @@ use tiebeamd_store::history::{History, IndexFields};
 
 /// Folder of the archives, below the data folder.
 const FOLDER: &str = "debug";
-/// Archives that are kept.
+/// Number of archives that are retained.
 const ARCHIVES_MAX: usize = 5;
-/// Bytes of records in an archive.
+/// Maximum size of the records in an archive.
 const RECORDS_BYTES_MAX: usize = 4 << 20;
-/// Records in a row that ended before the time asked for or cannot be read, behind which none of it
-/// is expected.
+/// The backward scan of the history stops after this many consecutive records that are unreadable
+/// or ended before the requested period.
 const EARLIER_MAX: usize = 1_000;
-/// Microseconds that are looked back if nobody says how far.
+/// Default length of the collected period, in microseconds.
 const DEFAULT_PERIOD_US: i64 = 24 * 3600 * 1_000_000;
-/// zstd's level: the archive is made once and looked at rarely.
+/// The zstd compression level. An archive is written once and rarely read.
 const ZSTD_LEVEL: i32 = 6;
 
-/// Texts by file name.
+/// The contents of a node's files, by file name.
 pub type DebugBundle = BTreeMap<String, String>;
 
-/// This node's part of the support archive.
+/// Collects this node's files for the support archive.
 pub fn local_bundle(engine: &Engine, from: Time, to: Time) -> DebugBundle {
     let state = engine.applied.state();
     let pretty = |value: Value| format!("{value:#}\n");
@@ -82,8 +81,8 @@ pub fn local_bundle(engine: &Engine, from: Time, to: Time) -> DebugBundle {
     files.into_iter().map(|(name, text)| (name.to_owned(), text)).collect()
 }
 
-/// Records of that time, a line each, newest first: of every job that ran in it, however long. One
-/// that cannot be read has a line that says why.
+/// Returns the records of all jobs that overlap the period, one per line and newest first. An
+/// unreadable record is replaced by a line with the error.
 fn records_in_period(history: &History, from: Time, to: Time) -> String {
     let mut text = String::new();
     let oldest = history.oldest().unwrap_or(u64::MAX);
@@ -92,8 +91,8 @@ fn records_in_period(history: &History, from: Time, to: Time) -> String {
         let (line, is_near) = match history.record(index) {
             Ok(Some(record)) => {
                 let facts = IndexFields::from_json(&record.canonical);
-                // Records are in the log's order, and a master's clock may have been behind for a
-                // while. A record without a time is from a later version.
+                // Records are in log order and not in time order, because a master's clock may have
+                // been behind. A record without a time was written by a later version.
                 let is_near = facts.ended == 0 || facts.ended >= from.0;
                 let line = String::from_utf8_lossy(&record.canonical).into_owned();
                 ((is_near && facts.begun <= to.0).then_some(line), is_near)
@@ -112,10 +111,10 @@ fn records_in_period(history: &History, from: Time, to: Time) -> String {
     text
 }
 
-/// Gathers from the nodes, and writes the archive of this job.
+/// Collects the files from the requested nodes and writes the archive for `job`.
 ///
 /// # Errors
-/// It cannot be written.
+/// The archive cannot be written.
 pub async fn collect_archive(
     engine: &Arc<Engine>,
     job: &str,
@@ -151,7 +150,7 @@ pub async fn collect_archive(
     Ok(DebugArchive { file: path.display().to_string(), bytes, failed })
 }
 
-/// One node's part; or why there is none.
+/// Gets one node's files, locally or from the peer. The error describes why that failed.
 async fn node_bundle(
     engine: &Arc<Engine>,
     node: u32,
@@ -226,8 +225,8 @@ fn pack(
     Ok(file.metadata()?.len())
 }
 
-/// Keeps the newest archives; `made` is the newest, whatever the clock said when the others were
-/// made. Best effort: one too many hurts nobody.
+/// Deletes all but the newest archives, and ignores errors. `newest` always counts as the newest,
+/// even if the clock was ahead when others were written.
 fn prune_archives(folder: &Path, newest: &Path) {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries
@@ -243,7 +242,7 @@ fn prune_archives(folder: &Path, newest: &Path) {
     }
 }
 
-/// A member's part of the support archive, for that period.
+/// Fetches a member's files for the given period.
 async fn fetch_bundle(
     cluster: &Cluster,
     member: u64,
@@ -315,7 +314,7 @@ mod tests {
     fn an_archive_that_cannot_be_written_leaves_nothing() {
         let data = ScratchFolder::new();
         let path = data.path().join(FOLDER).join("debug-11.1.tar.zst");
-        // Something is in the way of its name.
+        // A directory at the archive's path makes the rename fail.
         std::fs::create_dir_all(path.join("full")).expect("a folder");
         assert!(write_archive(&path, &[], "{}\n", Time(5_000_000)).is_err());
         let left = std::fs::read_dir(data.path().join(FOLDER)).expect("the folder").count();
@@ -333,11 +332,11 @@ mod tests {
             let mut record = job_record(index);
             record["note"] = json!("x".repeat(40_000));
             if index == 55 {
-                // It was submitted long before the others.
+                // This job was submitted long before the others.
                 record["stages"]["submitted"] = json!(Time(BASE_TIME_US - 1_000_000));
             }
             if index == 30 {
-                // The clock of its master was behind.
+                // This job ran under a master whose clock was behind.
                 let stages = record["stages"].as_object_mut().expect("stages");
                 stages.values_mut().for_each(|time| *time = json!(Time(BASE_TIME_US)));
             }
@@ -367,7 +366,7 @@ mod tests {
             group.iter().for_each(|record| thread.handle.archive(record.clone()).expect("taken"));
             thread.handle.sync_to(group[2].link.index).expect("durable");
         }
-        // A bit flips in the middle, once that is sealed.
+        // Flip a bit in the middle segment once it is sealed.
         let path = data.path().join("history/00000000000000000004.seg");
         eventually("the segment is sealed", || path.with_extension("idx").exists());
         thread.stop().expect("stopped");

@@ -1,9 +1,9 @@
 //! Transfers leadership to a voter with a higher affinity, once that voter has been stable.
 //!
-//! An election prefers it already (raft's priority), but it may have been away then. It gets the
-//! place when it answers, has caught up, and both have been so, it as a voter and this node as the
-//! master, for a while without a break: so a node that comes and goes moves nothing; and if it does
-//! not say that it cannot lead. Between equal affinities nothing is ever moved.
+//! Raft's priority already prefers that voter in elections, but it may have been offline at the
+//! time. Leadership is transferred once the voter has been online, caught up and able to lead for a
+//! continuous period, during which this node was the master. A flapping node therefore causes no
+//! transfer. Leadership never moves between equal affinities.
 
 use crate::cluster::Cluster;
 use crate::cluster::succession;
@@ -13,15 +13,16 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::member::RaftId;
 
-/// Election timeouts without a break after which a node is steady.
+/// Number of election timeouts for which a voter must be continuously ready.
 const STEADY_TIMEOUTS: u32 = 20;
 
-/// Since when voters that are wanted more have been ready without a break.
+/// The time since which each preferred voter has been continuously ready, by raft id.
 #[derive(Default)]
 struct ReadinessTracker(BTreeMap<u64, Instant>);
 
 impl ReadinessTracker {
-    /// Notes who is ready now, best first; the first one that has been for `steady`.
+    /// Updates the tracker with the voters that are `ready`, best first. Returns the first one that
+    /// has been ready for at least `steady`.
     fn update(&mut self, ready: &[u64], now: Instant, steady: Duration) -> Option<u64> {
         self.0.retain(|node, _| ready.contains(node));
         for node in ready {
@@ -32,7 +33,7 @@ impl ReadinessTracker {
     }
 }
 
-/// Voters that could take over now and are wanted more than this node, best first.
+/// The voters that could take over now and have a higher affinity than this node, best first.
 fn preferred_voters(cluster: &Cluster, state: &State) -> Vec<u64> {
     let own = succession::affinity(state, cluster.node_id());
     let mut ranked = succession::ranked_successors(cluster, state);
@@ -53,7 +54,6 @@ pub struct AffinityBalancer {
 }
 
 impl AffinityBalancer {
-    /// For this election timeout.
     pub fn new(election_timeout: Duration) -> AffinityBalancer {
         AffinityBalancer {
             ready: ReadinessTracker::default(),
@@ -61,7 +61,8 @@ impl AffinityBalancer {
         }
     }
 
-    /// Looks once. The keeper does so now and then, and whenever a member said something.
+    /// Transfers leadership if a preferred voter is stable. The membership loop calls this
+    /// periodically and after each member report.
     pub fn step(&mut self, engine: &Engine, state: &State) {
         let preferred = match engine.is_master() {
             true => preferred_voters(&engine.cluster, state),

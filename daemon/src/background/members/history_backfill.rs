@@ -1,11 +1,12 @@
 //! Fetches the records that this node's history lacks, newest first, while the node serves.
 //!
-//! What to ask for next is the history's to say ([`HistoryHandle::wanted`]): so this goes on after
-//! a restart, a new snapshot or a new floor without knowing of them. A member that fails, has not
-//! got it, or sends what does not verify is said once in the log, and the next one is asked, later
-//! and later while all of them fail. It works at most half of the time and at a bounded rate, so
-//! that neither this node nor the one that sends is kept from its clients. Nothing here decides who
-//! may vote or lead.
+//! The history determines the next range to fetch ([`HistoryHandle::wanted`]), so the loop needs no
+//! special handling for a restart, a new snapshot or a new floor. If a member fails, lacks the
+//! records or sends invalid ones, that is logged once and the next member is tried, with
+//! exponential backoff.
+//!
+//! The loop works at most half of the time and at a bounded rate, so that both nodes can keep
+//! serving their clients. It does not decide which nodes may vote or lead.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{self, RemoteError};
@@ -22,12 +23,12 @@ use tiebeamd_store::history::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Compressed bytes a second that are fetched at most; 20 GiB of history are here in 20 minutes.
+/// Maximum fetch rate in compressed bytes. At this rate, 20 GiB of history take 20 minutes.
 const BYTES_PER_SECOND: u64 = 16 << 20;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Pause after the first failure; it doubles with each further one.
+/// Delay after the first failure. It doubles with each further failure.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Longest pause after failures.
@@ -39,11 +40,11 @@ const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
 /// Requests one batch of the records that end at `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackfillRequest {
-    /// The oldest that is wanted.
+    /// Index of the oldest wanted record.
     pub from: u64,
-    /// The newest that is wanted.
+    /// Index of the newest wanted record.
     pub to: u64,
-    /// Rises with every failure: another member is to be asked than before.
+    /// Selects the member to ask. It increases with every failure, so that another member is tried.
     pub turn: usize,
 }
 
@@ -51,11 +52,11 @@ pub struct BackfillRequest {
 pub struct BackfillResponse {
     /// The member's raft id.
     pub member: u64,
-    /// A batch, or no bytes if it does not have the records.
+    /// The encoded batch. Empty if the member does not have the records.
     pub bytes: Bytes,
 }
 
-/// A member did not answer, or there is none.
+/// The request to a member failed, or there is no other member.
 #[derive(Debug, thiserror::Error)]
 #[error("it did not answer")]
 pub struct BackfillFetchError {
@@ -76,32 +77,33 @@ enum BatchRejection {
 
 enum BatchOutcome {
     Stored,
-    /// The gap changed while it was on its way.
+    /// The gap changed while the batch was being fetched.
     Stale,
     Refused(BatchRejection),
-    /// This node's own failure.
+    /// The batch could not be stored locally.
     Failed(HistoryError),
 }
 
-/// The next member to ask, and the time for it.
+/// Selects the member to ask next, and the delay before the request.
 #[derive(Debug, Default)]
 struct BackfillPacer {
     turn: usize,
-    /// Failures since the last batch that was taken.
+    /// Number of failures since the last stored batch.
     failures: u32,
-    /// Members that failed, and of which the log says so.
+    /// The members whose failure has already been logged.
     logged: BTreeSet<u64>,
 }
 
 impl BackfillPacer {
-    /// The pause after a batch that was taken.
+    /// Records a stored batch and returns the delay before the next request.
     fn on_success(&mut self, bytes: usize, work: Duration) -> Duration {
         self.failures = 0;
         let rate = Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND);
         rate.max(work)
     }
 
-    /// The pause after a failure, and whether it is to be said.
+    /// Records a failure. Returns the delay before the next request, and whether to log the
+    /// failure.
     fn on_failure(&mut self, member: Option<u64>) -> (Duration, bool) {
         self.turn = self.turn.wrapping_add(1);
         let pause = RETRY_DELAY.saturating_mul(1 << self.failures.min(16)).min(RETRY_DELAY_MAX);
@@ -137,8 +139,9 @@ pub async fn run_backfill(engine: Arc<Engine>) {
     fill_gaps(engine.history_thread.clone(), fetch, engine.stop.clone()).await;
 }
 
-/// Fills gaps of the history until the node stops. `fetch` asks one member for a batch as
-/// [`History::batch`](tiebeamd_store::history::History::batch) makes it, and gives up by itself.
+/// Fills gaps in the history until the node stops. `fetch` requests a batch from one member, in the
+/// format of [`History::batch`](tiebeamd_store::history::History::batch), and must apply its own
+/// timeout.
 pub async fn fill_gaps<F>(handle: HistoryHandle, fetch: F, stop: CancellationToken)
 where
     F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>
@@ -158,7 +161,7 @@ where
     }
 }
 
-/// Fetches one batch; gives how long to rest.
+/// Fetches and stores one batch, and returns the delay before the next one.
 async fn backfill_batch<F>(handle: &HistoryHandle, fetch: &F, pacer: &mut BackfillPacer) -> Duration
 where
     F: Fn(BackfillRequest) -> BoxFuture<'static, Result<BackfillResponse, BackfillFetchError>>,
@@ -184,7 +187,7 @@ where
     }
 }
 
-/// Runs something that reads or writes files; `None` if the runtime ends.
+/// Runs file I/O on a blocking thread. Returns `None` if the runtime is shutting down.
 async fn run_blocking<T: Send + 'static>(
     handle: &HistoryHandle,
     work: impl FnOnce(&HistoryHandle) -> T + Send + 'static,
@@ -193,7 +196,7 @@ async fn run_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(move || work(&handle)).await.ok()
 }
 
-/// Verifies what was sent and keeps it.
+/// Decodes, verifies and stores a fetched batch.
 fn store_batch(handle: &HistoryHandle, request: BackfillRequest, bytes: &[u8]) -> BatchOutcome {
     let batch = match RecordBatch::decode(bytes) {
         Ok(batch) => batch,
@@ -233,7 +236,8 @@ fn on_member_failure(
     pause
 }
 
-/// A batch of records of the history that ends with `to`, from this member; empty if it has none.
+/// Requests from `member` a batch of history records that ends at `to`. The result is empty if the
+/// member lacks them.
 async fn request_batch(
     cluster: &Cluster,
     member: u64,
@@ -266,7 +270,8 @@ mod tests {
         thread
     }
 
-    /// Four members: one is down, one has nothing, one lies, one is sound.
+    /// Simulates four members: one is down, one has no records, one sends forged records, and one
+    /// is healthy.
     fn mock_response(
         nth: usize,
         sound: &History,
@@ -321,7 +326,8 @@ mod tests {
         assert_eq!(thread.history.record(1).unwrap().as_ref(), records.first());
         assert_eq!(thread.history.verify(Default::default()).unwrap().records, 1_500);
         let asked = asked.lock().unwrap();
-        // Three failures, then it stays with the sound one; a batch holds some 700 records.
+        // After three failures, all requests go to the healthy member. A batch holds about 700
+        // records.
         let turns: Vec<_> = asked.iter().map(|ask| ask.turn).collect();
         assert_eq!(turns[..4], [0, 1, 2, 3], "{asked:?}");
         assert!(turns[4..].iter().all(|turn| *turn == 3) && (5..9).contains(&turns.len()));
@@ -342,7 +348,7 @@ mod tests {
             plan.on_failure(Some(7));
         }
         assert_eq!((plan.on_failure(None), plan.turn), ((RETRY_DELAY_MAX, false), 104));
-        // The rate, and half of the time.
+        // The delay enforces both the rate limit and the 50 % duty cycle.
         let second = Duration::from_secs(1);
         assert_eq!(plan.on_success(BYTES_PER_SECOND as usize, Duration::ZERO), second);
         assert_eq!(plan.on_success(10, second), second);

@@ -1,10 +1,10 @@
-//! A new cluster key after a member was removed: the master makes it, the members fetch it, and it
-//! is used once every member that is online has it.
+//! Rotates the cluster key after a member is removed. The master creates the key, the members fetch
+//! it, and it is activated once every online member has it.
 //!
-//! State says that one is due, then its number and fingerprint, then that it is used; the key
-//! itself goes over the peer channel only. A member that was away fetches it when it is back, and
-//! an earlier one when it has something to open with it.
-//! Nothing here seals or opens anything: that is [`crate::local::keys`].
+//! State records that a rotation is due, then the key's number and fingerprint, and then its
+//! activation. The key itself is sent only over the peer channel. A member that was offline fetches
+//! it on its return, and fetches an earlier key when it needs one for decryption. Encryption itself
+//! is in [`crate::local::keys`].
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{self, RemoteError};
@@ -18,18 +18,19 @@ use tiebeam_core::State;
 use tiebeam_core::proposal::{Body, KeyStep};
 use tiebeam_core::state::SharedKey;
 
-/// After so long the key that was made is taken to be lost with its maker, and another is made.
+/// If the master cannot get the pending key for this long, the key counts as lost with its creator
+/// and is replaced.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
-/// Pause after an earlier key that no member gave: it may be lost for good.
+/// Delay before retrying an earlier key that no member supplied. The key may be permanently lost.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A login waits this long for a new cluster key. That is longer than it takes to detect a dead
 /// member.
 const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
-/// Waits until no new key is on its way: a token that is made with the present one would end with
-/// it, in a moment. A token is better than none, so the wait has an end.
+/// Waits until no rotation is pending, because the rotation would invalidate a token signed with
+/// the current key. The wait has a timeout, since a short-lived token is better than none.
 pub async fn wait_for_rotation(engine: &Engine) {
     let is_settled = || {
         let shared_key = &engine.applied.state().shared_key;
@@ -43,19 +44,19 @@ pub async fn wait_for_rotation(engine: &Engine) {
     let _late = tokio::time::timeout(LOGIN_WAIT, wait).await;
 }
 
-/// Whether State names a key that is not here.
+/// Whether this node lacks the cluster key that State refers to.
 pub fn lacks_key(engine: &Engine) -> bool {
     let state = engine.applied.state();
     state.shared_key.number > 0 && engine.keys.held_key_number(&state.shared_key) == 0
 }
 
-/// Fetches the key that State names.
+/// Fetches the cluster key that State refers to.
 pub async fn fetch_key(engine: Arc<Engine>) {
     let shared_key = engine.applied.state().shared_key.clone();
     fetch_and_store(&engine, &shared_key).await;
 }
 
-/// Whether an earlier key is not here although something was to be opened with it.
+/// Whether a decryption needed an earlier cluster key that this node lacks.
 pub fn lacks_earlier_key(engine: &Engine) -> bool {
     engine.keys.cluster.missing_number() > 0
 }
@@ -64,7 +65,7 @@ pub fn lacks_earlier_key(engine: &Engine) -> bool {
 pub async fn fetch_earlier_key(engine: Arc<Engine>) {
     let number = engine.keys.cluster.missing_number();
     let fetched = request_keys(&engine, number).await;
-    // Nothing newer: a key is used once State says so.
+    // Discard newer keys, because a key may be used only after State has activated it.
     let Some(earlier) = fetched.and_then(|keys| keys.up_to(number)) else {
         return tokio::time::sleep(RETRY_DELAY).await;
     };
@@ -107,7 +108,7 @@ async fn fetch_and_store(engine: &Engine, shared_key: &SharedKey) {
     }
 }
 
-/// Uses the key that State names, if it says so and the key is here and not in use.
+/// Starts using the new key if State has activated it and this node has it.
 pub fn activate_key(engine: &Engine, shared_key: &SharedKey) {
     if !shared_key.used {
         return;
@@ -126,12 +127,12 @@ fn log_key_error(error: &KeyError) {
     tracing::error!(error = %tiebeam_proto::report::chain(error), "a cluster key is not kept");
 }
 
-/// Whether a new key is due, or made and not used yet.
+/// Whether a new key is due, or has been created but not activated.
 fn is_rotation_pending(shared_key: &SharedKey) -> bool {
     shared_key.due || shared_key.number > 0 && !shared_key.used
 }
 
-/// Whether a master may have something to do about the key.
+/// Whether this node is the master and a rotation is pending.
 pub fn is_rotation_due(engine: &Engine) -> bool {
     engine.is_master() && is_rotation_pending(&engine.applied.state().shared_key)
 }
@@ -141,7 +142,8 @@ pub async fn drive_rotation(engine: Arc<Engine>) {
     let engine = &*engine;
     let state = engine.applied.state();
     let shared_key = &state.shared_key;
-    // A key that is made takes the place of the one that waits, which may be used since a moment.
+    // Activate first. A newly created key replaces the pending one, which State may have just
+    // activated.
     activate_key(engine, shared_key);
     let has_key = shared_key.number == 0
         || shared_key.used
@@ -192,7 +194,7 @@ fn is_key_distributed(cluster: &Cluster, state: &State) -> bool {
     })
 }
 
-/// The text of one cluster key, from the master or whoever has it.
+/// Requests the serialized cluster key with this number from any member that has it.
 async fn request_key_text(cluster: &Cluster, number: u32) -> Result<Bytes, RemoteError> {
     cluster.request_any_peer(format!("/cluster-key/{number}"), rpc::RESPONSE_TIMEOUT).await
 }

@@ -1,9 +1,9 @@
 //! The membership loop. Every node reports to the master and fetches what it lacks. The master
 //! marks nodes as joined, and promotes those that have caught up.
 //!
-//! All of it follows from State and from what was reported, so a new master goes on where the old
-//! one stopped. One loop looks at everything, when something changed that may concern it; what
-//! takes a while is a `MembershipTask` and goes on in a task of its own.
+//! Every decision is derived from State and the members' reports, so a new master continues where
+//! the old one stopped. One loop checks everything after each relevant change. Slow work is a
+//! `MembershipTask`, and runs in its own tokio task.
 
 use super::affinity::AffinityBalancer;
 use super::key_rotation;
@@ -33,17 +33,17 @@ use tiebeam_core::proposal::{Body, RaiseLevel};
 use tiebeam_core::state::{FEATURE_LEVEL, Member};
 use tokio::task::JoinHandle;
 
-/// Duties are also polled, because a lost message or a silent member causes no event.
+/// The loop also polls, because a lost message or an unresponsive member causes no event.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval for polling members' facts.
 const FACTS_EVERY: Duration = Duration::from_secs(5);
-/// After so many election timeouts without a master a node leads that only lacks its hot index.
+/// Election timeouts without a master after which a node may lead even without its hot index.
 const MASTERLESS_TIMEOUTS: u32 = 5;
 /// Election timeouts between two attempts to transfer leadership.
 const TRANSFER_TIMEOUTS: u32 = 10;
-/// Nothing was applied for so long: nobody waits.
+/// The node counts as idle once no entry has been applied for this long.
 const QUIET_AFTER: Duration = Duration::from_millis(100);
-/// This node's report as of now.
+/// Builds this node's current report for the master.
 pub fn current_report(engine: &Engine) -> MemberReport {
     let state = engine.applied.state();
     let (floor, metrics) = (state.chain.floor_index.max(1), engine.history_thread.metrics());
@@ -67,8 +67,8 @@ pub fn current_report(engine: &Engine) -> MemberReport {
     }
 }
 
-/// Has the apply thread report after every batch: somebody waits for it, and another thread would
-/// have to be woken first.
+/// Makes the apply thread send a report after every batch. Callers wait for that report, and waking
+/// another thread for it would add latency.
 pub fn report_each_batch(engine: &Arc<Engine>) {
     let weak = Arc::downgrade(engine);
     engine.applied.set_listener(Box::new(move || {
@@ -78,14 +78,14 @@ pub fn report_each_batch(engine: &Arc<Engine>) {
     }));
 }
 
-/// As the leader, tells all members and this node itself what each has durably in its history: a
-/// prefix of the log goes when a majority has its records.
+/// On the leader, periodically sends each member's durable history range to all members and to the
+/// local raft thread. A log prefix is compacted only once a majority has its records.
 pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<ToRaft>) {
     loop {
         if engine.role.borrow().leads {
             let histories = engine.cluster.durable_ranges(current_report(&engine));
             engine.cluster.broadcast_durable_ranges(&histories);
-            // The raft thread has gone only if the node stops.
+            // The send fails only if the node is stopping.
             let _ = raft.send(ToRaft::DurableRanges(histories.0));
         }
         tokio::select! {
@@ -95,8 +95,8 @@ pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<ToRaft>)
     }
 }
 
-/// Counts as a job that waits while entries are applied, so that what may be done later is done
-/// later on every member, and not only where the calls arrive.
+/// Increments `jobs_waiting` while entries are being applied. Background work is then deferred on
+/// every member, and not only on the one that receives the calls.
 pub async fn track_apply_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>) {
     let mut applied = engine.applied.follow_applied();
     loop {
@@ -105,7 +105,7 @@ pub async fn track_apply_load(engine: Arc<Engine>, jobs_waiting: Arc<AtomicU64>)
             () = engine.stop.cancelled() => return,
         }
         jobs_waiting.fetch_add(1, Relaxed);
-        // Looked at from time to time: to be woken by every batch would be a load of its own.
+        // Poll for changes, because waking up for every batch would itself add load.
         loop {
             applied.mark_unchanged();
             tokio::time::sleep(QUIET_AFTER).await;
@@ -141,8 +141,8 @@ struct MembershipTask {
     run: fn(Arc<Engine>) -> BoxFuture<'static, ()>,
 }
 
-/// Each goes on by itself, one of a kind at a time: a member that does not answer holds up nothing
-/// else.
+/// Each task runs independently, with at most one instance at a time, so an unresponsive member
+/// blocks nothing else.
 const TASKS: [MembershipTask; 5] = [
     MembershipTask { is_due: lacks_ca_key, run: |engine| Box::pin(fetch_ca_key(engine)) },
     MembershipTask { is_due: is_step_due, run: |engine| Box::pin(advance_membership(engine)) },
@@ -163,9 +163,9 @@ const TASKS: [MembershipTask; 5] = [
 struct MembershipReconciler {
     engine: Arc<Engine>,
     raft: Sender<ToRaft>,
-    /// The members that the connections are made for.
+    /// The members at the last refresh of the peer connections.
     members: Vec<(u32, Member)>,
-    /// The last change of the section `nodes` that they are made for.
+    /// The revision of the `nodes` section at the last refresh of the peer connections.
     nodes_revision: Option<u64>,
     candidacy: Candidacy,
     balancer: AffinityBalancer,
@@ -176,7 +176,7 @@ pub async fn run(engine: Arc<Engine>, raft: Sender<ToRaft>) {
     let mut changes = engine.applied.follow_cluster();
     let (mut role, mut published) = (engine.role.clone(), engine.published.subscribe());
     let mut reconciler = MembershipReconciler {
-        // The first look tells everything.
+        // Start empty, so that the first pass refreshes the peer connections.
         members: Vec::new(),
         nodes_revision: None,
         candidacy: Candidacy::new(),
@@ -267,18 +267,18 @@ fn transfer_target(engine: &Engine, state: &State, electable: bool) -> Option<u6
     older_member.or(next.first().copied().filter(|_| !electable))
 }
 
-/// This node's last electability as given to raft, and its inputs.
+/// The electability and priority last sent to raft, and the timers that affect leadership.
 struct Candidacy {
     electable: bool,
     priority: u32,
-    /// When there was a master last.
+    /// The last time that a master was known.
     master_seen_at: Instant,
     /// The time of the last attempt to transfer leadership.
     last_transfer: Option<Instant>,
 }
 
 impl Candidacy {
-    /// As raft begins.
+    /// The initial values match those of a new raft node.
     fn new() -> Candidacy {
         Candidacy {
             electable: true,
@@ -288,10 +288,13 @@ impl Candidacy {
         }
     }
 
-    /// A node with a gap in its history must not lead, nor one with affinity 0; one with a higher
-    /// affinity than others is preferred in elections. One that a voter does not know leads only if
-    /// there is nobody older. One without its hot index could not answer for the newest jobs: it
-    /// leads only if otherwise there is no master.
+    /// Updates this node's electability and priority in raft, and transfers leadership if
+    /// necessary.
+    ///
+    /// A node with a gap in its history or with affinity 0 must not lead. A higher affinity is
+    /// preferred in elections. A node that a voter does not know leads only if no older member can.
+    /// A node without its hot index cannot look up the newest jobs, so it leads only if there would
+    /// otherwise be no master.
     fn update(&mut self, engine: &Engine, state: &State, raft: &Sender<ToRaft>) {
         let (timeout, own) = (engine.cluster.election_timeout(), engine.identity.node_id);
         if engine.role.borrow().leader.is_some() {
@@ -309,7 +312,7 @@ impl Candidacy {
         if able != self.electable {
             self.electable = able;
             tracing::info!(electable = able, "whether this node may lead");
-            // The raft thread has gone only if the node stops.
+            // The send fails only if the node is stopping.
             let _ = raft.send(ToRaft::Electable(able));
         }
         // A transfer blocks all changes, so a successor that does not take over is not asked
@@ -331,7 +334,7 @@ fn lacks_ca_key(engine: &Engine) -> bool {
     is_voter && engine.keys.ca_private_key().is_none()
 }
 
-/// Keeps the key that a member gave, if it is the one of the authority's certificate.
+/// Stores a CA key received from a member, if it matches the CA certificate.
 fn store_ca_key(engine: &Engine, key: &[u8]) {
     let key = crate::local::secret::Secret::new(String::from_utf8_lossy(key).into_owned());
     let certificate = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).unwrap_or_default();
@@ -348,7 +351,7 @@ fn store_ca_key(engine: &Engine, key: &[u8]) {
     }
 }
 
-/// A voter fetches the key of the cluster's authority if it has none.
+/// Fetches and stores the cluster's CA key. Runs on a voter that lacks it.
 async fn fetch_ca_key(engine: Arc<Engine>) {
     match request_ca_key(&engine.cluster).await {
         Ok(key) => store_ca_key(&engine, &key),
@@ -362,7 +365,7 @@ fn is_step_due(engine: &Engine) -> bool {
     engine.is_master() && has_step()
 }
 
-/// Does the master's next step for its members.
+/// Proposes the next membership step, or else a higher feature level. Runs on the master.
 async fn advance_membership(engine: Arc<Engine>) {
     let state = engine.applied.state();
     if let Some(step) = next_step(&engine.cluster, &state) {
@@ -395,7 +398,8 @@ async fn raise_feature_level(engine: &Engine, level: u32) {
     }
 }
 
-/// A member that answers and supports another feature level than State knows of it.
+/// Returns a `Supports` step for the first member whose reported feature level differs from the one
+/// in State.
 fn feature_level_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
     state.members.iter().find_map(|(node, member)| {
         let level = match *node == cluster.node_id() {
@@ -407,7 +411,7 @@ fn feature_level_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
     })
 }
 
-/// The first thing that is due: one member at a time.
+/// Returns the next membership step that is due. Members change one at a time.
 fn next_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
     for (node, member) in &state.members {
         let Some(report) = cluster.report_of(member.raft_id) else { continue };
@@ -415,7 +419,8 @@ fn next_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
             return Some(MemberStep::Joined { node: *node, raft_id: member.raft_id });
         }
     }
-    // Only one that answers: a voter that is gone makes a majority larger and is no part of it.
+    // Promote only a learner that responds. An offline voter would raise the quorum without
+    // contributing to it.
     let due = |(node, member): &(&u32, &Member)| {
         let report = cluster.newest_report(member.raft_id);
         report.is_some_and(|report| is_promotable(state, **node, member, &report))
@@ -427,7 +432,7 @@ fn next_step(cluster: &Cluster, state: &State) -> Option<MemberStep> {
     Some(MemberStep::Seated { change })
 }
 
-/// Whether a learner that is to be a voter lacks nothing that matters.
+/// Whether a learner is configured as a voter and has caught up enough to be promoted.
 fn is_promotable(state: &State, node: u32, member: &Member, report: &MemberReport) -> bool {
     let role = state.config.value(&State::node_path(node).child("role"));
     let wanted = role.as_ref().and_then(Value::as_str) == Some("voter");
@@ -459,8 +464,8 @@ pub async fn poll_member_facts(engine: Arc<Engine>) {
     }
 }
 
-/// Ends when members are to be asked again: after a while, or soon if one is online that has said
-/// nothing of itself.
+/// Waits until the members' facts are due to be polled again. Returns early if an online member has
+/// no facts yet.
 async fn wait_for_next_poll(engine: &Engine) {
     let started = tokio::time::Instant::now();
     loop {
@@ -483,8 +488,8 @@ pub(crate) async fn request_facts(cluster: &Cluster, member: u64) -> Result<Valu
     Ok(serde_json::from_slice(&body).unwrap_or_default())
 }
 
-/// The key of the cluster's authority, which only a voter is given, from whoever has it: a voter
-/// may lead before it has the key itself.
+/// Requests the cluster's CA key, which only voters may receive. Any member is asked, because the
+/// master may not have the key yet.
 async fn request_ca_key(cluster: &Cluster) -> Result<Bytes, RemoteError> {
     cluster.request_any_peer("/ca-key".to_owned(), rpc::RESPONSE_TIMEOUT).await
 }

@@ -1,12 +1,12 @@
 //! Downloads the snapshot that the leader offered, verifies it, and installs it by a rename.
 //!
-//! The newest offer wins. A fetch that fails is tried again, with any member that answers, for as
-//! long as the offer stands; pieces that are here are not fetched again. Raft hears of it when it
-//! is here, and goes on with its log until then. A snapshot that no member has is given up, and the
-//! leader offers another.
+//! The newest offer wins. A failed download is resumed from any member that responds, for as long
+//! as the offer is current. Raft is notified only when the snapshot is complete, and continues with
+//! its log until then. If no member has the snapshot, the download is abandoned and the leader
+//! offers another one.
 //!
-//! One checksum covers the file. A digest for each piece would only save that good pieces are
-//! fetched again.
+//! The file is verified once, when it is complete. A digest per piece would only avoid fetching
+//! good pieces again.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{self, RemoteError};
@@ -28,21 +28,21 @@ use tokio_util::sync::CancellationToken;
 
 /// Pause after a fetch that failed.
 const RETRY_DELAY: Duration = Duration::from_millis(300);
-/// Pause after a failure that no member can make up for: of this node's disk, for one.
+/// Delay after a local failure, such as a disk error, that another member cannot fix.
 const DISK_ERROR_DELAY: Duration = Duration::from_secs(5);
-/// Election timeouts without a piece after which nobody is expected to have the snapshot any more.
+/// Election timeouts without progress after which a download is abandoned.
 const GIVE_UP_TIMEOUTS: u32 = 20;
 /// Pause between two pieces: at most some 100 MiB/s, so that the sender's clients are not starved.
 const BETWEEN_PIECES: Duration = Duration::from_millis(5);
 /// The prefix of a snapshot file that is being fetched.
 const PARTIAL_PREFIX: &str = "fetched-";
 
-/// Since when nobody has had which snapshot.
+/// The snapshot that no member has been able to supply, and the time of the first failure.
 #[derive(Default)]
 struct DownloadStall(Option<(LogPosition, Instant)>);
 
 impl DownloadStall {
-    /// Notes that no member gave a piece; whether it has been so for too long.
+    /// Records that no member supplied a piece. Returns whether the download should be abandoned.
     fn record_failure(&mut self, position: LogPosition, now: Instant, timeout: Duration) -> bool {
         let same = self.0.filter(|(other, _)| *other == position);
         let (_, since) = *self.0.insert(same.unwrap_or((position, now)));
@@ -65,7 +65,7 @@ enum InstallError {
 }
 
 impl InstallError {
-    /// Whether a newer version could read it: to fetch it again is of no use.
+    /// Whether a later version wrote the snapshot, in which case fetching it again is useless.
     fn needs_newer_version(&self) -> bool {
         match self {
             InstallError::Damaged(error) => matches!(error, snapshot::SnapshotError::Format { .. }),
@@ -75,7 +75,7 @@ impl InstallError {
     }
 }
 
-/// Fetches what is ordered until the node stops.
+/// Downloads each offered snapshot, until the node stops.
 pub async fn fetch_snapshots(
     cluster: Arc<Cluster>,
     data: PathBuf,
@@ -95,7 +95,7 @@ pub async fn fetch_snapshots(
             Ok(state) => {
                 tracing::info!(index = position.index, "a snapshot is here");
                 cluster.snapshot_offers.clear(position);
-                // The raft thread has gone only if the node stops.
+                // The send fails only if the node is stopping.
                 let _ = raft.send(ToRaft::Fetched { position, state: Box::new(state) });
                 continue;
             }
@@ -108,7 +108,7 @@ pub async fn fetch_snapshots(
                 tracing::warn!(index = position.index, why, "the snapshot is not here yet");
                 let timeout = cluster.election_timeout();
                 match error {
-                    // This node's disk would take no other one either.
+                    // Keep the offer, because another snapshot could not be written either.
                     InstallError::Write(..) => DISK_ERROR_DELAY,
                     InstallError::Remote(_)
                         if !stall.record_failure(position, Instant::now(), timeout) =>
@@ -131,7 +131,7 @@ pub async fn fetch_snapshots(
     }
 }
 
-/// Removes what was fetched of other snapshots: a run that was stopped leaves it.
+/// Removes partial downloads of other snapshots, which an interrupted run may have left behind.
 fn remove_stale_downloads(folder: &Path, wanted: &Path) {
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let is_part = entry.file_name().to_string_lossy().starts_with(PARTIAL_PREFIX);
@@ -186,7 +186,7 @@ async fn download_snapshot(
     put.unwrap_or(Err(InstallError::Superseded))
 }
 
-/// Verifies what was fetched and gives it its name; what does not pass is fetched again.
+/// Verifies the downloaded file and renames it to its final name. An invalid file is deleted.
 fn verify_and_install(
     data: &Path,
     name: &str,
@@ -215,7 +215,8 @@ fn verify_and_install(
     Ok(state)
 }
 
-/// A piece of the snapshot file at `mark`, from byte `at` on; shorter than a chunk at the end.
+/// Requests a piece of the snapshot file at `position`, starting at byte `at`. The last piece is
+/// shorter than a chunk.
 async fn request_piece(
     cluster: &Cluster,
     position: LogPosition,

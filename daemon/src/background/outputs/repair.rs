@@ -1,8 +1,8 @@
 //! Replaces lost copies of this node's blobs, and deletes blobs that no record references.
 //!
-//! All are looked at when members came or went, when a command ended with fewer copies than it
-//! should have, and now and then. A blob that no member takes is offered again after pauses that
-//! grow; the one that looks is the first of its holders. No clock decides what is removed.
+//! All blobs are reviewed periodically, when members join or leave, and when a command ends with
+//! too few copies. A blob that no member accepts is retried with exponential backoff. The holder
+//! with the lowest raft id does the repair. Deletion never depends on a clock.
 
 use super::replicate::{
     HOLDERS, ReplicationTimeouts, drop_corrupt, has_left_state, online_peers, place_replicas,
@@ -28,8 +28,8 @@ const REVIEW_EVERY: Duration = Duration::from_secs(600);
 /// Longest wait for members to fetch one blob.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The retry times of blobs whose copies no member accepted. The node that found the lack retries,
-/// even if it is not the first holder.
+/// The retry schedule of under-replicated blobs, by digest. The node that detected a missing copy
+/// retries, even if it is not the first holder.
 #[derive(Debug, Default)]
 struct RepairSchedule(BTreeMap<String, RepairBackoff>);
 
@@ -60,13 +60,14 @@ impl RepairSchedule {
         self.0.insert(digest.to_owned(), RepairBackoff { pause, next: now + pause });
     }
 
-    /// Other members are there: they may take what the former did not.
+    /// Makes all retries due. Called when the members have changed, since other members may accept
+    /// the blobs.
     fn make_all_due(&mut self, now: Instant) {
         self.0.values_mut().for_each(|one| one.next = now);
     }
 }
 
-/// Looks after the blobs of this node until it stops.
+/// Repairs and garbage-collects this node's blobs until the node stops.
 pub async fn run(engine: Arc<Engine>) {
     let (mut last_members, mut reviewed) = (None, Instant::now());
     let mut retries = RepairSchedule::default();
@@ -96,7 +97,7 @@ pub async fn run(engine: Arc<Engine>) {
     }
 }
 
-/// Looks at all blobs once.
+/// Deletes unreferenced blobs and replaces missing copies of the others, in one pass.
 async fn review_blobs(engine: &Arc<Engine>, retries: &mut RepairSchedule) {
     let sorter = engine.clone();
     let sorted = tokio::task::spawn_blocking(move || collect_garbage(&sorter)).await;
@@ -131,7 +132,7 @@ async fn review_blobs(engine: &Arc<Engine>, retries: &mut RepairSchedule) {
     engine.metrics.under_replicated.store(retries.0.len() as u64, Ordering::Relaxed);
 }
 
-/// Removes what no record names any more; gives the rest with its jobs.
+/// Deletes the blobs that no record references. Returns the remaining ones with their references.
 fn collect_garbage(engine: &Engine) -> BTreeMap<String, BlobRefs> {
     let blobs = engine.host.blobs();
     let failed = |error: &tiebeamd_store::blobs::BlobError| {
@@ -147,7 +148,7 @@ fn collect_garbage(engine: &Engine) -> BTreeMap<String, BlobRefs> {
         if is_unreferenced(engine, &refs) {
             match blobs.remove_if_unchanged(&digest, &refs) {
                 Ok(true) => tracing::info!(digest, ?refs, "an output went with its records"),
-                // Another job has it now.
+                // Another job has referenced the blob in the meantime.
                 Ok(false) => {}
                 Err(error) => failed(&error),
             }
@@ -158,8 +159,8 @@ fn collect_garbage(engine: &Engine) -> BTreeMap<String, BlobRefs> {
     live
 }
 
-/// Has the copies made that a blob lacks; gives whether all were. Members that were too slow for
-/// one blob are not asked again while all are looked at.
+/// Requests the missing copies of a blob, and returns whether all were made. A member that times
+/// out is skipped for the rest of this review.
 async fn replace_copies(
     engine: &Engine,
     digest: &str,
@@ -178,7 +179,7 @@ async fn replace_copies(
         }
         stored
     };
-    // None is asked in place of a slow one: it may have the copy soon.
+    // Do not ask another member in place of a slow one, which may still finish its copy.
     let timeouts = ReplicationTimeouts { slow: until, until: until + POLL_INTERVAL };
     let copies = place_replicas(&members, missing.wanted, timeouts, request).await;
     if !copies.is_empty() {
@@ -188,15 +189,16 @@ async fn replace_copies(
     copies.len() >= missing.wanted
 }
 
-/// Copies that this node is to make up for.
+/// The number of copies that this node must create, and the members that could hold them.
 #[derive(Debug, PartialEq, Eq)]
 struct MissingCopies {
     wanted: usize,
     candidates: Vec<u64>,
 }
 
-/// Decides whether this node has to copy a blob. A silent member may have it, and a removed one
-/// does not. The first holder copies, or the node that found a copy missing.
+/// Determines the copies of a blob that this node must create. An unresponsive member is assumed to
+/// have a copy, and a removed one is not. Only the first holder creates copies, or a node that
+/// detected a missing one.
 fn missing_copies(
     (own, found): (u64, bool),
     digest: &str,
@@ -215,12 +217,13 @@ fn missing_copies(
     }
 }
 
-/// Whether all records that name a blob have been given up; no clock decides it.
+/// Whether all records that reference a blob have been pruned. The result does not depend on a
+/// clock.
 fn is_unreferenced(engine: &Engine, refs: &BlobRefs) -> bool {
     let state = engine.applied.state();
     let gone =
         |job: &String| has_left_state(&state, job) && matches!(engine.archived_job(job), Ok(None));
-    // The newest first: it is the likeliest to be there.
+    // Check the newest job first, because its record is the most likely to still exist.
     let folded_are_gone = refs.archived_up_to() < state.chain.floor_index.max(1);
     !refs.is_empty() && folded_are_gone && refs.jobs().iter().rev().all(gone)
 }

@@ -1,8 +1,9 @@
 //! Copies a command's output to two more nodes, before the command counts as ended.
 //!
-//! The holder asks a member to keep a blob, the member fetches it from the holder and verifies it:
-//! nobody takes bytes that they did not ask for. A member that cannot be reached when a command
-//! ends does not hold the end up: the record says who has it, and `repair` makes up for the rest.
+//! The holder asks a member to store a blob, and the member then fetches and verifies it. A node
+//! therefore never accepts bytes that it did not request. An unreachable member does not delay the
+//! end of the command. The record lists the actual holders, and `repair` creates the missing copies
+//! later.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{self, RemoteError};
@@ -22,48 +23,47 @@ use tiebeamd_store::blobs::references::{BlobRefs, NAMED_MAX};
 use tiebeamd_store::blobs::{BlobError, PIECE_BYTES, is_digest};
 use tokio::time::Instant;
 
-/// Members that hold a blob, with the one that ran the command.
+/// Number of members that hold a blob, including the one that ran the command.
 pub(super) const HOLDERS: usize = 3;
-/// Longest time that the end of a command waits for its copies.
+/// Maximum time by which replication delays the end of a command.
 const REPLICATION_WAIT: Duration = Duration::from_secs(8);
 /// The shorter replication timeout for a job that is being stopped. Together with the command's own
 /// stop time it must stay below the job's grace period.
 const REPLICATION_WAIT_STOPPING: Duration = Duration::from_millis(500);
-/// After this time further members are asked beside those that have not answered.
+/// Time after which additional members are asked, alongside those that have not responded.
 const SLOW_AFTER: Duration = Duration::from_secs(4);
-/// Longest time that a blob is being fetched, whether anybody still waits for it or not.
+/// Timeout for fetching a blob. The fetch continues even if the requester has stopped waiting.
 const FETCH_WAIT: Duration = Duration::from_secs(600);
-/// Bytes of one output that are answered at once.
+/// Maximum size of an output that is returned in one response.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobFetchError {
-    /// There is too little room on the disk.
     #[error("there is too little room on the disk")]
     DiskFull,
-    /// The member did not give it.
+    /// The request to the holder failed.
     #[error("the member does not give it")]
     Remote(#[source] RemoteError),
-    /// It cannot be kept.
+    /// The blob cannot be stored.
     #[error("it cannot be kept")]
     Blob(#[source] BlobError),
-    /// It took too long, or this node stops.
+    /// The fetch timed out, or this node is stopping.
     #[error("it was given up")]
     Aborted,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
-    /// It is on no member that answers.
+    /// No reachable member has the output.
     #[error("the whole output is missing: no member that answers has it ({0})")]
     Missing(String),
-    /// It is too long for one answer.
+    /// The output is too long for one response.
     #[error("the whole output is longer than the {RESPONSE_BYTES_MAX} bytes of an answer")]
     TooLong,
 }
 
-/// Members in the order in which they are to hold this blob: another one for each blob, and the
-/// same wherever it is asked.
+/// Sorts members by their preference as holders of this blob (rendezvous hashing). The order
+/// differs per blob, and is the same on every node.
 pub(super) fn rank_holders(digest: &str, mut members: Vec<u64>) -> Vec<u64> {
     let rank = |raft_id: &u64| {
         let mut hash = Sha256::new();
@@ -75,20 +75,21 @@ pub(super) fn rank_holders(digest: &str, mut members: Vec<u64>) -> Vec<u64> {
     members
 }
 
-/// Members that answer, without this node.
+/// The other members that are online.
 pub(super) fn online_peers(engine: &Engine) -> Vec<u64> {
     let mut others = engine.cluster.other_members();
     others.retain(|member| engine.cluster.is_online(*member));
     others
 }
 
-/// Longest time that the end of a command waits for its copies.
+/// Maximum time by which replication delays the end of a command. It is shorter if the job is being
+/// stopped.
 pub const fn replication_timeout(is_stopping: bool) -> Duration {
     if is_stopping { REPLICATION_WAIT_STOPPING } else { REPLICATION_WAIT }
 }
 
-/// Copies the output of a command that ended here to two further members; gives who holds it,
-/// node ids in order. What is not done within `longest` is done later.
+/// Copies the output of a local command to two more members, and returns the sorted node ids of its
+/// holders. Copies that are not made within `timeout` are left to `repair`.
 pub async fn replicate_output(
     engine: &Engine,
     job: &str,
@@ -117,14 +118,14 @@ pub async fn replicate_output(
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplicationTimeouts {
-    /// Then others are asked beside those that have not answered.
+    /// The time at which additional members are asked, alongside those that have not responded.
     pub slow: Instant,
-    /// Then it is over.
+    /// The deadline for all requests.
     pub until: Instant,
 }
 
-/// Asks as many members at once as are wanted, and in place of each that refuses the next; gives
-/// those that keep a copy.
+/// Requests copies from `wanted` members concurrently, and tries the next member for each one that
+/// refuses. Returns the members that stored a copy.
 pub(super) async fn place_replicas<F: Future<Output = bool>>(
     members: &[u64],
     wanted: usize,
@@ -152,7 +153,7 @@ pub(super) async fn place_replicas<F: Future<Output = bool>>(
     holders
 }
 
-/// Asks one member to keep a copy; gives whether it does.
+/// Asks one member to store a copy, and returns whether it did.
 pub(super) async fn request_replica(
     engine: &Engine,
     member: u64,
@@ -179,11 +180,11 @@ fn fold_refs(engine: &Engine, digest: &str, all: &BlobRefs) -> Result<(), BlobEr
     engine.host.blobs().compact_refs(digest, |job| has_left_state(&state, job), state.chain.index)
 }
 
-/// Fetches a blob from the member that asked this node to keep it. The fetch continues after that
+/// Fetches a blob from the member that asked this node to store it. The fetch continues after that
 /// member's timeout, so that its retry succeeds.
 ///
 /// # Errors
-/// It is not here now.
+/// The blob could not be fetched or stored.
 pub async fn fetch_blob(
     engine: &Arc<Engine>,
     from: u64,
@@ -235,11 +236,11 @@ async fn download_blob(
     finished.unwrap_or(Err(BlobError::InvalidDigest)).map_err(BlobFetchError::Blob)
 }
 
-/// The whole output of a command: from the record if that has it, else from whichever member holds
-/// it, verified.
+/// Returns a command's complete output. It comes from the record if it is not truncated there, and
+/// otherwise from any member whose copy matches the digest.
 ///
 /// # Errors
-/// Nobody that answers has it.
+/// No reachable member has the output, or it is too long for one response.
 pub async fn full_output(
     engine: &Arc<Engine>,
     command: &CommandRecord,
@@ -256,11 +257,12 @@ pub async fn full_output(
     Err(missing_output_error(command))
 }
 
-/// Up to [`PIECE_BYTES`] of what a command printed, from a byte on, and whether nothing follows.
-/// What the record has whole, and as it was printed, comes from there.
+/// Returns up to [`PIECE_BYTES`] of a command's output, starting at byte `from`, and whether that
+/// is the last piece. If the record holds the exact and complete output, the piece comes from
+/// there.
 ///
 /// # Errors
-/// Nobody that answers has it.
+/// No reachable member has the output.
 pub async fn output_piece(
     engine: &Arc<Engine>,
     command: &CommandRecord,
@@ -277,7 +279,8 @@ pub async fn output_piece(
         return Ok((piece.to_vec(), piece.len() == rest.len()));
     };
     if from == 0 {
-        // Pieces are not verified one by one: a corrupt copy must be gone before the first.
+        // Pieces are not verified individually, so delete a corrupt local copy before reading the
+        // first one.
         drop_corrupt(engine, digest).await;
     }
     for member in candidate_sources(engine, command) {
@@ -289,7 +292,8 @@ pub async fn output_piece(
     Err(missing_output_error(command))
 }
 
-/// This node, then the members that had the output when the command ended, then the others.
+/// The members to try for a command's output: this node, then the holders listed in the record,
+/// then the others.
 fn candidate_sources(engine: &Engine, command: &CommandRecord) -> Vec<u64> {
     let mut others = engine.cluster.other_members();
     others.sort_by_key(|member| !command.holders.contains(&RaftId(*member).node()));
@@ -303,7 +307,7 @@ fn missing_output_error(command: &CommandRecord) -> OutputError {
     })
 }
 
-/// A piece of a blob as a member has it.
+/// Reads a piece of a blob from `member`, which may be this node.
 async fn read_piece(engine: &Arc<Engine>, member: u64, digest: &str, at: u64) -> Option<Vec<u8>> {
     if member == engine.identity.raft_id() {
         return engine.host.blobs().read_chunk(digest, at).ok();
@@ -312,7 +316,8 @@ async fn read_piece(engine: &Arc<Engine>, member: u64, digest: &str, at: u64) ->
     piece.ok().map(|piece| piece.to_vec())
 }
 
-/// A blob as this member has it, whole; `None` if a piece is missing or it is another one.
+/// Reads a complete blob from `member`. Returns `None` if a piece is missing or the digest does not
+/// match.
 async fn read_blob(
     engine: &Arc<Engine>,
     member: u64,
@@ -346,21 +351,23 @@ pub(super) async fn drop_corrupt(engine: &Engine, digest: &str) {
     }
 }
 
-/// Whether the job has left this node's State: one that it has not heard of yet is to come.
+/// Whether the job has left this node's State. A job that State has not seen yet is still in the
+/// future, so the result is false.
 pub fn has_left_state(state: &State, job: &str) -> bool {
     let Some((_, sequence)) = parse_job_id(job) else { return true };
     let is_known = sequence <= state.last_job;
     is_known && !state.jobs.contains_key(&sequence) && !state.doubts.contains_key(&sequence)
 }
 
-/// Whether a State has given all these ids and places in the chain.
+/// Whether `state` has already assigned all job ids and record indexes in `refs`.
 pub fn are_refs_known(state: &State, refs: &BlobRefs) -> bool {
     let is_assigned =
         |job: &String| parse_job_id(job).is_none_or(|(_, sequence)| sequence <= state.last_job);
     refs.archived_up_to() <= state.chain.index && refs.jobs().iter().all(is_assigned)
 }
 
-/// A piece of a blob from byte `at` on, from this member; shorter than a whole one at the end.
+/// Requests a piece of a blob from `member`, starting at byte `at`. The last piece is shorter than
+/// `PIECE_BYTES`.
 async fn request_blob_piece(
     cluster: &Cluster,
     member: u64,
@@ -371,7 +378,7 @@ async fn request_blob_piece(
     cluster.request_peer_limited(member, request, rpc::RESPONSE_TIMEOUT, PIECE_BYTES).await
 }
 
-/// Asks a member to keep a blob of this node, for these jobs; it fetches and verifies it.
+/// Asks a member to fetch, verify and store one of this node's blobs, with the references `refs`.
 async fn send_store_request(
     cluster: &Cluster,
     member: u64,

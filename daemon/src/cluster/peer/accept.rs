@@ -1,8 +1,8 @@
-//! Accepts peers' connections from the front, and serves them as frame streams or as requests.
+//! Accepts peer connections from the `front` listener, and serves them as frame streams or as
+//! requests.
 //!
-//! Peers have their own turns for handshakes and their own limit of connections, so that a flood of
-//! clients keeps no member out. Whoever is refused gets a TLS alert or a close; the log gets the
-//! reason. The front calls it.
+//! Peers have their own handshake permits and connection limit, so that a flood of clients cannot
+//! lock a member out. A refused peer sees only a TLS alert or a close. The reason is logged.
 
 use super::io_thread::MovableSocket;
 use super::link::Link;
@@ -47,7 +47,7 @@ enum PeerAcceptError {
     },
 }
 
-/// The entry for peers of one node.
+/// Accepts this node's incoming peer connections.
 pub struct Acceptor {
     shared: Arc<PeersInner>,
     admission: Arc<ConnectionLimits>,
@@ -59,7 +59,7 @@ impl std::fmt::Debug for Acceptor {
     }
 }
 
-/// A peer that came in.
+/// An incoming connection that has completed the handshake and the greeting.
 struct AcceptedPeer {
     stream: TlsStream<MovableSocket>,
     link: Arc<Link>,
@@ -68,8 +68,8 @@ struct AcceptedPeer {
 
 impl PeerAcceptor for Acceptor {
     fn accept(&self, hello: StartHandshake<TcpStream>, address: SocketAddr) {
-        // Refuse instead of waiting, because a waiting socket is under no limit. A member dials
-        // again soon.
+        // Refuse instead of queueing, because no limit would apply to queued sockets. A member soon
+        // dials again.
         let Some(permit) = self.admission.try_acquire_handshake(address.ip()) else {
             return log_refusal(&self.shared, address, &PeerAcceptError::Full);
         };
@@ -143,7 +143,7 @@ async fn handshake(
     Ok(AcceptedPeer { stream, link, purpose: theirs.purpose })
 }
 
-/// Serves a peer that came in, until its slot is closed.
+/// Serves an accepted connection until its slot is closed.
 async fn serve(shared: Arc<PeersInner>, entered: AcceptedPeer) {
     let AcceptedPeer { mut stream, link, purpose } = entered;
     let slot = link.take_slot(purpose);

@@ -1,7 +1,7 @@
-//! A connection to a member: TCP, TLS in both directions, greeting.
+//! Connects to a member: TCP, mutual TLS, then the greeting.
 //!
-//! Each step has its time limit. The address of the directory is tried first, then the last that
-//! worked. `stream` and `requests` dial; each keeps its own connections.
+//! Each step has a timeout. The address from the directory is tried first, then the last ones that
+//! worked. `stream` and `requests` each dial and own their connections.
 
 use super::PeersInner;
 use super::link::Link;
@@ -20,7 +20,7 @@ use tokio_rustls::client::TlsStream;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for TLS and the greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
-/// rustls wants a name to connect to; it is neither sent nor compared.
+/// A placeholder, because rustls requires a server name. It is neither sent nor verified.
 const SERVER_NAME: &str = "peer.tiebeam.invalid";
 
 #[derive(Debug, thiserror::Error)]
@@ -32,17 +32,18 @@ pub enum DialError {
         #[source]
         source: io::Error,
     },
-    /// It took too long.
+    /// Connecting or the handshake timed out.
     #[error("{address} takes too long")]
     Timeout { address: String },
-    /// TLS failed, or what answers is not the member that was meant.
+    /// The TLS handshake failed, or the peer is not the expected member.
     #[error("no TLS with {address}")]
     Tls {
         address: String,
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The member closed instead of answering the greeting: it refused this node, or its version.
+    /// The member rejected this node or its version, and closed the connection instead of answering
+    /// the greeting.
     #[error("{address} refused this node")]
     Refused {
         address: String,
@@ -57,13 +58,12 @@ pub enum DialError {
         #[source]
         source: GreetingError,
     },
-    /// There is no address.
     #[error("the member has no address")]
     NoAddress,
 }
 
 impl DialError {
-    /// Whether the member said that this node is none: the alert of its verifier.
+    /// Whether the peer sent the TLS alert which means that this node is not a member.
     fn is_denial(&self) -> bool {
         let DialError::Refused { source, .. } = self else { return false };
         let tls = source.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
@@ -71,7 +71,7 @@ impl DialError {
     }
 }
 
-/// Connects to the member of a link; the error is that of its first address.
+/// Connects to the link's peer. If all addresses fail, returns the error of the first one.
 pub async fn connect(
     shared: &PeersInner,
     link: &Link,
@@ -92,7 +92,7 @@ pub async fn connect(
             }
         }
     }
-    // A denial at one address stands, whatever the other addresses say.
+    // A denial at any one address counts, regardless of the errors at the others.
     link.note_denied(denied);
     Err(first.unwrap_or(DialError::NoAddress))
 }
@@ -139,7 +139,7 @@ async fn tls_handshake(
             }
             Ok(stream)
         }
-        // Ours is the better explanation than what became of it in TLS.
+        // The verifier's refusal is more informative than the resulting TLS error.
         (_, Some(Err(refusal))) => Err(failed(refusal.into())),
         (Err(error), _) => Err(failed(error.into())),
         (Ok(_), None) => Err(failed("the member showed no certificate".into())),
@@ -164,7 +164,8 @@ async fn exchange_greetings(
     Ok(())
 }
 
-/// Frames are small and wanted at once; bytes that nobody acknowledges end the connection.
+/// Disables Nagle's algorithm, because frames are small and urgent. Also sets a TCP user timeout,
+/// so that unacknowledged data ends the connection.
 pub fn set_socket_options(stream: &TcpStream) {
     let stalled = u32::try_from(wire::WRITE_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
     let set = stream

@@ -1,9 +1,9 @@
-//! The thread of the streams, and a socket that can move to it.
+//! The dedicated thread for frame streams, and a socket that can be moved to it.
 //!
-//! Raft's frames must not wait behind requests of clients: a worker that is busy looks only now and
-//! then at what other threads woke and at its sockets. So streams have a runtime of one thread for
-//! themselves. What comes in is accepted, and strangers are refused, on the workers; a stream that
-//! came in takes its socket with it to the thread.
+//! Raft's frames must not wait behind client requests. A busy tokio worker polls its sockets and
+//! remote wakeups only occasionally, so streams get their own single-threaded runtime. Incoming
+//! connections are authenticated on the workers. An accepted stream's socket then moves to the
+//! thread.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,34 +13,34 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
-/// Starts the thread; it ends, and everything on it, with `stop`.
+/// Starts the stream thread. Cancelling `stop` ends the thread and all its tasks.
 ///
 /// # Errors
-/// There can be no more threads or no more file descriptors.
+/// The limit of threads or file descriptors is reached.
 pub fn spawn_thread(stop: CancellationToken) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     std::thread::Builder::new().name("peers".to_owned()).spawn(move || {
         runtime.block_on(stop.cancelled());
-        // A look-up of a name may still run; nobody waits for it.
+        // Do not wait for a DNS lookup that may still be running.
         runtime.shutdown_background();
     })?;
     Ok(handle)
 }
 
-/// A TCP socket that belongs to a runtime, or is on its way to another.
+/// A TCP socket that can be moved from one tokio runtime to another.
 #[derive(Debug)]
 pub enum MovableSocket {
     /// A socket that works only on the runtime on which it was registered.
     Bound(TcpStream),
-    /// It can only be bound.
+    /// A socket that is detached from any runtime. It must be bound before use.
     Moving(std::net::TcpStream),
     /// Binding failed.
     Lost,
 }
 
 impl MovableSocket {
-    /// Takes the socket from its runtime.
+    /// Deregisters the socket from its runtime.
     pub fn unbind(&mut self) -> io::Result<()> {
         if let MovableSocket::Bound(tcp) = std::mem::replace(self, MovableSocket::Lost) {
             *self = MovableSocket::Moving(tcp.into_std()?);
@@ -48,7 +48,7 @@ impl MovableSocket {
         Ok(())
     }
 
-    /// Gives it to the runtime of the caller.
+    /// Registers the socket with the caller's runtime.
     pub fn bind(&mut self) -> io::Result<()> {
         if let MovableSocket::Moving(tcp) = std::mem::replace(self, MovableSocket::Lost) {
             *self = MovableSocket::Bound(TcpStream::from_std(tcp)?);

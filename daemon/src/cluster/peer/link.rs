@@ -1,7 +1,7 @@
 //! The state of one peer: its address, outbox, last contact and connection slots.
 //!
-//! A link lives as long as the member is in the directory; `gone` ends everything that belongs to
-//! it. It does no I/O. `stream`, `requests` and `accept` work with it.
+//! A link lives as long as the member is in the directory. Cancelling `gone` stops all its tasks
+//! and connections. The link does no I/O itself, and is used by `stream`, `requests` and `accept`.
 
 use super::outbox::Outbox;
 use super::requests::Client;
@@ -15,22 +15,22 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// Former addresses that are dialled after the one of the directory.
+/// The maximum number of former addresses to try after the one from the directory.
 const FORMER_MAX: usize = 3;
-/// Connections for requests that one member may have open here; with its stream that makes four.
+/// The limit of incoming request connections per member. The member's frame stream does not count.
 const REQUESTS_MAX: usize = 3;
 
-/// One other member.
+/// The connection state for one peer.
 #[derive(Debug)]
 pub struct Link {
     pub id: PeerId,
-    /// Frames for it.
+    /// Frames queued for the peer.
     pub outbox: Outbox,
-    /// Its end, or that of all.
+    /// Cancelled when the peer is removed or all links shut down.
     pub gone: CancellationToken,
     /// Triggers a dial at once, because the peer has just connected to this node.
     pub redial: Notify,
-    /// The connection for requests to it.
+    /// The HTTP/2 connection for requests to the peer.
     pub client: tokio::sync::Mutex<Client>,
     /// Held by the reader of the peer's stream, so that a new stream starts only after the former
     /// has ended.
@@ -40,23 +40,23 @@ pub struct Link {
     address: ArcSwap<String>,
     good_addresses: Mutex<Vec<String>>,
     created: Instant,
-    /// Microseconds from `made` to when it was last heard, plus one; 0 if it never was.
+    /// Microseconds from `created` to the last contact, plus one. 0 means no contact yet.
     last_contact_us: AtomicU64,
     /// The peer's wire format number plus one; 0 if it is not known.
     format: AtomicU32,
     outage_reported: AtomicBool,
-    /// It said that it stops.
+    /// Whether the peer announced its shutdown.
     left: AtomicBool,
-    /// It said that this node is no member.
+    /// Whether the peer denied that this node is a member.
     denies: AtomicBool,
     slots: Mutex<Vec<ConnectionSlot>>,
 }
 
-/// The place of one incoming connection.
+/// A slot that one incoming connection occupies.
 #[derive(Clone, Debug)]
 pub struct ConnectionSlot {
     purpose: ConnectionPurpose,
-    /// Its end: a newer connection took its place, or the member is gone.
+    /// Cancelled when a newer connection takes the slot, or the member is removed.
     pub close: CancellationToken,
 }
 
@@ -67,7 +67,7 @@ pub fn is_same_key(one: &str, other: &str) -> bool {
 }
 
 impl Link {
-    /// A link that was never up.
+    /// Creates a link that is not connected yet.
     pub fn new(member: &PeerAddress, stop: &CancellationToken) -> Link {
         Link {
             id: PeerId::from_raft_id(member.raft_id),
@@ -95,7 +95,7 @@ impl Link {
         self.id.raft_id == member.raft_id && is_same_key(&self.key_hash, &member.key_hash)
     }
 
-    /// Takes the address that the directory now has. Connections that are open stay.
+    /// Updates the peer's address from the directory. Open connections are not affected.
     pub fn set_address(&self, address: String) {
         if **self.address.load() != address {
             self.address.store(Arc::new(address));
@@ -111,12 +111,12 @@ impl Link {
         std::iter::once((*current).clone()).chain(former.take(FORMER_MAX).cloned()).collect()
     }
 
-    /// This address worked.
+    /// Records that a connection to this address succeeded.
     pub fn record_good_address(&self, address: &str) {
         let mut worked = self.good_addresses.lock().unwrap_or_else(PoisonError::into_inner);
         worked.retain(|former| former != address);
         worked.push(address.to_owned());
-        // One more than is dialled: the newest is usually the directory's.
+        // Keep one extra entry, because the newest is usually the directory's address.
         let surplus = worked.len().saturating_sub(FORMER_MAX + 1);
         worked.drain(..surplus);
     }
@@ -131,13 +131,13 @@ impl Link {
         self.denies.load(Ordering::Relaxed)
     }
 
-    /// Something came from it.
+    /// Records that data has just arrived from the peer.
     pub fn record_contact(&self) {
         let micros = u64::try_from(self.created.elapsed().as_micros()).unwrap_or(u64::MAX - 1);
         self.last_contact_us.store(micros + 1, Ordering::Relaxed);
     }
 
-    /// When something last came from it.
+    /// The time at which data last arrived from the peer.
     pub fn last_contact(&self) -> Option<Instant> {
         let micros = self.last_contact_us.load(Ordering::Relaxed).checked_sub(1)?;
         Some(self.created + Duration::from_micros(micros))
@@ -153,12 +153,12 @@ impl Link {
         self.left.load(Ordering::Acquire)
     }
 
-    /// It said which format it speaks.
+    /// Records the wire format from the peer's greeting.
     pub fn set_format(&self, format: u16) {
         self.format.store(u32::from(format) + 1, Ordering::Relaxed);
     }
 
-    /// The format that it last said.
+    /// The wire format from the peer's last greeting.
     pub fn format(&self) -> Option<u16> {
         let format = self.format.load(Ordering::Relaxed).checked_sub(1)?;
         u16::try_from(format).ok()
@@ -169,13 +169,14 @@ impl Link {
         !self.outage_reported.swap(true, Ordering::AcqRel)
     }
 
-    /// The stream is up: the next outage is a new one.
+    /// Marks the stream as up, so that the next outage is reported again.
     pub fn mark_reachable(&self) {
         self.outage_reported.store(false, Ordering::Release);
     }
 
-    /// A place for an incoming connection. The newest wins: when a member connects again, it has
-    /// given the older connection up, whether that is known here or not.
+    /// Allocates a slot for an incoming connection, and closes the oldest one if none is free. A
+    /// member that reconnects has abandoned its older connection, even if this node has not
+    /// noticed.
     pub fn take_slot(&self, purpose: ConnectionPurpose) -> ConnectionSlot {
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         slots.retain(|slot| !slot.close.is_cancelled());

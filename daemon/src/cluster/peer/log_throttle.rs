@@ -1,16 +1,16 @@
 //! Throttles log messages to one per interval and key.
 //!
-//! A bounded map of times and nothing else. What it holds back is still counted by its callers.
+//! The throttle is a bounded map of timestamps. Callers still count the suppressed messages.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Keys remembered at once; more at the same time are a flood, of which some lines are enough.
+/// The maximum number of tracked keys. Further keys indicate a flood, and are not logged.
 const KEYS_MAX: usize = 1_000;
 
-/// When each key was last let through.
+/// Tracks when each key was last logged.
 #[derive(Debug)]
 pub struct LogThrottle<K> {
     interval: Duration,
@@ -18,7 +18,7 @@ pub struct LogThrottle<K> {
 }
 
 impl<K: Eq + Hash> LogThrottle<K> {
-    /// Lets each key through once per `pause`.
+    /// Allows each key once per `interval`.
     pub fn new(interval: Duration) -> LogThrottle<K> {
         LogThrottle { interval, last_logged: Mutex::new(HashMap::new()) }
     }

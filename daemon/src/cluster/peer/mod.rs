@@ -1,16 +1,17 @@
-//! Node to node: frames of raft and requests, on the port that clients use (ALPN `tiebeam-peer/1`).
+//! The node-to-node channel for raft frames and requests. It shares the clients' port (ALPN
+//! `tiebeam-peer/1`).
 //!
-//! After a TLS handshake in which both sides proved which member they are (`verify`, with the
-//! material of `tls`), the dialer's first byte says what the connection is (`wire`). `R` is a
-//! one-way stream of frames, raft's path (`stream`, out of an `outbox`); `H` is HTTP/2 for
-//! everything that asks and waits (`requests`). Every node dials both to every other member
-//! (`dial`), so a pair has two streams and each direction has its own order. `accept` takes what
-//! the front accepted; `link` is all that is kept of one member; `log_throttle` keeps a stranger
-//! who tries again from filling the log. Streams run on a thread of their own (`io_thread`),
-//! everything else on the daemon's runtime.
+//! Both sides authenticate as members in the TLS handshake (`verify`, `tls`). The dialer's first
+//! byte then selects the connection's purpose (`wire`). `R` is a one-way stream of frames, which
+//! raft uses (`stream`, `outbox`). `H` is HTTP/2 for requests and responses (`requests`). Every
+//! node dials both kinds to every other member (`dial`), so each pair has two streams, ordered
+//! independently. `accept` serves incoming connections, `link` holds the state of one peer, and
+//! `log_throttle` keeps repeated refusals from flooding the log. Streams run on a dedicated thread
+//! (`io_thread`), and everything else on the daemon's runtime.
 //!
-//! This module knows who is a member only by its [`PeerDirectory`] and what arrived only as bytes: it
-//! reads no State, no file, and never panics on what a peer sends. The daemon starts it once.
+//! This module learns the membership only from its `PeerDirectory`, and treats payloads as opaque
+//! bytes. It reads neither State nor files, and never panics on a peer's input. The daemon starts
+//! it once.
 
 mod accept;
 mod dial;
@@ -58,23 +59,22 @@ const REFUSAL_EVERY: Duration = Duration::from_secs(10);
 /// Wrong dates in a member's certificate are logged once in this interval.
 const DATES_EVERY: Duration = Duration::from_secs(3600);
 
-/// Another member, as it has to be known to be dialled and let in.
+/// The identity and address needed to dial and authenticate another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
     /// Node id × 2^16 + incarnation.
     pub raft_id: u64,
-    /// SHA-256 of its public key, hex, with or without `sha256:` in front.
+    /// The SHA-256 of the peer's public key in hex, with an optional `sha256:` prefix.
     pub key_hash: String,
     /// The peer's `host:port`.
     pub address: String,
 }
 
-/// A member that a verified connection comes from.
+/// The member at the other end of an authenticated connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerId {
     /// Node id × 2^16 + incarnation.
     pub raft_id: u64,
-    /// Its node id.
     pub node: u32,
 }
 
@@ -96,13 +96,14 @@ pub trait PeerDirectory: Send + Sync + 'static {
 
 /// The daemon's handler for peers' frames and requests.
 pub trait PeerService: Send + Sync + 'static {
-    /// A frame of a member; the frames of one member come in the order in which it sent them, on
-    /// one connection. Must return quickly: it runs where the sockets of all members are read.
+    /// Handles a frame from a member. Frames on one connection arrive in the order sent. Must
+    /// return quickly, because it runs on the thread that reads all members' sockets.
     fn on_frame(&self, from: u64, kind: u8, frame: Bytes);
-    /// Frames to this member are dropped from now on: its stream is down, or its outbox full. Said
-    /// once for each outage, possibly inside [`Peers::send`], so it must neither block nor send.
+    /// Reports that frames to this member are being dropped, because its stream is down or its
+    /// outbox is full. Called once per outage, possibly inside [`Peers::send`], so it must neither
+    /// block nor send.
     fn on_unreachable(&self, peer: u64);
-    /// A request of a member.
+    /// Handles a request from a member.
     fn on_request(
         &self,
         from: PeerId,
@@ -115,15 +116,15 @@ pub trait PeerService: Send + Sync + 'static {
 pub struct Counters {
     /// Connections refused: unknown, foreign, or of another version.
     pub refused: AtomicU64,
-    /// Handshakes with a certificate whose dates are over or have not begun.
+    /// Handshakes with a certificate that has expired or is not yet valid.
     pub dates_wrong: AtomicU64,
-    /// Streams that were connected, dialled by this node.
+    /// Outgoing streams that connected successfully.
     pub streams_dialled: AtomicU64,
     /// Frames written to streams.
     pub frames_sent: AtomicU64,
     /// Bytes of frames written to streams, before TLS.
     pub bytes_sent: AtomicU64,
-    /// Frames that found the stream down or the outbox full.
+    /// Frames dropped because the stream was down or the outbox full.
     pub frames_dropped: AtomicU64,
     /// Frames received.
     pub frames_received: AtomicU64,
@@ -138,7 +139,7 @@ struct PeersInner {
     stop: CancellationToken,
     /// The daemon's runtime, for handshakes and requests.
     runtime: Handle,
-    /// The thread of the streams.
+    /// The runtime of the dedicated stream thread.
     streams: Handle,
     links: ArcSwap<HashMap<u64, Arc<Link>>>,
     /// Held while `links` is replaced.
@@ -158,9 +159,9 @@ impl std::fmt::Debug for Peers {
 }
 
 impl Peers {
-    /// Starts to dial the members of the directory, until `stop`. Must be called inside a tokio
-    /// runtime, on which requests then run; frames have a thread of their own. What dials this node
-    /// comes through [`Peers::acceptor`].
+    /// Starts dialling the directory's members, and runs until `stop` is cancelled. Must be called
+    /// inside a tokio runtime, which then runs the requests. Frames use a dedicated thread.
+    /// Incoming connections arrive through [`Peers::acceptor`].
     pub fn start(
         tls: Arc<PeerTls>,
         directory: Arc<dyn PeerDirectory>,
@@ -191,14 +192,15 @@ impl Peers {
 
     /// Sends a frame of kind 1 to 255 to a member. Never blocks; any thread may call it.
     ///
-    /// False means that it was dropped: the member is not known, its stream is down, its outbox is
-    /// full, or the frame is over [`FRAME_BYTES_MAX`]. True means that it is on its way, not that
-    /// it arrives.
+    /// Returns false if the frame was dropped: the member is unknown, its stream is down, its
+    /// outbox is full, or the frame exceeds [`FRAME_BYTES_MAX`]. True means only that the frame was
+    /// queued.
     pub fn send(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
         self.enqueue(to, kind, frame, Outbox::put)
     }
 
-    /// As [`Peers::send`], for a frame that may leave with the one that was announced.
+    /// Like [`Peers::send`], but if another frame was announced, this one waits to be written with
+    /// it.
     pub fn send_batched(&self, to: u64, kind: u8, frame: Vec<u8>) -> bool {
         self.enqueue(to, kind, frame, Outbox::put_batched)
     }
@@ -238,12 +240,13 @@ impl Peers {
         false
     }
 
-    /// Sends a request to a member and awaits the head of its response. The connection is shared
-    /// by all requests to that member and made when it is needed. There is no time limit on the
-    /// answer: the caller sets one; to drop the future takes the request back.
+    /// Sends a request to a member and awaits the response headers. All requests to that member
+    /// share one connection, which is opened on demand. There is no timeout, so the caller must set
+    /// one. Dropping the future cancels the request.
     ///
     /// # Errors
-    /// [`PeerError`]; [`PeerError::is_unsent`] tells whether the member can have seen it.
+    /// [`PeerError`]. [`PeerError::is_unsent`] is true if the member cannot have received the
+    /// request.
     pub async fn request(
         &self,
         to: u64,
@@ -253,35 +256,35 @@ impl Peers {
         requests::send(&self.0, &link, request).await
     }
 
-    /// The directory changed: dials new members, and drops every connection, of both directions,
-    /// of those who are no longer in it. Cheap if nothing changed.
+    /// Applies changes of the directory: dials new members, and closes all connections to and from
+    /// removed ones. Cheap if nothing changed.
     pub fn refresh(&self) {
         self.0.refresh();
     }
 
-    /// When anything last came from a member.
+    /// The time at which data last arrived from a member.
     pub fn last_contact(&self, peer: u64) -> Option<Instant> {
         self.0.links.load().get(&peer)?.last_contact()
     }
 
-    /// A member said that it stops: until it dials again nothing is expected of it.
+    /// Records that a member announced its shutdown. It is not waited for until it reconnects.
     pub fn note_left(&self, peer: u64) {
         if let Some(link) = self.0.links.load().get(&peer) {
             link.note_left(true);
         }
     }
 
-    /// Whether a member said that it stops, and has not dialled since.
+    /// Whether a member announced its shutdown and has not reconnected.
     pub fn has_left(&self, peer: u64) -> bool {
         self.0.links.load().get(&peer).is_some_and(|link| link.has_left())
     }
 
-    /// Whether frames to a member go out now.
+    /// Whether the outgoing stream to a member is up.
     pub fn is_connected(&self, peer: u64) -> bool {
         self.0.links.load().get(&peer).is_some_and(|link| link.outbox.is_open())
     }
 
-    /// Members that last refused this node as one that is no member, by node id.
+    /// The ids of the nodes whose last response was that this node is not a member.
     pub fn denying_nodes(&self) -> Vec<u32> {
         let links = self.0.links.load();
         let mut deniers: Vec<u32> = links
@@ -293,7 +296,7 @@ impl Peers {
         deniers
     }
 
-    /// The number of the format that a member last said it speaks; see [`FORMAT`].
+    /// The wire format from a member's last greeting. See [`FORMAT`].
     pub fn format(&self, peer: u64) -> Option<u16> {
         self.0.links.load().get(&peer)?.format()
     }
@@ -352,14 +355,14 @@ impl PeersInner {
         self.links.load().get(&raft_id).cloned()
     }
 
-    /// Says once for each outage that a member cannot be reached.
+    /// Reports a member as unreachable, once per outage.
     fn report_outage(&self, link: &Link) {
         if link.mark_unreachable() {
             self.service.on_unreachable(link.id.raft_id);
         }
     }
 
-    /// Notes that the dates of a member's certificate are not of today.
+    /// Counts and logs a member's certificate that has expired or is not yet valid.
     fn warn_cert_validity(&self, link: &Link, found: &str) {
         self.counters.dates_wrong.fetch_add(1, Ordering::Relaxed);
         if self.dates.allow(link.id.raft_id) {

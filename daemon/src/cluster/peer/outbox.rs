@@ -1,39 +1,37 @@
-//! Frames that wait to be written to one member: bounded in bytes, filled by any thread.
+//! The queue of frames for one member. It is bounded in bytes, and any thread may add to it.
 //!
-//! `put` never blocks and wakes the writer; the writer takes all that is there at once, so that
-//! frames which come together leave together. A frame that is in no hurry leaves with the next one,
-//! if that was announced. While the stream is down nothing is kept: what raft wanted to say then is
-//! wrong when the stream is back, and raft says it again.
+//! `put` wakes the writer and never blocks. The writer takes all queued frames at once and writes
+//! them as a batch. A non-urgent frame waits for the next frame, if one was announced. Nothing is
+//! queued while the stream is down, because raft's messages would be stale after a reconnect, and
+//! raft resends them.
 
 use super::wire::FRAME_BYTES_MAX;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// Bytes that may wait for one member: the largest frame, and the same again behind it.
+/// The limit of queued bytes per member: two frames of the maximum size.
 const BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
 /// A frame's overhead in the outbox's limit, so that empty frames are bounded too.
 const FRAME_CHARGE: usize = 64;
 
-/// A frame on its way out.
+/// A queued outgoing frame.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Its kind.
     pub kind: u8,
-    /// Its bytes.
     pub bytes: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnqueueResult {
-    /// It will be written.
+    /// The frame was queued.
     Queued,
     /// The stream is down.
     Down,
-    /// The outbox is full, since this frame.
+    /// This frame is the first that did not fit.
     BecameFull,
     /// The outbox is still full.
     Full,
-    /// It can never be sent.
+    /// The frame is invalid or has no recipient, so it can never be sent.
     Refused,
 }
 
@@ -41,7 +39,7 @@ pub enum EnqueueResult {
 struct FrameQueue {
     open: bool,
     full: bool,
-    /// Whether a frame that is not here yet will come soon.
+    /// Whether another frame is expected soon.
     announced: bool,
     /// Whether the writer was woken for the frames that wait.
     woken: bool,
@@ -67,12 +65,12 @@ impl Outbox {
         self.add(kind, bytes, true)
     }
 
-    /// Adds a frame that may leave with the one that was announced.
+    /// Adds a frame without waking the writer if another frame was announced.
     pub fn put_batched(&self, kind: u8, bytes: Vec<u8>) -> EnqueueResult {
         self.add(kind, bytes, false)
     }
 
-    /// A frame will come soon.
+    /// Announces that a frame will follow soon, so that `put_batched` can wait for it.
     pub fn announce(&self) {
         self.lock().announced = true;
     }
@@ -102,8 +100,8 @@ impl Outbox {
         EnqueueResult::Queued
     }
 
-    /// Waits until frames are there and moves all of them into `batch`, which must be empty. What
-    /// it gives back goes into [`Outbox::release`]. Safe to drop while it waits.
+    /// Waits for frames and moves all of them into `batch`, which must be empty. Pass the returned
+    /// byte count to `release` after writing them. Cancel safe.
     pub async fn take(&self, batch: &mut Vec<Frame>) -> usize {
         loop {
             let taken = self.try_take(batch);
@@ -114,7 +112,7 @@ impl Outbox {
         }
     }
 
-    /// As [`Outbox::take`], but 0 if there are none.
+    /// Like [`Outbox::take`], but returns 0 instead of waiting if the queue is empty.
     pub fn try_take(&self, batch: &mut Vec<Frame>) -> usize {
         let mut waiting = self.lock();
         std::mem::swap(&mut waiting.frames, batch);
@@ -123,7 +121,7 @@ impl Outbox {
         batch.iter().map(|frame| frame.bytes.len() + FRAME_CHARGE).sum()
     }
 
-    /// Gives back the room of frames that were taken.
+    /// Releases the capacity of frames that have been written.
     pub fn release(&self, bytes: usize) {
         let mut waiting = self.lock();
         waiting.bytes = waiting.bytes.saturating_sub(bytes);
@@ -132,7 +130,7 @@ impl Outbox {
         }
     }
 
-    /// The stream is up.
+    /// Starts accepting frames. Called when the stream is up.
     pub fn open(&self) {
         *self.lock() = FrameQueue { open: true, ..FrameQueue::default() };
     }

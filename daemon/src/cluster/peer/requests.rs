@@ -1,9 +1,9 @@
 //! Requests between members: HTTP/2, one connection per direction that all requests share.
 //!
-//! The client's connection is made when a request needs it and replaced when it is dead; pings find
-//! that out within seconds. A request that certainly did not go out is sent again on a new
-//! connection, once; any other failure is told, because the member may have acted on it. The server
-//! half hands requests to the service and has no opinion on them.
+//! The client connects on demand and replaces a dead connection, which pings detect within seconds.
+//! A request that was certainly not sent is retried once on a new connection. Any other failure is
+//! returned, because the member may have acted on the request. The server side passes requests to
+//! the service uninterpreted.
 
 use super::dial::{self, DialError};
 use super::link::Link;
@@ -23,14 +23,14 @@ use std::time::{Duration, Instant};
 use tiebeam_proto::limits::WAITING_PER_NODE_MAX;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A ping after so long, and how long its answer may take.
+/// The interval and the timeout of HTTP/2 pings.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_WAIT: Duration = Duration::from_secs(3);
 /// Requests that one member may have open here: all calls that may wait on a node, and as many
 /// others. Further requests would queue at the member, and delay its reports of commands' results.
 const REQUESTS_MAX: u32 = 2 * WAITING_PER_NODE_MAX as u32;
-/// Bytes under way before the reader has to say that it took some: of a response, a chunk of a
-/// snapshot; of a connection, several of them.
+/// HTTP/2 flow-control windows. A stream's window holds one snapshot chunk, and the connection's
+/// holds several.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Bytes of one HTTP/2 frame.
@@ -43,19 +43,17 @@ pub enum PeerError {
     /// There is no such member.
     #[error("{} is no member", PeerId::from_raft_id(*.0).node)]
     NoMember(u64),
-    /// It cannot be reached.
+    /// The member cannot be reached.
     #[error("node {node} cannot be reached")]
     Dial {
-        /// Its node id.
         node: u32,
         /// The cause. One failed attempt may be shared by several requests.
         #[source]
         source: Arc<DialError>,
     },
-    /// HTTP/2 could not begin.
+    /// The HTTP/2 handshake failed.
     #[error("node {node} does not speak HTTP/2")]
     Handshake {
-        /// Its node id.
         node: u32,
         #[source]
         source: hyper::Error,
@@ -63,7 +61,6 @@ pub enum PeerError {
     /// The request could not be put on a connection.
     #[error("a request to node {node} could not be sent")]
     Unsent {
-        /// Its node id.
         node: u32,
         #[source]
         source: hyper::Error,
@@ -71,7 +68,6 @@ pub enum PeerError {
     /// The connection was lost before the response: the member may have acted.
     #[error("node {node} was lost before it answered")]
     Lost {
-        /// Its node id.
         node: u32,
         #[source]
         source: hyper::Error,
@@ -89,7 +85,7 @@ impl PeerError {
 #[derive(Debug, Default)]
 pub struct Client {
     sender: Option<SendRequest<Full<Bytes>>>,
-    /// When dialling last failed, and why.
+    /// The time and error of the last failed dial.
     failed: Option<(Instant, Arc<DialError>)>,
 }
 
@@ -115,7 +111,7 @@ pub async fn send(
         let source = failed.into_error();
         match unsent {
             Some(returned) if std::mem::take(&mut can_retry) => {
-                // hyper gave the request back: its connection was closing.
+                // hyper returned the request unsent, because its connection was closing.
                 request = returned;
                 discard_connection(link, &sender).await;
             }
@@ -125,17 +121,17 @@ pub async fn send(
     }
 }
 
-/// HTTP/2 wants a scheme and a host.
+/// Adds the scheme and host that HTTP/2 requires.
 fn complete_uri(uri: &mut Uri) {
     let mut parts = std::mem::take(uri).into_parts();
     parts.scheme = Some(Scheme::HTTPS);
     parts.authority = Some(HOST);
     parts.path_and_query.get_or_insert(http::uri::PathAndQuery::from_static("/"));
-    // The parts are whole now, so this cannot fail; a request for `/` would be answered with 404.
+    // All URI parts are set, so this cannot fail. The fallback `/` would get a 404.
     *uri = Uri::from_parts(parts).unwrap_or_default();
 }
 
-/// Drops the connection, unless somebody else has replaced it.
+/// Discards the cached connection if `used` is closed or not ready.
 async fn discard_connection(link: &Link, used: &SendRequest<Full<Bytes>>) {
     let mut client = link.client.lock().await;
     if used.is_closed() || !used.is_ready() {
@@ -143,7 +139,7 @@ async fn discard_connection(link: &Link, used: &SendRequest<Full<Bytes>>) {
     }
 }
 
-/// The connection that is there, or a new one. Those who wait here share one attempt.
+/// Returns the open connection, or dials a new one. Concurrent callers share one attempt.
 async fn get_or_connect(
     shared: &Arc<PeersInner>,
     link: &Arc<Link>,

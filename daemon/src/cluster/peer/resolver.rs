@@ -1,9 +1,8 @@
 //! Resolves peers' host names. A lookup has its own timeout, because a dead nameserver takes five
 //! seconds before the next one is asked.
 //!
-//! The number that a name led to when the last connection was made is kept, and used where the
-//! look-up takes longer or fails. One look-up goes on at a time: each takes one of the few threads
-//! for blocking work.
+//! The socket address of the last successful connection is cached, and used if a lookup is slow or
+//! fails. Only one lookup runs at a time, because each occupies one of the few blocking threads.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,10 +15,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The shorter timeout of a lookup, when an earlier result can serve instead.
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A look-up, and for which address.
+/// A running lookup and the address that it resolves.
 type PendingLookup = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
 
-/// The names of one member.
+/// Resolves and caches the address of one member.
 #[derive(Debug, Default)]
 pub struct Resolver {
     pending: tokio::sync::Mutex<Option<PendingLookup>>,
@@ -27,10 +26,10 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// The numbers that `host:port` leads to.
+    /// Resolves `host:port` to socket addresses.
     ///
     /// # Errors
-    /// There is no such name, or nobody says so in time.
+    /// The name does not exist, or the lookup timed out.
     pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = address.parse() {
             return Ok(vec![literal]);
@@ -44,7 +43,7 @@ impl Resolver {
         }
     }
 
-    /// `address` led to this number, and somebody was there.
+    /// Caches the socket address at which a connection to `address` succeeded.
     pub fn record_success(&self, address: &str, resolved: SocketAddr) {
         let mut worked = self.last_good.lock().unwrap_or_else(PoisonError::into_inner);
         *worked = Some((address.to_owned(), resolved));
@@ -55,7 +54,7 @@ impl Resolver {
         worked.as_ref().filter(|(name, _)| name == address).map(|(_, number)| *number)
     }
 
-    /// Asks, or goes on waiting for what was asked before.
+    /// Starts a lookup, or keeps waiting for a pending lookup of the same address.
     async fn look_up(&self, address: &str, limit: Duration) -> io::Result<Vec<SocketAddr>> {
         let mut pending = self.pending.lock().await;
         let (_, task) = match &mut *pending {

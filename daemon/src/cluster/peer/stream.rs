@@ -1,9 +1,10 @@
 //! Writes the frame stream to a peer, with reconnects, and reads incoming streams.
 //!
-//! The writer takes all frames that wait, hands them to TLS as one vectored write, and flushes when
-//! nothing is left. Both sides say something every second; five seconds without a byte, or without
-//! getting one out, end the stream, and the writer dials again with a growing, jittered pause. A
-//! member that comes to us is alive: that ends the pause at once.
+//! The writer passes all queued frames to TLS in a vectored write, and flushes when the queue is
+//! empty. Both sides send at least a keepalive every second. A stream ends after five seconds
+//! without receiving a byte, or without write progress. The writer then redials with jittered
+//! exponential backoff. An incoming connection from the member proves that it is alive, and ends
+//! the backoff at once.
 
 use super::PeersInner;
 use super::dial::{self, DialError};
@@ -23,21 +24,21 @@ use tiebeam_proto::report;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Interval, MissedTickBehavior, timeout};
 
-/// The first pause before dialling again, and the longest.
+/// The bounds of the backoff between dial attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A stream that lived for so long was a good one: the next pause is the shortest again.
+/// A stream that lasted this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// An unreachable member is logged once in this interval.
 const OUTAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Frames of one write; more would only make its list longer.
+/// The maximum number of frames per vectored write. More would only lengthen the slice list.
 const FRAMES_PER_WRITE: usize = 64;
-/// Room for reading: four TLS records.
+/// The size of the read buffer: four TLS records.
 const READ_BYTES: usize = 64 << 10;
-/// Less free room than this, and the next read gets a new buffer.
+/// The read buffer is grown when it has less free capacity than this.
 const READ_BYTES_MIN: usize = 16 << 10;
 
-/// Keeps a stream to a member until the link is gone.
+/// Maintains the outgoing stream to a member until the link is cancelled.
 pub async fn maintain_stream(shared: Arc<PeersInner>, link: Arc<Link>) {
     tokio::select! {
         () = link.gone.cancelled() => {}
@@ -81,7 +82,7 @@ fn log_unreachable(link: &Link, error: &DialError, logged: &mut Option<Instant>)
     }
 }
 
-/// Between half of the pause and all of it.
+/// A random duration between half of `pause` and `pause`.
 fn jittered(pause: Duration) -> Duration {
     let random = RandomState::new().hash_one(0_u8) % 1_000;
     pause / 2 + (pause / 2).mul_f64(random as f64 / 1_000.0)
@@ -119,7 +120,7 @@ where
     let mut batch = Vec::new();
     let mut discard = [0; 64];
     loop {
-        // In this order, so that a stream that always has frames to write ticks and listens too.
+        // The select is biased, so that a busy writer cannot starve the ticks and reads.
         tokio::select! {
             biased;
             _ = ticks.tick() => {
@@ -139,7 +140,7 @@ where
     }
 }
 
-/// Writes what was taken and what came meanwhile, and flushes.
+/// Writes `batch` and any frames queued in the meantime, then flushes.
 async fn write_batches<S>(
     shared: &PeersInner,
     link: &Link,
@@ -166,8 +167,8 @@ where
     timeout(WRITE_TIMEOUT, stream.flush()).await?
 }
 
-/// Writes some frames without copying them together. The time limit is on progress, not on all:
-/// a large frame may take its time on a slow line.
+/// Writes frames with vectored I/O, without copying. The timeout applies to each write rather than
+/// to the total, so a large frame may take long on a slow link.
 async fn write_frames<S>(stream: &mut S, frames: &[Frame]) -> io::Result<()>
 where
     S: AsyncWrite + Unpin,
@@ -216,7 +217,8 @@ where
     }
 }
 
-/// Hands over the whole frames at the front of the buffer and makes room for what comes next.
+/// Delivers the complete frames at the front of the buffer, and reserves capacity for the next
+/// read.
 fn deliver(shared: &PeersInner, link: &Link, buffer: &mut BytesMut) -> io::Result<()> {
     let (mut frames, mut bytes) = (0, 0);
     let mut wanted = READ_BYTES_MIN;
@@ -245,8 +247,8 @@ fn deliver(shared: &PeersInner, link: &Link, buffer: &mut BytesMut) -> io::Resul
     Ok(())
 }
 
-/// A clock that does not hurry after a pause of the whole process: it would count silence that was
-/// our own.
+/// The keepalive timer. It does not catch up on missed ticks, so that a pause of this process is
+/// not counted as the peer's silence.
 fn keepalive_timer() -> Interval {
     let mut ticks = tokio::time::interval(KEEPALIVE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,8 +1,9 @@
 //! The TLS identity and trust roots for peers. Both can be replaced at run time.
 //!
-//! Always the node certificate of the cluster's CA, never the one that clients see. TLS 1.3 only:
-//! both ends are of this program. Sessions are never resumed: a resumed one would not be verified
-//! again, and a removed member could come back with it. Reads no file.
+//! Peers always use the node certificate from the cluster's CA, never the certificate shown to
+//! clients. Only TLS 1.3 is enabled, because both ends run this program. Session resumption is
+//! disabled, because it skips verification and would let a removed member reconnect. This module
+//! reads no files.
 
 use super::verify::PeerCertVerifier;
 use crate::local::certificate::{self, CertError};
@@ -34,13 +35,12 @@ pub enum PeerTlsError {
 #[derive(Debug)]
 pub struct PeerTls(ArcSwap<PeerTlsMaterial>);
 
-/// One consistent set of them.
+/// A consistent set of node certificate, key and CA roots.
 #[derive(Debug)]
 pub struct PeerTlsMaterial {
     key: Arc<SingleCertAndKey>,
     /// The cluster's CA.
     pub roots: RootCertStore,
-    /// The cryptography.
     pub provider: Arc<CryptoProvider>,
 }
 
@@ -57,10 +57,10 @@ impl PeerTls {
         Ok(PeerTls(ArcSwap::from_pointee(PeerTlsMaterial::new(certificate, key, authority)?)))
     }
 
-    /// Replaces all of it for connections from now on, for example after a renewal.
+    /// Replaces the certificate, key and CA for new connections, for example after a renewal.
     ///
     /// # Errors
-    /// As [`PeerTls::new`]; what was in force then stays.
+    /// As [`PeerTls::new`]. The previous material then stays in use.
     pub fn replace(
         &self,
         certificate: &str,
@@ -92,7 +92,7 @@ impl PeerTlsMaterial {
             roots.add(certificate).map_err(PeerTlsError::Trust)?;
         }
         let mut provider = certificate::crypto_provider();
-        // The cheapest cipher of the machines that this runs on first; its strength is enough.
+        // Prefer the cipher that is fastest on the target machines. AES-128 is strong enough.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,
             cipher_suite::TLS13_AES_256_GCM_SHA384,
@@ -101,10 +101,10 @@ impl PeerTlsMaterial {
         Ok(PeerTlsMaterial { key: Arc::new(key.into()), roots, provider: Arc::new(provider) })
     }
 
-    /// For one connection that this node dials, verified by `verifier`.
+    /// Builds the TLS configuration for one outgoing connection, verified by `verifier`.
     ///
     /// # Errors
-    /// Never with the provider that is used.
+    /// Cannot fail with the configured provider.
     pub fn client_config(
         &self,
         verifier: Arc<PeerCertVerifier>,
@@ -121,10 +121,10 @@ impl PeerTlsMaterial {
         Ok(Arc::new(config))
     }
 
-    /// For one connection that this node accepts, verified by `verifier`.
+    /// Builds the TLS configuration for one incoming connection, verified by `verifier`.
     ///
     /// # Errors
-    /// Never with the provider that is used.
+    /// Cannot fail with the configured provider.
     pub fn server_config(
         &self,
         verifier: Arc<PeerCertVerifier>,

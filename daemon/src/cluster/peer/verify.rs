@@ -1,10 +1,10 @@
 //! Authenticates a peer by its certificate, inside the TLS handshake.
 //!
-//! Four things have to be right: the chain to the cluster's CA, the URI that names a node of this
-//! cluster, that node with that incarnation among the members, and the hash of its key. A dialer
-//! also insists on the member that it meant. Dates are not among them: a clock that is years off
-//! must not take a node out of the cluster for good; wrong ones are reported. A verifier serves one
-//! handshake and keeps its verdict for the log.
+//! The certificate must chain to the cluster's CA, and its URI must name a node of this cluster.
+//! That node must be a member with the same incarnation and key hash. A dialer also requires the
+//! member that it dialled. An invalid validity period is only reported, because a clock that is
+//! years off must not exclude a node permanently. A verifier serves one handshake and stores its
+//! verdict for the log.
 
 use super::link::is_same_key;
 use super::tls::PeerTlsMaterial;
@@ -21,58 +21,48 @@ use tiebeam_proto::time::Time;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PeerRefusal {
-    /// It is no certificate.
+    /// The certificate cannot be parsed.
     #[error("its certificate cannot be read")]
     Malformed(#[source] CertError),
-    /// Another CA's, or not one of a node.
+    /// The certificate is from another CA, or is not a node certificate.
     #[error("its certificate is no node certificate of this cluster's CA")]
     Chain(#[source] rustls::Error),
-    /// It names no node of this cluster.
+    /// The certificate names no node of this cluster.
     #[error("its certificate names no node of cluster {cluster}, but {names}")]
     Stranger {
-        /// This cluster.
+        /// This cluster's id.
         cluster: String,
         /// The names in the certificate.
         names: String,
     },
     /// The node is not a member, or not with this incarnation.
     #[error("node {node} with incarnation {incarnation} is not a member; {known}")]
-    NoMember {
-        /// Its node id.
-        node: u32,
-        /// Its incarnation.
-        incarnation: u32,
-        known: String,
-    },
-    /// The key is not the one that it joined with.
+    NoMember { node: u32, incarnation: u32, known: String },
+    /// The key differs from the one that the node joined with.
     #[error("node {node} has another key than the one it joined with")]
-    WrongKey {
-        /// Its node id.
-        node: u32,
-    },
+    WrongKey { node: u32 },
     /// Another member than the one that was dialled.
     #[error("node {found} answers where node {wanted} was dialled")]
     WrongNode {
-        /// The node that was meant.
+        /// The node that was dialled.
         wanted: u32,
         /// The node that answered.
         found: u32,
     },
 }
 
-/// A peer that was let in.
+/// An authenticated peer.
 #[derive(Clone, Debug)]
 pub struct VerifiedPeer {
-    /// Its raft id.
     pub raft_id: u64,
     pub validity_problem: Option<String>,
 }
 
-/// The check of one handshake.
+/// Verifies the peer's certificate in one handshake.
 pub struct PeerCertVerifier {
     material: Arc<PeerTlsMaterial>,
     directory: Arc<dyn PeerDirectory>,
-    /// The member that was dialled; `None` for who dials us.
+    /// The member that was dialled, or `None` for an incoming connection.
     wanted: Option<u64>,
     verdict: OnceLock<Result<VerifiedPeer, Arc<PeerRefusal>>>,
 }
@@ -87,7 +77,7 @@ impl std::fmt::Debug for PeerCertVerifier {
 }
 
 impl PeerCertVerifier {
-    /// For a handshake with `wanted`, or with any member.
+    /// Creates a verifier that accepts only `wanted`, or any member if that is `None`.
     pub fn new(
         shared: &PeersInner,
         material: Arc<PeerTlsMaterial>,
@@ -111,7 +101,7 @@ impl PeerCertVerifier {
             // The other side gets the alert `access_denied`.
             Err(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
         };
-        // A handshake has one certificate of the other side; a second one would change nothing.
+        // A handshake verifies only one peer certificate, so a second verdict can be ignored.
         let _ignored = self.verdict.set(found.map_err(Arc::new));
         answer
     }
@@ -216,7 +206,7 @@ impl ServerCertVerifier for PeerCertVerifier {
 
 impl ClientCertVerifier for PeerCertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // A peer has one certificate only: there is nothing to choose by.
+        // A peer has only one certificate, so it needs no hints to choose one.
         &[]
     }
 

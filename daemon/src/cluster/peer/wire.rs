@@ -1,28 +1,28 @@
 //! The wire format of the peer channel: the greeting and the frame header.
 //!
-//! The dialer says four bytes: the letter of what it wants, the version of this layout, and the
-//! number of its own format (big-endian). The acceptor answers with the same four, its own format
-//! in them, or closes. With TLS 1.3 that answer is also how the dialer learns that its certificate
-//! was taken. A frame is a head of five bytes (length of what follows it, big-endian; kind) and its
-//! bytes. Pure: it reads and writes arrays.
+//! The dialer sends four bytes: a letter for the connection's purpose, the version of this layout,
+//! and its own format number (big-endian). The acceptor echoes them with its own format number, or
+//! closes. With TLS 1.3, that reply is also how the dialer learns that its certificate was
+//! accepted. A frame is a five-byte header (big-endian payload length, then kind) followed by the
+//! payload. This module does no I/O.
 
 use std::time::Duration;
 
-/// The number of the format of frames and requests that this version speaks. A member with another
-/// number is let in: whoever adds to the format asks [`super::Peers::format`] first, so that a
-/// cluster is upgraded node by node.
+/// This version's format number for frames and requests. A member with another number is accepted,
+/// so that a cluster can be upgraded node by node. Code that extends the format must check
+/// [`super::Peers::format`] first.
 pub const FORMAT: u16 = 1;
-/// The version of this layout. Another one is refused.
+/// The version of the greeting and header layout. A peer with another version is refused.
 pub const VERSION: u8 = 1;
 /// The kind of the empty frames that keep a stream alive; never delivered.
 pub const KEEPALIVE: u8 = 0;
-/// Bytes of one frame: 64 MiB of entries and what raft puts around them.
+/// The maximum size of a frame: 64 MiB of entries plus raft's overhead.
 pub const FRAME_BYTES_MAX: usize = 65 << 20;
-/// Bytes of a frame's head.
+/// The size of a frame header.
 pub const HEAD_BYTES: usize = 5;
 /// The interval of keepalive frames in each direction.
 pub const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-/// After this many pauses of [`KEEPALIVE_EVERY`] without a byte a stream is dead.
+/// A stream is dead after this many [`KEEPALIVE_EVERY`] intervals without a received byte.
 pub const SILENT_MAX: u32 = 5;
 /// A connection is dropped if nothing can be written to it for so long.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,17 +47,17 @@ impl ConnectionPurpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Greeting {
     pub purpose: ConnectionPurpose,
-    /// The format of the one who says it.
+    /// The sender's format number.
     pub format: u16,
 }
 
-/// A greeting that is none of this version's.
+/// A greeting that this version does not support.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GreetingError {
-    /// The letter is not known.
+    /// The purpose letter is unknown.
     #[error("it wants a connection of kind {0}, which this version does not have")]
     Purpose(u8),
-    /// The layout is another one.
+    /// The layout version differs.
     #[error("it speaks version {0} of the peer channel; this node speaks {VERSION}")]
     Version(u8),
 }
@@ -66,16 +66,17 @@ impl Greeting {
     /// Its length in bytes.
     pub const BYTES: usize = 4;
 
-    /// As it is sent.
+    /// Encodes the greeting.
     pub fn to_bytes(self) -> [u8; Greeting::BYTES] {
         let [high, low] = self.format.to_be_bytes();
         [self.purpose.letter(), VERSION, high, low]
     }
 
-    /// Reads what the other side said.
+    /// Decodes the peer's greeting.
     ///
     /// # Errors
-    /// [`GreetingError`]; the version is looked at first, because it may change what follows.
+    /// [`GreetingError`]. The version is checked first, because it determines the meaning of the
+    /// other bytes.
     pub fn from_bytes(bytes: [u8; Greeting::BYTES]) -> Result<Greeting, GreetingError> {
         let [letter, version, high, low] = bytes;
         if version != VERSION {
@@ -90,13 +91,13 @@ impl Greeting {
     }
 }
 
-/// The head of a frame; the caller has checked the length against [`FRAME_BYTES_MAX`].
+/// Encodes a frame header. The caller must have checked the length against [`FRAME_BYTES_MAX`].
 pub fn encode_header(kind: u8, length: usize) -> [u8; HEAD_BYTES] {
     let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     [a, b, c, d, kind]
 }
 
-/// Length and kind from a head; `None` if there are not enough bytes yet.
+/// Decodes the length and kind from a frame header. Returns `None` if the header is incomplete.
 pub fn decode_header(bytes: &[u8]) -> Option<(usize, u8)> {
     let [a, b, c, d, kind] = *bytes.first_chunk::<HEAD_BYTES>()?;
     Some((usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX), kind))

@@ -1,13 +1,13 @@
-//! The key that all members share, and the three keys made from it.
+//! The cluster key, which all members share, and the three keys derived from it.
 //!
-//! `cluster.key` holds 32 random bytes with a number; a rotation adds a line, and older keys stay
-//! to open what they sealed. HKDF-SHA256 makes from each: `seal` (secret values at rest), `commit`
-//! (salts of the commitments in records) and `token` (bearer tokens, one-time secrets). This
-//! module does no I/O; it reports and never panics.
+//! `cluster.key` holds numbered keys of 32 random bytes. A rotation adds a line, and older keys
+//! remain so that their values can be opened. HKDF-SHA256 derives from each key `seal` (secret
+//! values at rest), `commit` (salts of the commitments in records) and `token` (bearer tokens,
+//! one-time secrets). This module does no I/O and never panics.
 //!
 //! A sealed value is `sealed1.<key number>.<base64url of salt ‖ ciphertext ‖ tag>`. Each value has
-//! a 32-byte random salt and so an AES-256-GCM key of its own; that is why the nonce can be zero:
-//! no key is ever used twice. The part before the last dot is authenticated too.
+//! a 32-byte random salt, and thus its own AES-256-GCM key. The nonce can be zero, because no key
+//! is used twice. The part before the last dot is authenticated too.
 
 use super::{CLUSTER_KEY, KeyError};
 use crate::local::secret::Secret;
@@ -23,13 +23,13 @@ use tiebeam_proto::canonical;
 const HEADER: &str = "tiebeam cluster key 1";
 /// Bytes of a key, of a salt and of a SHA-256 digest.
 const KEY_BYTES: usize = 32;
-/// Length of what tells one text from another.
+/// The length of the truncated HMAC that `digest` returns, in bytes.
 const DIGEST_BYTES: usize = 16;
-/// Cluster keys that are kept; rotations are rare (a node was removed).
+/// The maximum number of cluster keys. Rotations are rare, because they follow a node's removal.
 const KEYS_MAX: usize = 1000;
 const TOO_MANY: KeyError =
     KeyError::Malformed { file: CLUSTER_KEY, reason: "there are too many keys" };
-/// Largest plain value, in bytes: all parameters of a call, whose body has 1 MiB.
+/// The size limit of a plaintext. It fits all parameters of a call, whose body is at most 1 MiB.
 pub const SEALED_BYTES_MAX: usize = 2 << 20;
 
 /// One cluster key and what is derived from it.
@@ -41,11 +41,11 @@ struct ClusterKey {
     fingerprint: String,
 }
 
-/// The cluster keys that this node has; the newest is used for everything new. More of them may
-/// come while others use it. The number is that of the last one that was missed.
+/// The cluster keys that this node has. New values use the newest key, and keys can be added
+/// concurrently. The second field is the number of the last key that `open` needed but lacked.
 pub struct ClusterKeys(ArcSwap<KeyRing>, AtomicU32);
 
-/// One consistent set of them.
+/// An immutable set of cluster keys, by number.
 struct KeyRing {
     newest: u32,
     keys: BTreeMap<u32, Arc<ClusterKey>>,
@@ -85,7 +85,7 @@ impl ClusterKeys {
         self.merged_with(&self.generate_next(0)?)
     }
 
-    /// One new key alone, with a number above `least` and above those that are here.
+    /// Generates a set with a single new key, numbered above both `least` and all existing keys.
     ///
     /// # Errors
     /// As [`ClusterKeys::rotated`].
@@ -95,23 +95,23 @@ impl ClusterKeys {
         )
     }
 
-    /// These keys and others; of two with one number, the other's.
+    /// The union of both key sets. If a number is in both, the key from `others` wins.
     ///
     /// # Errors
-    /// There are too many.
+    /// There are too many keys.
     pub(super) fn merged_with(&self, others: &ClusterKeys) -> Result<ClusterKeys, KeyError> {
         let mut keys = self.0.load().keys.clone();
         keys.extend(others.0.load().keys.iter().map(|(number, key)| (*number, key.clone())));
         ClusterKeys::from_keys(keys).ok_or(TOO_MANY)
     }
 
-    /// Uses what `newer` has from now on, everywhere where these keys are used.
+    /// Atomically replaces the keys with those of `newer`, for all holders of this value.
     pub(super) fn replace(&self, newer: &ClusterKeys) {
         self.0.store(newer.0.load_full());
     }
 
-    /// The key of this number and all before it, for a member that lacks it: it may have been away
-    /// for more than one.
+    /// The key with this number and all earlier keys, for a member that lacks it. The member may
+    /// have missed several rotations.
     pub fn up_to(&self, number: u32) -> Option<ClusterKeys> {
         let ring = self.0.load();
         ring.keys.get(&number)?;
@@ -120,14 +120,15 @@ impl ClusterKeys {
         )
     }
 
-    /// Tells a key from others with its number, and nothing of it.
+    /// A fingerprint that distinguishes a key from others with the same number, without revealing
+    /// it.
     pub fn fingerprint(&self, number: u32) -> Option<String> {
         self.0.load().keys.get(&number).map(|key| key.fingerprint.clone())
     }
 
     /// The content of `cluster.key`: a header, then `<number> <base64url>` per key, newest last.
     pub fn to_text(&self) -> Secret<String> {
-        // Room for all of it, so that no half-written copy is left behind in memory.
+        // Preallocate, so that no reallocation leaves a partial copy of the keys in memory.
         let ring = self.0.load();
         let mut text = String::with_capacity(HEADER.len() + 1 + 56 * ring.keys.len());
         text.push_str(HEADER);
@@ -143,7 +144,7 @@ impl ClusterKeys {
     /// Reads the content of `cluster.key`.
     ///
     /// # Errors
-    /// It is not the file of this format.
+    /// The content is malformed.
     pub fn from_text(text: &Secret<String>) -> Result<ClusterKeys, KeyError> {
         let malformed = |reason| KeyError::Malformed { file: CLUSTER_KEY, reason };
         let mut lines = text.expose().lines();
@@ -168,22 +169,22 @@ impl ClusterKeys {
         ClusterKeys::from_keys(keys).ok_or(malformed("no key in it, or too many"))
     }
 
-    /// The number of an earlier key that is not here although something was to be opened with it;
-    /// 0 for none.
+    /// The number of an earlier key that `open` needed and that is still missing, or 0 if there is
+    /// none.
     pub fn missing_number(&self) -> u32 {
         let (missed, ring) = (self.1.load(Relaxed), self.0.load());
         if missed < ring.newest && !ring.keys.contains_key(&missed) { missed } else { 0 }
     }
 
-    /// The number of the key that new values get.
+    /// The number of the key that seals new values.
     pub fn newest_number(&self) -> u32 {
         self.0.load().newest
     }
 
-    /// Seals a secret value, to be kept in State, log and history.
+    /// Encrypts a secret value for storage in State, the log and the history.
     ///
     /// # Errors
-    /// It has more than [`SEALED_BYTES_MAX`] bytes, or the system gives no random bytes.
+    /// The value exceeds [`SEALED_BYTES_MAX`] bytes, or the system's random generator fails.
     pub fn seal(&self, plain: &[u8]) -> Result<String, KeyError> {
         if plain.len() > SEALED_BYTES_MAX {
             return Err(KeyError::Sealed("the value is too large"));
@@ -192,7 +193,7 @@ impl ClusterKeys {
         let prefix = format!("sealed1.{}", ring.newest);
         let salt = random_bytes::<KEY_BYTES>()?;
         let key = ring.key(ring.newest)?.value_key(&salt)?;
-        // Room for the tag, so that the plain text is never left behind by a reallocation.
+        // Reserve capacity for the tag, so that no reallocation leaves the plaintext in memory.
         let mut value = Secret::new(Vec::with_capacity(plain.len() + aead::MAX_TAG_LEN));
         value.expose_mut().extend_from_slice(plain);
         key.seal_in_place_append_tag(zero_nonce(), aead::Aad::from(&prefix), value.expose_mut())
@@ -206,10 +207,10 @@ impl ClusterKeys {
         sealed.starts_with(&format!("sealed1.{}.", self.newest_number()))
     }
 
-    /// Opens a sealed value.
+    /// Decrypts a sealed value.
     ///
     /// # Errors
-    /// It is not a sealed value, was changed, or its key is not here.
+    /// The value is malformed or was tampered with, or this node lacks its key.
     pub fn open(&self, sealed: &str) -> Result<Secret<Vec<u8>>, KeyError> {
         let malformed = KeyError::Sealed("it is not of the form sealed1.<number>.<text>");
         let Some((prefix, text)) = sealed.rsplit_once('.') else { return Err(malformed) };
@@ -231,7 +232,8 @@ impl ClusterKeys {
         Ok(opened)
     }
 
-    /// The salt of a commitment: HMAC(`commit`, job id ‖ 0 ‖ path). Publishing it proves one value.
+    /// The salt of a commitment: HMAC(`commit`, job id ‖ 0 ‖ path). Disclosing it lets others
+    /// verify that one value.
     ///
     /// # Errors
     /// None in practice: the newest key is always here.
@@ -253,8 +255,9 @@ impl ClusterKeys {
         Ok(sha256_text(&[&salt, value]))
     }
 
-    /// Tells one text from another in State, and nothing of it to who has no key: a plain hash of a
-    /// password could be guessed. Hex, of the oldest key: a text has the same after a rotation.
+    /// A keyed hex digest for comparing secret strings in State. It is keyed because a plain hash
+    /// would allow guessing passwords. It uses the oldest key, so that a rotation does not change
+    /// it.
     pub fn digest(&self, plain: &[u8]) -> String {
         let ring = self.0.load();
         let oldest = ring.keys.first_key_value().map(|(_, key)| &key.commit);
@@ -277,18 +280,19 @@ impl ClusterKeys {
         Ok(format!("{}.{}", self.newest_number(), BASE64.encode(random_bytes::<16>()?)))
     }
 
-    /// A one-time secret (join token, first password): derived, never stored.
+    /// Derives a one-time secret (join token, first password), which is never stored.
     ///
     /// The nonce comes from [`ClusterKeys::fresh_nonce`] and names the key, so that a rotation
     /// does not change a secret that was already handed out.
     ///
     /// # Errors
-    /// The nonce is not one, or its key is not here.
+    /// The nonce is malformed, or this node lacks its key.
     pub fn derive(&self, purpose: &str, id: &str, nonce: &str) -> Result<Secret<String>, KeyError> {
         let number = nonce.split_once('.').and_then(|(number, _)| parse_number(number));
         let number = number.ok_or(KeyError::Sealed("its nonce names no key"))?;
         let mut mac = hmac::Context::with_key(&self.0.load().key(number)?.token);
-        // A token's text begins with `tb1.`; this does not, so neither can pass for the other.
+        // Domain separation: a bearer token's MAC input begins with `tb1.`, and this input never
+        // does.
         for part in ["one-time secret", purpose, id, nonce] {
             mac.update(&(part.len() as u64).to_be_bytes());
             mac.update(part.as_bytes());
@@ -296,15 +300,15 @@ impl ClusterKeys {
         Ok(Secret::new(BASE64.encode(mac.sign())))
     }
 
-    /// The mac of a bearer token's text.
+    /// Computes the MAC of a bearer token's payload.
     ///
     /// # Errors
-    /// The key is not here.
+    /// This node lacks the key.
     pub fn token_mac(&self, number: u32, text: &str) -> Result<[u8; KEY_BYTES], KeyError> {
         digest_bytes(hmac::sign(&self.0.load().key(number)?.token, text.as_bytes()).as_ref())
     }
 
-    /// Whether a mac belongs to a bearer token's text; compared in constant time.
+    /// Verifies the MAC of a bearer token's payload, in constant time.
     pub fn verify_token_mac(&self, number: u32, text: &str, mac: &[u8]) -> bool {
         let ring = self.0.load();
         ring.key(number).is_ok_and(|key| hmac::verify(&key.token, text.as_bytes(), mac).is_ok())
@@ -331,7 +335,7 @@ impl ClusterKey {
         })
     }
 
-    /// The key of one sealed value.
+    /// Derives the encryption key for one sealed value from its salt.
     fn value_key(&self, salt: &[u8; KEY_BYTES]) -> Result<aead::LessSafeKey, KeyError> {
         self.seal
             .expand(&[b"sealed value 1", salt], &aead::AES_256_GCM)
@@ -346,10 +350,10 @@ pub fn one_time_hash(secret: &str) -> String {
     tiebeam_proto::canonical::hex(digest::digest(&digest::SHA256, secret.as_bytes()).as_ref())
 }
 
-/// Random bytes of the system.
+/// Returns random bytes from the operating system.
 ///
 /// # Errors
-/// The system gives none.
+/// The system's random generator fails.
 pub fn random_bytes<const N: usize>() -> Result<[u8; N], KeyError> {
     let mut bytes = [0; N];
     ring::rand::SystemRandom::new()
@@ -358,7 +362,7 @@ pub fn random_bytes<const N: usize>() -> Result<[u8; N], KeyError> {
     Ok(bytes)
 }
 
-/// `sha256:<hex>` of the parts, one after another.
+/// `sha256:<hex>` of the concatenated parts.
 pub(crate) fn sha256_text(parts: &[&[u8]]) -> String {
     let mut hash = digest::Context::new(&digest::SHA256);
     for part in parts {
@@ -368,7 +372,7 @@ pub(crate) fn sha256_text(parts: &[&[u8]]) -> String {
     format!("sha256:{hex}")
 }
 
-/// A number in its one canonical form: no sign, no leading zero.
+/// Parses a number in canonical form, without a sign or leading zeros.
 pub(crate) fn parse_number(text: &str) -> Option<u32> {
     text.parse::<u32>().ok().filter(|number| number.to_string() == text)
 }
@@ -393,7 +397,8 @@ mod tests {
         ClusterKeys::from_text(&Secret::new(text)).unwrap_or_else(|e| panic!("{e}"))
     }
 
-    /// A retry after a rotation must still be the same call, and a password must not be guessed.
+    /// A retry after a rotation must have the same digest, and the digest must not allow guessing a
+    /// password.
     #[test]
     fn digest_survives_rotation_and_depends_on_the_key() {
         let keys = fixed_keys();
@@ -489,7 +494,7 @@ mod tests {
         ] {
             assert_ne!(base, other);
         }
-        // Whoever gets the salt can check one value, with nothing but SHA-256.
+        // Given the salt, plain SHA-256 is enough to verify this one value.
         let salt = keys.commitment_salt("11.1", "users/a").unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(base, Some(sha256_text(&[&salt, b"\"x\""])));
     }

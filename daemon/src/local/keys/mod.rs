@@ -1,9 +1,9 @@
 //! `<data>/keys/`: the keys of this node, and the files that hold them.
 //!
-//! This module owns the folder: it makes the keys at `init`, reads them at start, and refuses a
-//! folder or file that others could read. What the cluster key is used for is in [`cluster_key`]. No
-//! key ever leaves through this module but `cluster.key` on purpose, to a joining node. It is used
-//! at start and on the request path, so it reports and never panics.
+//! This module creates the keys at `init`, loads them at startup, and refuses a directory or file
+//! that others could read. `cluster_key` describes the uses of the cluster key. The only key that
+//! this module exports is `cluster.key`, for a joining node. The module runs at startup and on the
+//! request path, so it returns errors and never panics.
 
 pub mod cluster_key;
 
@@ -22,7 +22,7 @@ use tiebeamd_store::durable::{self, DurableError};
 
 /// The folder's name below the data folder.
 pub const FOLDER: &str = "keys";
-/// The node's own private key (PKCS #8, PEM). It is made here and never leaves.
+/// The node's own private key (PKCS #8, PEM). It is generated on this node and never leaves it.
 pub const NODE_KEY: &str = "node.key";
 /// The key that all members share; see [`ClusterKeys::to_text`].
 pub const CLUSTER_KEY: &str = "cluster.key";
@@ -50,7 +50,7 @@ pub enum KeyError {
     Mode {
         /// The file or folder.
         path: PathBuf,
-        /// Its mode.
+        /// The actual mode.
         found: u32,
         /// The mode that it must have.
         wanted: u32,
@@ -60,12 +60,12 @@ pub enum KeyError {
     Owner {
         /// The file or folder.
         path: PathBuf,
-        /// Its owner.
+        /// The uid of the owner.
         found: u32,
         /// The daemon's user.
         wanted: u32,
     },
-    /// A key file does not hold what its name says.
+    /// A key file's content is malformed.
     #[error("{file} is damaged: {reason}")]
     Malformed {
         /// The file's name.
@@ -82,7 +82,7 @@ pub enum KeyError {
     /// A value names a cluster key that this node does not have.
     #[error("cluster key {0} is not on this node")]
     UnknownKey(u32),
-    /// A sealed value is not one, was changed, or was sealed by another cluster.
+    /// A sealed value is malformed, was tampered with, or was sealed by another cluster.
     #[error("a sealed value cannot be opened: {0}")]
     Sealed(&'static str),
 }
@@ -93,11 +93,11 @@ pub struct NodeKeys {
     pub node_key: Secret<String>,
     /// PKCS #8 PEM of the CA's private key, if this node was a voter at the start.
     pub ca_key: Option<Secret<String>>,
-    /// The same, if it became one since.
+    /// The CA's private key, if this node became a voter after the start.
     late_ca_key: OnceLock<Secret<String>>,
     /// The keys that all members share.
     pub cluster: Arc<ClusterKeys>,
-    /// A key that members are given and nobody uses yet.
+    /// The next cluster key, which is being distributed to the members and is not in use yet.
     next: ArcSwapOption<ClusterKeys>,
     /// Held while the files of cluster keys are changed.
     write_lock: Mutex<()>,
@@ -127,8 +127,8 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Makes the keys of a new node in a folder: its own, and those that it was given (a restored
-    /// backup). Without the CA's key it makes a new one.
+    /// Creates a new node's keys from a restored backup. Generates the node key, and also a CA key
+    /// if none is given.
     ///
     /// # Errors
     /// A key is there already, or one cannot be made or written.
@@ -153,10 +153,10 @@ impl NodeKeys {
         Ok(keys)
     }
 
-    /// Puts a new CA key in the place of the one that is there, or of none.
+    /// Generates a new CA key, replacing any existing one.
     ///
     /// # Errors
-    /// It cannot be made or written.
+    /// The key cannot be generated or written.
     pub fn regenerate_ca_key(&mut self, data: &Path) -> Result<(), KeyError> {
         let key = generate_private_key()?;
         let path = data.join(FOLDER).join(CA_KEY);
@@ -165,10 +165,10 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Adds a cluster key for everything new; what older ones sealed still opens.
+    /// Adds a cluster key for all new values. Values sealed with older keys can still be opened.
     ///
     /// # Errors
-    /// It cannot be made or written.
+    /// The key cannot be generated or written.
     pub fn rotate_cluster_key(&mut self, data: &Path) -> Result<(), KeyError> {
         let rotated = self.cluster.rotated()?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
@@ -178,11 +178,11 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// The private key of a node that is joining, in `<data>/keys/`: made once, and read again if
-    /// the join was begun before.
+    /// Generates the private key of a joining node in `<data>/keys/`, or loads it if an earlier
+    /// join attempt created it.
     ///
     /// # Errors
-    /// It cannot be made, written or read.
+    /// The key cannot be generated, written or read.
     pub fn ensure_node_key(data: &Path) -> Result<Secret<String>, KeyError> {
         let folder = data.join(FOLDER);
         durable::make_folder(&folder, 0o700).map_err(KeyError::Write)?;
@@ -195,10 +195,10 @@ impl NodeKeys {
         Ok(key)
     }
 
-    /// Keeps the cluster's keys that a joining node was given.
+    /// Stores the cluster keys that a joining node received.
     ///
     /// # Errors
-    /// They are none, or cannot be written.
+    /// The keys are malformed or cannot be written.
     pub fn store_cluster_keys(data: &Path, text: &Secret<String>) -> Result<(), KeyError> {
         ClusterKeys::from_text(text)?;
         let path = data.join(FOLDER).join(CLUSTER_KEY);
@@ -208,7 +208,7 @@ impl NodeKeys {
     /// Reads the keys of a data folder.
     ///
     /// # Errors
-    /// A key is missing (but for the CA's), damaged, or open to others.
+    /// A key is damaged, accessible to others, or missing. Only the CA key is optional.
     pub fn load(data: &Path) -> Result<NodeKeys, KeyError> {
         let folder = data.join(FOLDER);
         check_mode(&folder, 0o700)?;
@@ -232,7 +232,8 @@ impl NodeKeys {
         self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of the cluster key that State names, if that very key is here; else 0.
+    /// The number of the cluster key that State names, if this node has a key with that
+    /// fingerprint, otherwise 0.
     pub fn held_key_number(&self, named: &SharedKey) -> u32 {
         let has_key = |keys: &ClusterKeys| {
             keys.fingerprint(named.number).is_some_and(|print| print == named.print)
@@ -241,7 +242,7 @@ impl NodeKeys {
         if is_here { named.number } else { 0 }
     }
 
-    /// The key with this number, used or not, together with the earlier keys.
+    /// The cluster key with this number, active or pending, together with the earlier keys.
     pub fn cluster_keys_up_to(&self, number: u32) -> Option<ClusterKeys> {
         self.cluster.up_to(number).or_else(|| {
             let next = self.next.load_full()?.up_to(number)?;
@@ -249,10 +250,10 @@ impl NodeKeys {
         })
     }
 
-    /// Keeps a key that is not in use yet.
+    /// Stores the next cluster key without activating it.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The key cannot be written.
     pub fn store_next_key(&self, data: &Path, next: ClusterKeys) -> Result<(), KeyError> {
         let _guard = self.lock_files();
         let path = data.join(FOLDER).join(NEXT_CLUSTER_KEY);
@@ -276,15 +277,16 @@ impl NodeKeys {
         };
         self.write_and_activate(data, &self.cluster.merged_with(&next)?)?;
         self.next.store(None);
-        // A copy of what is in the other file: the next rotation overwrites it at the latest.
+        // A failed removal is harmless. The file only duplicates `cluster.key`, and the next
+        // rotation overwrites it.
         let _ = fs::remove_file(data.join(FOLDER).join(NEXT_CLUSTER_KEY));
         Ok(true)
     }
 
-    /// Keeps keys from before the newest one, which this node missed; those that it has stay.
+    /// Stores earlier cluster keys that this node missed. Existing keys are not replaced.
     ///
     /// # Errors
-    /// They cannot be written.
+    /// The keys cannot be written.
     pub fn store_earlier_keys(&self, data: &Path, earlier: &ClusterKeys) -> Result<(), KeyError> {
         let _guard = self.lock_files();
         self.write_and_activate(data, &earlier.merged_with(&self.cluster)?)
@@ -303,10 +305,10 @@ impl NodeKeys {
         self.ca_key.as_ref().or_else(|| self.late_ca_key.get())
     }
 
-    /// Keeps the CA's private key on a node that became a voter.
+    /// Stores the CA's private key on a node that became a voter.
     ///
     /// # Errors
-    /// It is no key, or cannot be written.
+    /// The key is malformed or cannot be written.
     pub fn store_ca_key(&self, data: &Path, key: Secret<String>) -> Result<(), KeyError> {
         rcgen::KeyPair::from_pem(key.expose()).map_err(|_| KeyError::Malformed {
             file: CA_KEY,
@@ -314,7 +316,7 @@ impl NodeKeys {
         })?;
         let path = data.join(FOLDER).join(CA_KEY);
         durable::write_new(&path, key.expose().as_bytes(), 0o600).map_err(KeyError::Write)?;
-        // Nobody else writes it: this node has one task that fetches it.
+        // There is no race, because only one task on this node fetches the key.
         let _ = self.late_ca_key.set(key);
         Ok(())
     }

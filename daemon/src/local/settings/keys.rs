@@ -1,8 +1,8 @@
 //! The keys of the settings file, each with its help, its environment variable, and whether SIGHUP
 //! reloads it.
 //!
-//! This module owns the one table from which the commented file, the environment's names and the
-//! reload are made; a test holds it equal to [`super::Settings`]. It decides nothing.
+//! The commented file, the environment variable names and the reload are all derived from this
+//! table. A test checks that it matches [`super::Settings`].
 
 /// The syntax of a value in an environment variable or flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,17 +15,17 @@ pub enum SettingKind {
     Bool,
     /// Decimal digits.
     Number,
-    /// Entries with commas between them; empty means none.
+    /// Comma-separated entries. An empty string is an empty list.
     List,
 }
 
-/// One key.
+/// The description of one key in the settings file.
 #[derive(Clone, Copy, Debug)]
 pub struct SettingKey {
-    /// Section and name with a dot between them; some keys are in no section.
+    /// `section.name`, or only the name for a top-level key.
     pub path: &'static str,
     pub kind: SettingKind,
-    /// Whether SIGHUP can change it; else it takes a restart.
+    /// Whether SIGHUP can change the value. Otherwise a change needs a restart.
     pub reloadable: bool,
     /// The help text, in lines of at most 85 characters.
     pub doc: &'static [&'static str],
@@ -234,12 +234,12 @@ pub const KEYS: &[SettingKey] = &[
 ];
 
 impl SettingKey {
-    /// Its environment variable: `TIEBEAMD_<SECTION>_<KEY>`.
+    /// The key's environment variable: `TIEBEAMD_<SECTION>_<KEY>`.
     pub fn env_var(&self) -> String {
         format!("{}{}", super::load::PREFIX, self.path.replace('.', "_").to_uppercase())
     }
 
-    /// Its place in the settings as JSON (RFC 6901).
+    /// The key's JSON pointer (RFC 6901) into the serialized settings.
     pub fn json_pointer(&self) -> String {
         format!("/{}", self.path.replace('.', "/"))
     }

@@ -1,8 +1,8 @@
 //! Reading the settings: defaults, then the file, then the environment, then flags.
 //!
-//! This module owns the order and the errors: an unknown key is named with line and column, an
-//! unknown `TIEBEAMD_` variable by its name. A file that others can change is refused, because it
-//! says which programs may be started. It never panics.
+//! An unknown key is reported with its line and column, and an unknown `TIEBEAMD_` variable with
+//! its name. A file that others can change is refused, because it controls which programs may be
+//! started. This module never panics.
 
 use super::{
     ExecSettings, FILE, Settings,
@@ -20,7 +20,8 @@ use tiebeam_proto::yaml::{self, Content, Node, YamlError};
 
 /// The prefix of the environment variables.
 pub const PREFIX: &str = "TIEBEAMD_";
-/// Set by `tiebeamd dev` for its nodes: the least of all settings are then those of a try.
+/// The variable that `tiebeamd dev` sets for its nodes. It selects the development defaults for
+/// `exec`.
 pub const DEV: &str = "TIEBEAMD_DEV";
 /// Largest settings file in bytes: the commented one has under 8 KiB.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -31,29 +32,25 @@ pub enum SettingsError {
     /// The file could not be read.
     #[error("cannot read {}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// Others than the daemon's user and root can change the file.
+    /// Users other than the daemon's user and root can change the file.
     #[error("{} can be changed by others (uid {uid}, mode {mode:04o}): chmod 600", path.display())]
     WritableByOthers {
-        /// The file.
         path: PathBuf,
-        /// Its owner.
+        /// The uid of the file's owner.
         uid: u32,
-        /// Its mode.
         mode: u32,
     },
     /// The file is not a settings file.
     #[error("{}:{line}:{column}: {reason}", path.display())]
     Parse {
-        /// The file.
         path: PathBuf,
-        /// From 1.
+        /// The line, starting at 1.
         line: usize,
-        /// From 1.
+        /// The column, starting at 1.
         column: usize,
         reason: String,
     },
@@ -63,33 +60,29 @@ pub enum SettingsError {
     /// A flag names no setting.
     #[error("there is no setting `{0}`")]
     UnknownKey(String),
-    /// An environment variable's or flag's value does not fit.
+    /// The value of an environment variable or flag is invalid.
     #[error("{from}: {reason}")]
     Override {
         /// The variable, or the key of a flag.
         from: String,
         reason: String,
     },
-    /// A value cannot work.
+    /// A setting has an invalid value.
     #[error("`{key}` cannot be used: {reason}")]
-    Value {
-        /// The key.
-        key: &'static str,
-        reason: &'static str,
-    },
-    /// A later version brings it.
+    Value { key: &'static str, reason: &'static str },
+    /// The setting is reserved for a later version.
     #[error("`{0}` is not in this version")]
     NotInThisVersion(&'static str),
 }
 
 impl Settings {
-    /// Reads the settings of a data folder; without a file the defaults hold.
+    /// Loads the settings of a data directory. Without a file, the defaults apply.
     ///
     /// `environment` is usually [`std::env::vars_os`]; only `TIEBEAMD_…` is looked at. `flags` are
     /// pairs of key (`rpc.on_follower`) and value.
     ///
     /// # Errors
-    /// The first thing that is wrong, in file, environment, flags or their sum.
+    /// The first error in the file, the environment, the flags or the merged result.
     pub fn load(
         data: &Path,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -126,7 +119,7 @@ impl Settings {
         Ok(settings)
     }
 
-    /// The same settings with one key set from a text; `from` is named in errors.
+    /// Returns a copy with one key overridden from a string. `from` names the source in errors.
     fn with_override(
         &self,
         key: &SettingKey,
@@ -143,7 +136,7 @@ impl Settings {
     }
 }
 
-/// Whether a file that can be read has this section.
+/// Whether the YAML parses and has this top-level section.
 fn has_section(text: &str, name: &str) -> bool {
     let Ok(Some(Node { content: Content::Map(sections), .. })) = yaml::read(text) else {
         return false;

@@ -1,9 +1,9 @@
 //! Node settings: `<data>/tiebeamd.yaml`, this node's own file.
 //!
-//! This module owns what can be set, its defaults and its checks; [`keys`] documents every key,
-//! [`load`] reads file, environment and flags, [`template`] writes the commented file, [`reload`]
-//! says what SIGHUP can change. Settings are not replicated: whoever is root on a node decides
-//! them. Nothing here is a secret. Start-up and SIGHUP call it; it reports and never panics.
+//! This module defines the settings with their defaults and validation. [`keys`] documents every
+//! key, [`load`] reads the file, the environment and the flags, [`template`] renders the commented
+//! file, and [`reload`] applies changes on SIGHUP. Settings are not replicated, so each node's root
+//! user controls them. They contain no secrets. Errors are returned and never cause a panic.
 
 pub mod keys;
 pub mod load;
@@ -29,13 +29,13 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// The `HOST:PORT` for others, if it differs from `listen`.
     pub advertise: Option<String>,
-    /// Calls and browsers.
+    /// Handling of RPC calls, and the allowed origins and hosts.
     pub rpc: RpcSettings,
-    /// Metrics without login.
+    /// The unauthenticated metrics listener.
     pub metrics: MetricsSettings,
-    /// The pages for browsers.
+    /// The web console.
     pub console: ConsoleSettings,
-    /// Firmware files on their way in and out.
+    /// Loading firmware images and serving them to BMCs.
     pub images: ImageSettings,
     /// Commands on this node.
     pub exec: ExecSettings,
@@ -43,13 +43,13 @@ pub struct Settings {
     pub log: LoggingSettings,
     /// The history on this node's disk.
     pub history: HistorySettings,
-    /// When this node's disk counts as full.
+    /// Thresholds for free disk space.
     pub disk: DiskSettings,
     /// The socket for local callers.
     pub unix_socket: UnixSocketSettings,
     /// The connections among members.
     pub peer: PeerSettings,
-    /// Ticks of the replicated log.
+    /// Raft's timing.
     pub raft: RaftSettings,
 }
 
@@ -61,7 +61,7 @@ pub struct RpcSettings {
     pub on_follower: OnFollower,
     /// Origins from which a browser may call.
     pub origins: Vec<String>,
-    /// Names in `Host` beside the members' own.
+    /// Allowed values of the `Host` header, in addition to the members' own names.
     pub hosts: Vec<String>,
 }
 
@@ -92,9 +92,9 @@ pub struct ExecSettings {
     pub enabled: bool,
     /// Absolute paths of the programs that may be started.
     pub allow: Vec<String>,
-    /// Operating system users that they may run as.
+    /// The operating system users that the programs may run as.
     pub users: Vec<String>,
-    /// Output that is kept of one command.
+    /// The limit of stored output per command.
     pub output_bytes_max: ByteSize,
 }
 
@@ -102,9 +102,9 @@ pub struct ExecSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LoggingSettings {
-    /// The least level that is written.
+    /// The minimum level that is logged.
     pub level: LogLevel,
-    /// The form of a line.
+    /// The format of log lines.
     pub format: LogFormat,
 }
 
@@ -126,7 +126,7 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
-    /// The word in the file.
+    /// The level's name in the settings file.
     pub const fn name(self) -> &'static str {
         match self {
             LogLevel::Error => "error",
@@ -142,7 +142,7 @@ impl LogLevel {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// One JSON object per line.
@@ -161,7 +161,7 @@ pub struct HistorySettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct DiskSettings {
-    /// Free bytes below which no job is taken that changes something.
+    /// With fewer free bytes than this, jobs that change something are refused.
     pub free_bytes_min: ByteSize,
     /// The minimum of free space in percent of the file system. The larger of the two minimums
     /// counts.
@@ -176,7 +176,7 @@ pub struct DiskSettings {
 pub struct UnixSocketSettings {
     /// The group that may connect.
     pub group: String,
-    /// Whether root on another member is root of the cluster here.
+    /// Whether this node accepts root on another member's socket as the cluster's `root`.
     pub remote_root: bool,
 }
 
@@ -186,7 +186,7 @@ pub struct UnixSocketSettings {
 pub struct PeerSettings {
     /// A second port, for members only.
     pub listen: Option<SocketAddr>,
-    /// `NODE=HOST:PORT` of members that are no longer where the configuration says.
+    /// `NODE=HOST:PORT` overrides for members whose address in the configuration is outdated.
     pub addresses: Vec<String>,
 }
 
@@ -210,7 +210,7 @@ pub struct RaftSettings {
     pub tick_ms: u32,
     /// Ticks without a message from the master until a member campaigns.
     pub election_ticks: u32,
-    /// Ticks between two words of the master: two thirds of an idle node's work.
+    /// Ticks between the master's heartbeats. Heartbeats cause two thirds of an idle node's load.
     pub heartbeat_ticks: u32,
 }
 
@@ -232,7 +232,7 @@ pub struct ImageSettings {
 pub struct ConsoleSettings {
     /// Whether this node serves the console.
     pub enabled: bool,
-    /// Seconds after which a session ends in which nobody types or clicks.
+    /// Seconds without user input after which a session ends.
     pub idle_s: u64,
 }
 
@@ -297,7 +297,7 @@ impl ExecSettings {
         ExecSettings {
             enabled: true,
             allow: DEV_PROGRAMS.map(str::to_owned).into(),
-            // Only root can run programs as somebody else.
+            // Only root can run programs as another user.
             users: own.map_or(exec.users, |user| vec![user.name]),
             ..ExecSettings::default()
         }
@@ -338,7 +338,7 @@ impl Settings {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
     }
 
-    /// The hosts, without ports, that this node is reached by: for its certificate.
+    /// The hosts, without ports, that this node's certificate must cover.
     pub fn hosts(&self) -> Vec<String> {
         let advertised = self.advertised_address();
         let advertised = host_and_port(&advertised).map(|(host, _)| host.to_owned());
@@ -347,10 +347,10 @@ impl Settings {
         hosts
     }
 
-    /// Checks what types alone cannot.
+    /// Validates the constraints that the types cannot express.
     ///
     /// # Errors
-    /// The first value that cannot work, by key, or that this version does not have.
+    /// Names the first key whose value is invalid, or that this version does not support.
     pub fn validate(&self) -> Result<(), SettingsError> {
         if self.peer.listen.is_some() {
             return Err(SettingsError::NotInThisVersion("peer.listen"));
@@ -359,7 +359,7 @@ impl Settings {
             .map_or(Ok(()), |(key, reason)| Err(SettingsError::Value { key, reason }))
     }
 
-    /// The first key whose value cannot work, and why.
+    /// The first key with an invalid value, and the reason.
     fn first_invalid(&self) -> Option<(&'static str, &'static str)> {
         let Settings { exec, raft, disk, .. } = self;
         let election_min = raft.heartbeat_ticks.saturating_mul(3);
@@ -412,7 +412,7 @@ impl Settings {
     }
 }
 
-/// Splits `HOST:PORT`, where an IPv6 host stands in brackets (they are taken off).
+/// Splits `HOST:PORT`. An IPv6 host must be in brackets, which are stripped.
 pub fn host_and_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port != 0)?;
@@ -423,13 +423,13 @@ pub fn host_and_port(text: &str) -> Option<(&str, u16)> {
     }
 }
 
-/// Whether a text is a host: an IPv4 address or a DNS name, without port.
+/// Whether a string is an IPv4 address or a DNS name, without port.
 fn is_host(text: &str) -> bool {
     (1..=253).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.'))
 }
 
-/// Whether a text is an IPv6 address, without brackets.
+/// Whether a string is an IPv6 address, without brackets.
 fn is_ipv6(text: &str) -> bool {
     text.parse::<std::net::Ipv6Addr>().is_ok()
 }

@@ -1,7 +1,7 @@
 //! Reloads the settings on SIGHUP, and names those that need a restart.
 //!
-//! This module owns the comparison. It is pure; the daemon reads the file, asks [`reload`], puts
-//! the result into force and logs the names.
+//! This module only compares. The daemon reads the file, calls [`reload`], applies the result and
+//! logs the changed keys.
 
 use super::{Settings, keys::KEYS};
 
@@ -10,9 +10,9 @@ use super::{Settings, keys::KEYS};
 pub struct ReloadOutcome {
     /// The effective settings: the new values of reloadable keys, and the old values of all others.
     pub settings: Settings,
-    /// Keys that changed and hold at once.
+    /// Changed keys that take effect at once.
     pub applied: Vec<&'static str>,
-    /// Keys that changed and hold after a restart.
+    /// Changed keys that take effect after a restart.
     pub restart: Vec<&'static str>,
 }
 
@@ -20,7 +20,7 @@ pub struct ReloadOutcome {
 pub fn reload(old: &Settings, new: &Settings) -> ReloadOutcome {
     let mut applied = Vec::new();
     let mut restart = Vec::new();
-    // Settings are plain values of our own: they can always be written as JSON.
+    // Serializing `Settings` to JSON cannot fail.
     let old_json = serde_json::to_value(old).unwrap_or_default();
     let mut json = serde_json::to_value(new).unwrap_or_default();
     for key in KEYS {

@@ -1,11 +1,9 @@
-//! A number of bytes as people write it: `4096`, `64KiB`, `20GiB`.
-//!
-//! This module owns the form and nothing else; the settings use it. It never panics.
+//! Parses and formats byte sizes in the settings, such as `4096`, `64KiB` and `20GiB`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 
-/// Units from the largest, in powers of two.
+/// The units with their binary exponents, largest first.
 const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
 
 /// A number of bytes.
@@ -13,7 +11,7 @@ const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 
 pub struct ByteSize(pub u64);
 
 impl ByteSize {
-    /// Reads a size; `None` if it is not one or does not fit into 64 bits.
+    /// Parses a size. Returns `None` if it is malformed or exceeds 64 bits.
     pub fn parse(text: &str) -> Option<ByteSize> {
         let unit =
             UNITS.into_iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, shift)));

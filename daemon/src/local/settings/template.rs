@@ -1,7 +1,7 @@
 //! Renders the settings as a commented file, for `init` and for `etc/tiebeamd.yaml`.
 //!
-//! This module owns the text. Every key stands in it with its meaning and default; a key that has
-//! its default is commented out, so that a later version's default holds. It does no I/O.
+//! The file lists every key with its meaning and default. A key that has its default value is
+//! commented out, so that a later version's default applies. This module does no I/O.
 
 use super::{
     Settings,
@@ -20,7 +20,7 @@ const HEAD: &str = "\
 
 /// The commented file for these settings.
 pub fn render_file(settings: &Settings) -> String {
-    // Settings are plain values of our own; if they could not be written, all keys are comments.
+    // Serializing `Settings` should not fail. If it did, all keys would be commented out.
     let now = serde_json::to_value(settings).unwrap_or_default();
     let default = serde_json::to_value(Settings::default()).unwrap_or_default();
     let value = |json: &Value, key: &SettingKey| {
@@ -62,7 +62,7 @@ mod tests {
         parse(Path::new(FILE), text).unwrap_or_else(|e| panic!("{e}\n{text}"))
     }
 
-    /// Takes the `#` away in front of keys and sections, not of explanations.
+    /// Uncomments the keys and sections, but not the explanations.
     fn uncomment(text: &str) -> String {
         let line = |line: &str| match line.strip_prefix('#') {
             Some(rest) if !rest.starts_with("  ") && rest.starts_with([' ']) => String::new(),

@@ -1,6 +1,6 @@
-//! The file of a backup: a tar archive whose last member is a manifest with the digest of every
-//! other one. So whoever has `tar` and `sha256sum` can look into it, a file that was cut off has
-//! no manifest, and nothing is unpacked before all of it was checked.
+//! The backup file format: a tar archive whose last entry is a manifest with the digests of all
+//! other entries. The file can be inspected with `tar` and `sha256sum`, and a truncated file lacks
+//! its manifest. Nothing is unpacked until the entire archive has been verified.
 //!
 //! This module owns the format. [`super`] writes the entries, and [`crate::program::restore`] reads
 //! them.
@@ -16,31 +16,31 @@ use tiebeam_proto::time::Time;
 
 /// The format that this version writes and reads.
 pub const FORMAT: u32 = 1;
-/// State, as a snapshot holds it.
+/// The entry with State, in snapshot encoding.
 pub const STATE: &str = "state";
-/// Records behind the last one in the segments: one line of canonical JSON each.
+/// The entry with the records after the last segment, one line of canonical JSON each.
 pub const RECORDS: &str = "records.jsonl";
 /// The CA's certificate.
 pub const CA: &str = "ca.crt";
-/// The keys, under a passphrase.
+/// The entry with the keys, encrypted with a passphrase.
 pub const KEYS: &str = "keys.sealed";
-/// Files of the history, by their names there.
+/// The prefix of the history's files, which keep their names.
 pub const HISTORY: &str = "history/";
-/// Outputs of commands, by their digests.
+/// The prefix of command outputs, which are named by their digests.
 pub const BLOBS: &str = "blobs/";
-/// The last member.
+/// The archive's last entry.
 const MANIFEST: &str = "manifest.json";
-/// Largest manifest that is read: 100 bytes a part, and a part for each 64 MiB of history.
+/// The size limit of a manifest. It needs about 100 bytes per entry, and one entry per 64 MiB of
+/// history.
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
-/// A part of a backup.
+/// The manifest's description of one archive entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveEntry {
-    /// Its name in the archive.
+    /// The entry's name in the archive.
     pub name: String,
-    /// Its size.
     pub bytes: u64,
-    /// `sha256:<hex>` of it.
+    /// `sha256:<hex>` of the content.
     pub sha256: String,
 }
 
@@ -48,17 +48,17 @@ pub struct ArchiveEntry {
 pub struct BackupManifest {
     /// The format number, [`FORMAT`] in new backups.
     pub format: u32,
-    /// When it was made, by the wall clock of its node.
+    /// The backup's creation time, by its node's wall clock.
     pub made: Time,
-    /// The version of the daemon that made it.
+    /// The version of the daemon that created the backup.
     pub version: String,
     /// The cluster's id.
     pub cluster_id: String,
-    /// Its name.
+    /// The cluster's name.
     pub cluster: String,
-    /// Its incarnation.
+    /// The cluster's incarnation.
     pub incarnation: u32,
-    /// The node that it was made on.
+    /// The node on which the backup was created.
     pub node: u32,
     /// Index of the last entry that is in State.
     pub index: u64,
@@ -68,35 +68,33 @@ pub struct BackupManifest {
     pub root: String,
     /// Index of the newest record.
     pub chain_index: u64,
-    /// Its hash.
+    /// Hash of the newest record.
     pub chain_head: String,
-    /// The newest record that lies in the segments, and its hash; the rest is in [`RECORDS`].
+    /// Index of the newest record in the segments. Later records are in [`RECORDS`].
     pub segments_to: u64,
-    /// As above.
+    /// Hash of the record at `segments_to`.
     pub segments_head: String,
-    /// Whether the keys are in it.
+    /// Whether the backup contains the keys.
     pub keys: bool,
-    /// Every other member of the archive, in order.
+    /// All other entries of the archive, in order.
     pub parts: Vec<ArchiveEntry>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupFileError {
-    /// It is there already.
+    /// The target file already exists.
     #[error("{} is there already: a backup never overwrites anything", .0.display())]
     Exists(PathBuf),
-    /// It could not be written.
+    /// The backup file could not be written.
     #[error("the backup {} cannot be written", path.display())]
     Write {
-        /// The file.
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// It could not be read.
+    /// The backup file could not be read.
     #[error("the backup {} cannot be read", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
         #[source]
         source: io::Error,
@@ -104,28 +102,24 @@ pub enum BackupFileError {
     /// A file became shorter while it was copied.
     #[error("{0} became shorter while it was copied")]
     Shrunk(String),
-    /// It is no backup, or a damaged one.
+    /// The file is damaged, or is not a backup.
     #[error("{} is no whole backup: {what}", path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        what: String,
-    },
-    /// Somebody has compressed it.
+    Damaged { path: PathBuf, what: String },
+    /// The file was compressed after the backup.
     #[error("{} is compressed: unpack it with `{program}` first", path.display())]
     Compressed {
-        /// The file.
         path: PathBuf,
-        /// The program that unpacks it.
+        /// The program that decompresses the file.
         program: &'static str,
     },
-    /// A later version made it.
+    /// The backup has a later version's format.
     #[error("the backup has format {0}; this version reads format {FORMAT}")]
     Format(u32),
 }
 
 impl BackupFileError {
-    /// An error without a code of the system is the tar reader's, and may quote the file's bytes.
+    /// Classifies a read error. An error without an OS code comes from the tar reader. Its message
+    /// is dropped, because it may quote the file's bytes.
     fn from_read_error(path: &Path, source: io::Error) -> BackupFileError {
         let path = path.to_owned();
         if source.raw_os_error().is_some() {
@@ -145,7 +139,7 @@ const COMPRESSED: [(&[u8], &str); 5] = [
     (b"PK\x03\x04", "unzip"),
 ];
 
-/// A reader that counts and digests what passes.
+/// A reader that counts and hashes the bytes that it reads.
 struct DigestingReader<R> {
     inner: R,
     bytes: u64,
@@ -172,7 +166,7 @@ impl<R: Read> Read for DigestingReader<R> {
     }
 }
 
-/// A backup being written. Under its name it is there only when it is whole.
+/// Writes a backup to a temporary file, which gets its final name only when it is complete.
 pub struct BackupWriter {
     path: PathBuf,
     temporary: PathBuf,
@@ -182,10 +176,10 @@ pub struct BackupWriter {
 }
 
 impl BackupWriter {
-    /// Begins a backup, readable by its owner only.
+    /// Starts a backup file that only its owner can read.
     ///
     /// # Errors
-    /// [`BackupFileError::Exists`], or what the system said.
+    /// The file already exists, or an I/O error occurred.
     pub fn create(path: &Path, made: Time) -> Result<BackupWriter, BackupFileError> {
         if path.symlink_metadata().is_ok() {
             return Err(BackupFileError::Exists(path.to_owned()));
@@ -208,18 +202,18 @@ impl BackupWriter {
         BackupFileError::Write { path: self.path.clone(), source }
     }
 
-    /// Adds a part that is in memory.
+    /// Adds an entry from memory.
     ///
     /// # Errors
-    /// What the system said.
+    /// An I/O error.
     pub fn add_bytes(&mut self, name: &str, bytes: &[u8]) -> Result<(), BackupFileError> {
         self.add_reader(name, bytes, bytes.len() as u64)
     }
 
-    /// Adds the first `bytes` of what a reader gives.
+    /// Adds an entry with the first `bytes` bytes of a reader.
     ///
     /// # Errors
-    /// [`BackupFileError::Shrunk`], or what the system said.
+    /// The reader ended early (`Shrunk`), or an I/O error occurred.
     pub fn add_reader(
         &mut self,
         name: &str,
@@ -244,11 +238,11 @@ impl BackupWriter {
         appended.map_err(|source| self.write_error(source))
     }
 
-    /// Ends the backup with its manifest, makes it durable and gives it its name. Returns the
-    /// manifest, its digest (the backup's own) and the size of the file.
+    /// Appends the manifest, syncs the file and gives it its final name. Returns the manifest, the
+    /// manifest's digest, which identifies the backup, and the file's size.
     ///
     /// # Errors
-    /// What the system said; then there is no backup.
+    /// An I/O error. No backup is created then.
     pub fn finish(
         mut self,
         manifest: BackupManifest,
@@ -296,11 +290,11 @@ fn digest_of(bytes: &[u8]) -> String {
     format!("sha256:{}", hex(digest::digest(&digest::SHA256, bytes).as_ref()))
 }
 
-/// A backup that was read once, from end to end, and is what its manifest says.
+/// A backup that has been read completely and matches its manifest.
 pub struct VerifiedBackup {
     path: PathBuf,
     pub manifest: BackupManifest,
-    /// Digest of the manifest, which stands for the whole backup.
+    /// The manifest's digest, which identifies the backup.
     pub digest: String,
 }
 
@@ -308,7 +302,7 @@ impl VerifiedBackup {
     /// Reads all of a backup and compares it with its manifest.
     ///
     /// # Errors
-    /// [`BackupFileError::Damaged`], [`BackupFileError::Format`], or what the system said.
+    /// The backup is damaged or has an unsupported format, or an I/O error occurred.
     pub fn open(path: &Path) -> Result<VerifiedBackup, BackupFileError> {
         let damaged =
             |what: &str| BackupFileError::Damaged { path: path.to_owned(), what: what.to_owned() };
@@ -353,10 +347,10 @@ impl VerifiedBackup {
         Ok(VerifiedBackup { path: path.to_owned(), manifest, digest: digest_of(&text) })
     }
 
-    /// Goes through the parts once more, in order.
+    /// Reads the archive again, and passes each entry except the manifest to `visit`, in order.
     ///
     /// # Errors
-    /// What the system or the visitor said.
+    /// An I/O error, or the visitor's error.
     pub fn for_each_entry<E: From<BackupFileError>>(
         &self,
         visit: &mut dyn FnMut(&str, &mut dyn Read) -> Result<(), E>,
@@ -367,10 +361,10 @@ impl VerifiedBackup {
         })
     }
 
-    /// A part that is small enough for memory; `None` if the backup has none of this name.
+    /// Reads a small entry into memory. Returns `None` if the backup has no entry with this name.
     ///
     /// # Errors
-    /// What the system said.
+    /// An I/O error.
     pub fn read_entry(&self, wanted: &str) -> Result<Option<Vec<u8>>, BackupFileError> {
         if !self.manifest.parts.iter().any(|part| part.name == wanted) {
             return Ok(None);

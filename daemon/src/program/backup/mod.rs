@@ -1,13 +1,13 @@
 //! `tiebeamd backup`: State and history of a node, running or stopped, in one file.
 //!
-//! It works on the files alone and asks no daemon: it replays snapshot and log in its own memory up
-//! to what is certainly committed, takes the segments of the history up to the snapshot, and makes
-//! the records behind that itself, by the same replay. So all parts are of one index, whatever the
-//! daemon writes meanwhile. A segment or a piece of log that goes away between two looks is no
-//! reason to fail: it looks again.
+//! The backup reads only files and does not contact the daemon. It replays the snapshot and the log
+//! in memory, up to the last entry that is known to be committed. It copies the history segments up
+//! to the snapshot, and regenerates the later records from the replay. All entries therefore
+//! reflect the same index, whatever the daemon writes in the meantime. If a segment or a log file
+//! disappears during an attempt, the attempt is repeated.
 //!
-//! The keys are in it only under a passphrase. Everything else is as it lies on the node: the file
-//! is its owner's alone, and whoever has it can read the configuration and the history.
+//! The keys are included only with a passphrase. Everything else is unencrypted, as on the node.
+//! Only the file's owner can read it, because it exposes the configuration and the history.
 
 pub mod file;
 pub mod sealed_keys;
@@ -31,38 +31,38 @@ use tiebeam_proto::chain;
 use tiebeamd_store::history::backup_files::{self, ExportFile};
 use tiebeamd_store::history::{HistoryError, verify_segments};
 
-/// How often a running node's folder is looked at, and how long after the last look: what was
-/// acknowledged when the command began is noted as committed within a few ticks.
+/// The maximum number of attempts on a running node, and the delay between them. An entry that was
+/// acknowledged when the backup began is marked as committed within a few ticks.
 const ATTEMPTS_MAX: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What `backup` was asked for.
+/// The options of `tiebeamd backup`.
 #[derive(Clone, Debug)]
 pub struct BackupOptions {
     /// The data folder.
     pub data: PathBuf,
-    /// The file to make.
+    /// The backup file to create.
     pub to: PathBuf,
-    /// A file with the passphrase; without one no key is in the backup.
+    /// A file with the passphrase. Without it, the backup contains no keys.
     pub passphrase_file: Option<PathBuf>,
 }
 
-/// Why there is no backup.
+/// The reason why a backup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The folder is not the caller's.
+    /// The data directory failed its ownership, mode or lock check.
     #[error("the folder cannot be used")]
     Folder(#[source] HardeningError),
-    /// It is no node's.
+    /// The directory has no valid node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
-    /// Snapshot and log give no State.
+    /// State cannot be rebuilt from the snapshot and the log.
     #[error("the State of this node cannot be had")]
     Replay(#[source] OfflineStateError),
     /// The history could not be read.
     #[error("the history cannot be read")]
     History(#[source] HistoryError),
-    /// The history is not whole.
+    /// The history is damaged, has gaps, or does not match State.
     #[error("the history of this node is not whole ({0}): see `tiebeamd check`, back another up")]
     IncompleteHistory(String),
     /// The keys cannot be read.
@@ -82,30 +82,29 @@ pub enum BackupError {
     File(#[source] BackupFileError),
 }
 
-/// What was made.
+/// The result of a successful backup.
 #[derive(Debug)]
 pub struct BackupReport {
-    /// What it is of.
     pub manifest: BackupManifest,
     /// The backup's digest.
     pub digest: String,
     /// Size of the file in bytes.
     pub bytes: u64,
-    /// Entries in the log that are not in it, because they were not known to be committed.
+    /// The number of log entries that were omitted because they were not known to be committed.
     pub left_out: u64,
 }
 
-/// State at an index, and the history that belongs to it.
+/// State at one index, with the matching history files.
 struct BackupContent {
     replayed: ReplayedState,
     pieces: Vec<ExportFile>,
     left_out: u64,
 }
 
-/// Makes a backup.
+/// Creates a backup.
 ///
 /// # Errors
-/// See [`BackupError`]; then there is no file.
+/// See [`BackupError`]. No file is left after an error.
 pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupError> {
     let data = &options.data;
     let identity = Identity::read(data).map_err(BackupError::Identity)?;
@@ -141,8 +140,8 @@ pub fn create_backup(options: &BackupOptions) -> Result<BackupReport, BackupErro
     Ok(BackupReport { manifest, digest, bytes, left_out })
 }
 
-/// The keys, read after State: whatever sealed a secret in it is among them, also one that this
-/// node has and does not use yet.
+/// Encrypts the keys with the passphrase. They are read after State, so they include every key that
+/// sealed a secret in State, even one that this node has not activated yet.
 fn seal_keys(
     data: &Path,
     passphrase: &Secret<String>,
@@ -176,8 +175,8 @@ fn build_manifest(identity: &Identity, replayed: &ReplayedState, keys: bool) -> 
     }
 }
 
-/// Looks until State is there with everything that was in the log at the first look, or until it
-/// is clear that this node will not know of it.
+/// Rereads the data directory until State includes every entry that was in the log at the first
+/// read. Settles for less once the attempts run out, or if no daemon is running.
 fn collect_content(data: &Path, own: u64) -> Result<BackupContent, BackupError> {
     let mut wanted = None;
     for nth in 1.. {
@@ -198,8 +197,8 @@ fn collect_content(data: &Path, own: u64) -> Result<BackupContent, BackupError> 
     unreachable!("the loop ends with the last look")
 }
 
-/// Whether a daemon runs on the folder. The lock is not kept: a daemon that is started while a
-/// backup takes its time would give up.
+/// Whether a daemon is running on the data directory. The lock is released at once, because it
+/// would otherwise keep a daemon from starting during a long backup.
 fn is_in_use(data: &Path) -> Result<bool, BackupError> {
     match hardening::lock_data_dir(data) {
         Ok(_) => Ok(false),
@@ -217,7 +216,8 @@ fn read_content(data: &Path, own: u64) -> Result<(BackupContent, u64), BackupErr
     Ok((BackupContent { replayed, pieces, left_out }, last))
 }
 
-/// The files of the history up to the snapshot, which were checked: a backup of damage is none.
+/// The history's files up to the snapshot. They are verified first, because a backup of a damaged
+/// history is useless.
 fn verified_history(data: &Path, replayed: &ReplayedState) -> Result<Vec<ExportFile>, BackupError> {
     let (folder, from) = (data.join("history"), replayed.from);
     if from.index == 0 {
@@ -242,7 +242,7 @@ fn verified_history(data: &Path, replayed: &ReplayedState) -> Result<Vec<ExportF
     Ok(pieces)
 }
 
-/// Adds the outputs of commands that records name but do not hold.
+/// Adds the command outputs that records refer to but do not contain.
 fn add_blobs(data: &Path, writer: &mut BackupWriter) -> Result<(), BackupError> {
     let folder = data.join("blobs");
     let failed = |path: &Path| {
@@ -262,7 +262,7 @@ fn add_blobs(data: &Path, writer: &mut BackupWriter) -> Result<(), BackupError> 
     for name in names {
         let path = folder.join(&name);
         let file = match File::open(&path) {
-            // Its job left the history meanwhile.
+            // The blob's job was removed from the history in the meantime.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             file => file.map_err(failed(&path))?,
         };

@@ -1,8 +1,8 @@
-//! The keys of a cluster in a backup, under a passphrase.
+//! Encrypts the cluster's keys with a passphrase, for a backup.
 //!
-//! argon2id makes a key from the passphrase and a random salt, AES-256-GCM seals with it. Each
-//! backup has a salt and so a key of its own; that is why the nonce can be zero. The cost and the
-//! salt are authenticated with the rest. It does no I/O but for the passphrase's file.
+//! argon2id derives an AES-256-GCM key from the passphrase and a random salt. Each backup has its
+//! own salt and therefore its own key, so the nonce can be zero. The cost and the salt are
+//! authenticated as associated data. The only I/O is reading the passphrase file.
 
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::{ClusterKeys, KeyError};
@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// argon2id: memory in KiB, passes, lanes. A backup is opened once, by somebody who waits for it,
-/// and stolen for good: it costs much more than a login.
+/// The argon2id cost: memory in KiB, passes, lanes. It is much higher than for a login, because a
+/// backup is decrypted only once and a thief has unlimited time to attack it.
 const COST: (u32, u32, u32) = (256 * 1024, 4, 1);
-/// Most that a backup may ask for: 1 GiB, 16 passes, 8 lanes.
+/// The highest cost accepted from a backup: 1 GiB, 16 passes, 8 lanes.
 const COST_MAX: (u32, u32, u32) = (1024 * 1024, 16, 8);
 /// The shortest passphrase in bytes. It is the only protection of the keys.
 const PASSPHRASE_BYTES_MIN: usize = 12;
@@ -36,18 +36,18 @@ pub enum SealedKeysError {
     /// The entry has the wrong format.
     #[error("the keys in the backup cannot be read: {0}")]
     Format(&'static str),
-    /// The passphrase is another one.
+    /// The passphrase is wrong.
     #[error("the passphrase does not open the keys in the backup")]
     WrongPassphrase,
-    /// A key that was sealed is none.
+    /// A decrypted key is invalid, or no salt could be generated.
     #[error("a key in the backup cannot be used")]
     Key(#[source] KeyError),
-    /// The cryptography refused.
+    /// A cryptographic operation failed.
     #[error("the system's cryptography refused to {0}")]
     Crypto(&'static str),
 }
 
-/// The form in the backup.
+/// The encrypted keys as they are stored in the backup.
 #[derive(Serialize, Deserialize)]
 struct SealedKeysFile {
     format: u32,
@@ -58,7 +58,7 @@ struct SealedKeysFile {
     sealed: String,
 }
 
-/// Keys that were opened.
+/// The decrypted keys of a backup.
 pub struct DecryptedKeys {
     pub cluster: ClusterKeys,
     /// The CA's private key (PEM), if the backup's node had it.
@@ -80,10 +80,10 @@ pub fn read_passphrase(file: &Path) -> Result<Secret<String>, SealedKeysError> {
     Ok(Secret::new(line.to_owned()))
 }
 
-/// Seals the keys: the bytes of the part.
+/// Encrypts the keys and returns the contents of their entry in the backup.
 ///
 /// # Errors
-/// The system gives no random bytes, or refuses the operation.
+/// The system's random generator or a cryptographic operation fails.
 pub fn seal(
     cluster: &ClusterKeys,
     ca_key: Option<&Secret<String>>,
@@ -94,7 +94,7 @@ pub fn seal(
     let mut sealed =
         SealedKeysFile { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };
     let (cluster, ca_key) = (cluster.to_text(), ca_key.map(|key| key.expose().as_str()));
-    // Room for all of it and the tag, so that no copy is left behind by a reallocation.
+    // Reserve space for the keys and the tag, so that no reallocation leaves a copy in memory.
     let length = cluster.expose().len() + ca_key.map_or(0, str::len) + 1 + aead::MAX_TAG_LEN;
     let mut bytes = Zeroizing::new(Vec::with_capacity(length));
     bytes.extend_from_slice(cluster.expose().as_bytes());
@@ -108,10 +108,10 @@ pub fn seal(
     serde_json::to_vec_pretty(&sealed).map_err(|_| SealedKeysError::Crypto("write the keys"))
 }
 
-/// Opens the keys of a backup.
+/// Decrypts the keys of a backup.
 ///
 /// # Errors
-/// It is another passphrase, or the part was changed.
+/// The passphrase is wrong, or the entry was modified.
 pub fn open(entry: &[u8], passphrase: &Secret<String>) -> Result<DecryptedKeys, SealedKeysError> {
     let sealed: SealedKeysFile = serde_json::from_slice(entry)
         .map_err(|_| SealedKeysError::Format("it is not their form"))?;
@@ -141,7 +141,6 @@ pub fn open(entry: &[u8], passphrase: &Secret<String>) -> Result<DecryptedKeys, 
 }
 
 impl SealedKeysFile {
-    /// The associated data of the encryption.
     fn associated_data(&self) -> String {
         let SealedKeysFile { format, memory_kib, passes, lanes, salt, .. } = self;
         format!("tiebeam backup keys {format} argon2id {memory_kib} {passes} {lanes} {salt}")

@@ -1,4 +1,4 @@
-//! From a node to a file and from the file to another node, all of it without a daemon.
+//! Tests that back up a node to a file and restore it on another node, without a running daemon.
 
 use super::*;
 use crate::program::recover::fixture::{
@@ -17,7 +17,7 @@ use tiebeam_testkit::eventually;
 use tiebeamd_store::durable::scratch::ScratchFolder;
 use tiebeamd_store::history::{HistoryOptions, HistoryThread};
 
-/// A node whose records lie in a segment (3), and behind it in the log only (2).
+/// Creates a node with three records in a history segment and two later ones only in the raft log.
 async fn node_with_history() -> ScratchFolder {
     let folder = single_node_folder().await;
     let data = folder.path();
@@ -56,7 +56,7 @@ fn read_state(data: &Path) -> State {
     OfflineState::read(data).unwrap().newest_committed(own).unwrap().state
 }
 
-/// The restored node's State and history, against the node that was backed up.
+/// Checks the restored node's `State` and history against those of the original node.
 fn assert_restored(restored: &RestoreReport, data: &Path, old: &State) {
     let state = read_state(data);
     assert_eq!(state, restored.state);
@@ -157,7 +157,7 @@ async fn a_corrupt_backup_is_refused_before_anything_is_written() {
     let bytes = std::fs::read(&file).unwrap();
     let data = scratch.path().join("data");
     let request = RestoreOptions { without_secrets: true, ..restore_request(&file, &data) };
-    // Cut anywhere, or one bit turned anywhere but in the padding.
+    // Truncate the file at several offsets, then flip single bits outside the padding.
     for cut in [0, 100, 600, bytes.len() / 2, bytes.len() - 2_000] {
         std::fs::write(&file, &bytes[..cut]).unwrap();
         assert!(matches!(restore(&request), Err(RestoreError::File(_))), "cut at {cut}");
@@ -203,7 +203,7 @@ async fn a_node_with_a_gap_in_its_history_is_not_backed_up() {
 async fn a_slow_backup_does_not_block_daemon_startup() {
     let (folder, scratch) = (node_with_history().await, ScratchFolder::new());
     let data = folder.path().to_owned();
-    // An output whose file cannot be opened before somebody writes to it.
+    // Use a FIFO as a blob, so that the backup blocks until a writer opens it.
     let slow = data.join("blobs").join("cd".repeat(32));
     nix::unistd::mkfifo(&slow, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let to = scratch.path().join("backup.tar");

@@ -1,4 +1,4 @@
-//! The nodes of `dev` as processes: started, watched, stopped by process id.
+//! Starts, monitors and stops the node processes of `dev`, by process id.
 
 use super::{DevError, POLL_INTERVAL, io_error};
 use nix::sys::signal::{Signal, kill};
@@ -20,13 +20,10 @@ const READY_WAIT: Duration = Duration::from_secs(30);
 /// Timeout for a node to stop by itself.
 const STOP_WAIT: Duration = Duration::from_secs(10);
 
-/// A node that runs; stopped when it is dropped, so that an error leaves nothing behind.
+/// A running node process. It is stopped on drop, so that an error leaves no process behind.
 pub struct NodeProcess {
-    /// Its id.
     pub id: u32,
-    /// Its process.
     pub child: Child,
-    /// Its data folder.
     pub data: PathBuf,
     /// `host:port`.
     pub address: String,
@@ -39,7 +36,7 @@ impl Drop for NodeProcess {
     }
 }
 
-/// This program.
+/// Returns a command that runs the current executable.
 pub fn tiebeamd_command() -> Result<Command, DevError> {
     std::env::current_exe().map(Command::new).map_err(io_error("find this program"))
 }
@@ -52,7 +49,7 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// Follows them from now on.
+    /// Installs the signal handlers.
     pub fn install() -> Result<StopSignals, DevError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(io_error("start a runtime"))?;
@@ -67,7 +64,7 @@ impl StopSignals {
         Ok(StopSignals { runtime, handlers: followed })
     }
 
-    /// Does something to its end, unless this process is to stop first.
+    /// Runs `work` to completion, unless a stop signal arrives first.
     pub fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Result<T, DevError> {
         let StopSignals { runtime, handlers: followed } = self;
         runtime.block_on(async {
@@ -78,13 +75,13 @@ impl StopSignals {
         })
     }
 
-    /// Waits for a moment, unless this process is to stop.
+    /// Sleeps, unless a stop signal arrives first.
     pub fn pause(&mut self, moment: Duration) -> Result<(), DevError> {
         self.unless_stopped(async { tokio::time::sleep(moment).await })
     }
 
-    /// Runs a command to its end: how it ended, and whether this process is to stop. Then the
-    /// command gets `signal`, if there is one, and has some time to end by itself.
+    /// Runs a command and returns its exit status and whether a stop signal arrived. On a stop
+    /// signal, the command is sent `signal`, if given, and has a grace period to exit.
     pub fn run(
         &mut self,
         command: Command,
@@ -111,11 +108,11 @@ fn is_sighup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
-    // SIGHUP is the first.
+    // SIGHUP is the lowest bit of the mask.
     ignored.is_some_and(|signals| signals & 1 == 1)
 }
 
-/// Waits until one of them comes.
+/// Waits until one of the signals arrives.
 async fn wait_for_signal(handlers: &mut [unix::Signal]) {
     poll_fn(|context| {
         let came = handlers.iter_mut().any(|signal| signal.poll_recv(context).is_ready());
@@ -124,7 +121,7 @@ async fn wait_for_signal(handlers: &mut [unix::Signal]) {
     .await
 }
 
-/// The signal, if there is one, then SIGKILL if the command is still there after a while.
+/// Sends `signal`, if given, and then SIGKILL if the child has not exited after `STOP_WAIT`.
 async fn stop(
     child: &mut tokio::process::Child,
     signal: Option<Signal>,
@@ -143,7 +140,7 @@ async fn stop(
 }
 
 impl NodeProcess {
-    /// Starts a node whose folder is made.
+    /// Starts a node whose data directory is already initialized.
     pub fn start(
         id: u32,
         data: PathBuf,
@@ -173,12 +170,12 @@ impl NodeProcess {
         Ok(NodeProcess { id, child, data, address, log })
     }
 
-    /// Its address as clients write it.
+    /// The node's base URL.
     pub fn url(&self) -> String {
         format!("https://{}", self.address)
     }
 
-    /// Asks the unix socket for `/health/ready` until it says yes.
+    /// Polls `/health/ready` on the unix socket until the node is ready.
     pub fn wait_until_ready(&mut self, signals: &mut StopSignals) -> Result<(), DevError> {
         let until = Instant::now() + READY_WAIT;
         let socket = self.data.join(crate::program::run::SOCKET);
@@ -186,7 +183,8 @@ impl NodeProcess {
             if crate::program::run::is_ready(&socket) {
                 return Ok(());
             }
-            // First: the Ctrl-C of a terminal ends the node, too, and that is no fault of it.
+            // Check for a stop signal first. Ctrl-C also ends the node, which is not a node
+            // failure.
             signals.pause(POLL_INTERVAL)?;
             if self.exit_status()?.is_some() {
                 break;
@@ -199,15 +197,15 @@ impl NodeProcess {
         self.child.try_wait().map_err(io_error("watch a node"))
     }
 
-    /// Whether somebody serves there, e.g. a node that was started again by hand.
+    /// Whether a daemon listens on the node's socket, for example after a manual restart.
     fn is_served(&self) -> bool {
         UnixStream::connect(self.data.join(crate::program::run::SOCKET)).is_ok()
     }
 }
 
-/// Waits until this process is to stop, or all nodes have ended: a cluster outlives one of them,
-/// and whoever tries it out kills one, starts it again, and kills the next. The end of standard
-/// input is no end: the cluster may have been started in the background.
+/// Waits for a stop signal, or until all nodes have exited. The exit of one node does not end the
+/// wait, because users try failover by killing and restarting nodes. EOF on standard input is
+/// ignored, because the cluster may run in the background.
 pub fn wait_for_shutdown(
     nodes: &mut [NodeProcess],
     signals: &mut StopSignals,
@@ -252,7 +250,7 @@ pub fn stop_all(nodes: &mut [NodeProcess]) {
         while Instant::now() < until && !matches!(node.child.try_wait(), Ok(Some(_))) {
             std::thread::sleep(POLL_INTERVAL);
         }
-        // For one that has ended both do nothing.
+        // Both calls do nothing if the process has already exited.
         let _ = node.child.kill();
         let _ = node.child.wait();
     }
@@ -265,7 +263,8 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-    /// One test: a signal is heard by all tests of this process that follow it.
+    /// These cases share one test, because a signal reaches the handlers of all tests in the
+    /// process.
     #[test]
     fn stop_signal_stops_child_processes() {
         let mut signals = StopSignals::install().expect("signals");
@@ -279,7 +278,7 @@ mod tests {
         let (status, is_stopped) = run("kill -TERM $PPID; exec sleep 600");
         assert!(is_stopped && !status.success(), "{status}");
 
-        // A node that has ended, and serves again until it is stopped by hand.
+        // A node exits and is restarted by hand. The wait lasts until that daemon stops too.
         let folder = tiebeamd_store::durable::scratch::ScratchFolder::new();
         let data = folder.path().to_owned();
         let by_hand = UnixListener::bind(data.join(crate::program::run::SOCKET)).expect("a socket");
@@ -296,7 +295,7 @@ mod tests {
         wait_for_shutdown(&mut [node], &mut signals).expect("an end");
         assert!(is_stopped.load(Relaxed), "it still served");
 
-        // A node that does not get ready, and a signal that comes while nobody waits for one.
+        // A node never becomes ready, and the signal arrives before the wait begins.
         let child = Command::new("sleep").arg("600").spawn().expect("a process");
         let pid = Pid::from_raw(i32::try_from(child.id()).expect("a process id"));
         let data = PathBuf::from("/nowhere");

@@ -19,7 +19,7 @@ pub enum CallError {
     /// A file cannot be read.
     #[error("cannot read {}", .0.display())]
     Read(PathBuf, #[source] std::io::Error),
-    /// The authority's file holds no certificate.
+    /// The CA file contains no certificate.
     #[error("{} holds no certificate", .0.display())]
     Authority(PathBuf),
     /// No node answered.
@@ -34,13 +34,13 @@ pub enum CallError {
     /// The job did not succeed.
     #[error("{job}: {text}")]
     Job {
-        /// Its name.
+        /// The job's name.
         job: String,
         text: String,
     },
 }
 
-/// A way to run jobs.
+/// A client that runs jobs as `admin`.
 pub struct AdminClient {
     addresses: Vec<String>,
     pin: CaPin,
@@ -49,7 +49,7 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    /// Calls to whichever of these nodes is the master.
+    /// Creates a client that calls whichever of these nodes is the master.
     pub fn new(addresses: Vec<String>, ca: &Path, file: &Path) -> Result<AdminClient, CallError> {
         let read = |path: &Path| {
             std::fs::read_to_string(path).map_err(|error| CallError::Read(path.to_owned(), error))
@@ -69,7 +69,7 @@ impl AdminClient {
         })
     }
 
-    /// Runs a job to its end: its output.
+    /// Runs a job, waits for it to finish, and returns its output.
     pub async fn exec(&self, job: &str, params: Value) -> Result<Value, CallError> {
         let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
             "params": [job, {"params": params}]});
@@ -80,7 +80,7 @@ impl AdminClient {
         }
     }
 
-    /// The answer of the master: each node is asked in turn while there is none.
+    /// Sends the call to each node in turn until the master responds.
     async fn send_to_master(&self, call: &Value) -> Result<PinnedResponse, CallError> {
         let until = Instant::now() + MASTER_WAIT;
         let mut last = None;
@@ -94,7 +94,7 @@ impl AdminClient {
                     body: call.to_string().into(),
                 };
                 match dial::post(post).await {
-                    // Another node is asked next, and one of them is the master.
+                    // This node is not the master, so try the next one.
                     Ok(reply) if [302, 503].contains(&reply.status) => {}
                     Ok(reply) => return Ok(reply),
                     Err(error) => last = Some(error),

@@ -1,8 +1,9 @@
-//! A TLS connection to a member that is known by the fingerprint of its authority alone.
+//! A TLS connection to a node that is authenticated only by the fingerprint of its CA certificate.
 //!
-//! The other end must show a chain with the certificate that the pin fits, and a node certificate
-//! signed by it; its name does not count, because every member of the cluster may answer. Nothing
-//! is sent before that is so. `enroll` joins over it, `dev` runs its jobs.
+//! The server must present a chain with the pinned CA certificate and a node certificate signed by
+//! that CA. The host name is not checked, because any node of the cluster may respond. Nothing is
+//! sent before the chain is verified. `enroll` uses the connection to join, and `dev` to run its
+//! jobs.
 
 use crate::local::cert_chain;
 use crate::local::certificate::{CertSummary, crypto_provider};
@@ -25,20 +26,20 @@ use tokio_rustls::TlsConnector;
 
 /// Longest time for a connection with its handshake.
 const CONNECT_WAIT: Duration = Duration::from_secs(10);
-/// Longest time for an answer: a node is added, or a job runs.
+/// Timeout for a response. It covers adding a node or running a job.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Bytes of an answer: a whole State in base64, which is bounded.
+/// The maximum size of a response. It must hold a complete State in base64, whose size is bounded.
 const RESPONSE_BYTES_MAX: usize = 512 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// It is no address.
+    /// The address is not `host:port`.
     #[error("{0:?} is not HOST:PORT")]
     Address(String),
-    /// Nobody listens there, or not for us.
+    /// The connection failed, or the peer closed it during the handshake.
     #[error("cannot connect to {0}")]
     Connect(String, #[source] std::io::Error),
-    /// It took too long.
+    /// The connection or the response timed out.
     #[error("{0} did not answer in time")]
     Timeout(String),
     /// The peer is not a node of the intended cluster.
@@ -53,18 +54,15 @@ pub enum DialError {
     /// The request cannot be written.
     #[error("the request cannot be written")]
     Request(#[source] http::Error),
-    /// The answer broke off, or was too long.
+    /// The response body was truncated or too long.
     #[error("the answer of {0} broke off")]
     Body(String, #[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// An answer.
 pub struct PinnedResponse {
-    /// The status.
     pub status: u16,
     /// The target of a redirect.
     pub location: Option<String>,
-    /// The body.
     pub body: Bytes,
 }
 
@@ -72,9 +70,8 @@ pub struct PinnedResponse {
 pub struct PinnedRequest<'a> {
     /// `host:port`.
     pub address: &'a str,
-    /// The authority of whoever answers there.
+    /// The fingerprint of the CA that must have signed the server's certificate.
     pub pin: &'a CaPin,
-    /// The path.
     pub path: &'a str,
     /// The header `Authorization`.
     pub authorization: Option<String>,
@@ -82,10 +79,11 @@ pub struct PinnedRequest<'a> {
     pub body: Bytes,
 }
 
-/// Sends it, on a connection of its own.
+/// Sends the request on a new connection.
 ///
 /// # Errors
-/// [`DialError`]; nothing was sent unless it is one of the last three.
+/// See [`DialError`]. Nothing was sent if the error is an `Address`, `Connect`, `Tls` or `Setup`
+/// error.
 pub async fn post(post: PinnedRequest<'_>) -> Result<PinnedResponse, DialError> {
     let address = post.address.to_owned();
     let late = |_| DialError::Timeout(address.clone());
@@ -144,7 +142,7 @@ async fn connect(
     })
 }
 
-/// The check of the other end's chain.
+/// Verifies the server's certificate chain against the pinned CA.
 #[derive(Debug)]
 struct PinnedCaVerifier {
     pin: CaPin,

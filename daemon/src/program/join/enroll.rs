@@ -1,8 +1,8 @@
-//! `tiebeamd join`: makes this machine a member of a cluster that is there.
+//! `tiebeamd join`: adds this machine to an existing cluster.
 //!
-//! The node's key is made first and kept: a join that failed is run again with the same one, and
-//! the master knows the node by it. While it is under way a file in the folder says so; the
-//! identity comes last, and a folder without one is no node.
+//! The node's key is created and stored first. A retry after a failure uses the same key, by which
+//! the master recognizes the node. A marker file exists while the join is in progress. The identity
+//! is written last, because it marks the directory as a complete node.
 
 use super::dial::{self, DialError, PinnedRequest};
 use crate::local::ca::{self, CaError};
@@ -30,7 +30,7 @@ use tiebeam_replica::snapshot::SnapshotMeta;
 use tiebeamd_store::durable::{self, DurableError};
 use tokio::time::Instant;
 
-/// The file that says that a join is under way.
+/// The marker file of a join in progress.
 const MARKER: &str = "joining";
 /// Redirects that are followed: the master may move meanwhile.
 const REDIRECTS_MAX: u32 = 5;
@@ -44,14 +44,14 @@ pub struct JoinOptions {
     pub data: PathBuf,
     /// The node's id.
     pub node_id: u32,
-    /// Its name.
+    /// The node's name.
     pub name: String,
     pub listen: SocketAddr,
-    /// The address for others, if it differs.
+    /// The address that others connect to, if it differs from `listen`.
     pub advertise: Option<String>,
-    /// `host:port` of any member; it says who the master is.
+    /// `host:port` of any node, which redirects to the master.
     pub master: String,
-    /// The token's text.
+    /// The join token.
     pub token: Secret<String>,
 }
 
@@ -65,46 +65,46 @@ pub struct JoinReport {
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// Something that was given does not fit.
+    /// An argument is invalid.
     #[error("{0}")]
     Argument(String),
-    /// There is something else in the folder.
+    /// The data directory contains other files.
     #[error("{} is not empty: join makes a new node and destroys nothing", .0.display())]
     NotEmpty(PathBuf),
     /// The folder cannot be used.
     #[error("cannot use the folder {}", .0.display())]
     Folder(PathBuf, #[source] std::io::Error),
-    /// Somebody else uses the folder, or it is not the caller's alone.
+    /// Another process uses the directory, or its owner or permissions are wrong.
     #[error("the folder cannot be used now")]
     Lock(#[source] HardeningError),
-    /// A key cannot be made or kept.
+    /// A key cannot be generated or stored.
     #[error("the keys cannot be kept")]
     Keys(#[source] KeyError),
-    /// A certificate cannot be asked for or kept.
+    /// A certificate cannot be requested or stored.
     #[error("the certificates cannot be kept")]
     Certificates(#[source] CaError),
     /// The cluster was not reached.
     #[error("the cluster cannot be asked")]
     Dial(#[source] DialError),
-    /// The master does not let it in.
+    /// The master refused the join.
     #[error("the cluster refuses: {0}")]
     Refused(String),
     /// No node knew a master.
     #[error("the cluster has no master that answers: {0}")]
     NoMaster(String),
-    /// The node was added before, with other words.
+    /// An earlier join added the node with a different id, name or address.
     #[error(
         "an earlier join from this folder added the node as {node}, named {name}, at {address}: \
          join with the same words, or node_remove it and begin with an empty folder"
     )]
     AlreadyAdded {
-        /// Its id.
+        /// The id from the earlier join.
         node: u32,
-        /// Its name.
+        /// The name from the earlier join.
         name: String,
         address: String,
     },
-    /// The answer does not fit together.
+    /// The master's response is malformed or inconsistent.
     #[error("the master's answer cannot be used: {0}")]
     Response(&'static str),
     /// A file cannot be written.
@@ -118,10 +118,10 @@ pub enum JoinError {
     Identity(#[source] IdentityError),
 }
 
-/// Joins.
+/// Joins the cluster and initializes the data directory.
 ///
 /// # Errors
-/// See [`JoinError`]; it may be run again, with the same token as long as that is good.
+/// See [`JoinError`]. The join can be retried, with the same token while that is valid.
 pub async fn join(options: &JoinOptions) -> Result<JoinReport, JoinError> {
     validate_options(options)?;
     let token = ParsedJoinToken::parse(options.token.expose()).ok_or_else(|| {
@@ -172,8 +172,8 @@ fn validate_options(options: &JoinOptions) -> Result<(), JoinError> {
     Ok(())
 }
 
-/// Makes the folder, or cleans up what a join that failed left behind. Its key stays. Another join
-/// that goes on in it would write over the log of the node that this one makes.
+/// Creates and locks the data directory, and removes the leftovers of a failed join except its key.
+/// The lock keeps a concurrent join from overwriting the new node's log.
 fn prepare_folder(data: &Path) -> Result<DataLock, JoinError> {
     let failed = |error| JoinError::Folder(data.to_owned(), error);
     let marker = data.join(MARKER);
@@ -200,7 +200,7 @@ fn prepare_folder(data: &Path) -> Result<DataLock, JoinError> {
     Ok(lock)
 }
 
-/// Asks the master, wherever it is, until it answers.
+/// Sends the join request, following redirects and retrying until the master responds.
 async fn send_join_request(
     master: &str,
     token: &ParsedJoinToken,
@@ -266,7 +266,7 @@ struct JoinDetails {
     meta: SnapshotMeta,
 }
 
-/// Whether everything in the answer is about this node and fits together.
+/// Checks that the response is consistent and refers to this node.
 fn verify_response(
     options: &JoinOptions,
     token: &ParsedJoinToken,
@@ -334,7 +334,7 @@ fn membership(state: &State) -> Membership {
     Membership { voters: ids(voters), learners: ids(learners) }
 }
 
-/// Writes everything; the identity comes last.
+/// Writes the node's files, with the identity last.
 fn write_node_files(
     options: &JoinOptions,
     settings: &Settings,

@@ -11,7 +11,7 @@ pub enum ConfirmError {
         expected: String,
         given: String,
     },
-    /// There is nobody to ask.
+    /// There is no terminal to prompt on.
     #[error("standard input is no terminal: give the cluster's name with --cluster")]
     NoTerminal,
     /// The terminal cannot be read.
@@ -19,7 +19,7 @@ pub enum ConfirmError {
     Terminal(#[source] std::io::Error),
 }
 
-/// Shows what will be done, and goes on only with the cluster's name.
+/// Prints the explanation and requires the cluster's name as confirmation.
 ///
 /// # Errors
 /// See [`ConfirmError`].
@@ -50,7 +50,7 @@ fn prompt_for_name() -> std::io::Result<String> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// The user of the operating system who does it, for the record.
+/// The name of the OS user who runs the command, for the history record.
 pub fn os_user() -> String {
     let uid = nix::unistd::getuid();
     let name = match nix::unistd::User::from_uid(uid) {

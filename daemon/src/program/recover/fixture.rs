@@ -44,7 +44,7 @@ pub(crate) fn proposal(state: &State, index: u64) -> Proposal {
     Proposal { header, body: Body::RunOnce(Box::new(run)) }
 }
 
-/// A change and its committed stamp, `count` times.
+/// Encodes `count` changes, each followed by its `Committed` proposal.
 pub(crate) fn encoded_changes(state: &State, first: u64, count: u64) -> Vec<Vec<u8>> {
     let one = |index| {
         let header = Header { wall: Time(9), elapsed_us: 1, proposer: 11 };
@@ -56,7 +56,7 @@ pub(crate) fn encoded_changes(state: &State, first: u64, count: u64) -> Vec<Vec<
     (first..first + count).flat_map(one).collect()
 }
 
-/// Appends entries of term 3 to the log, and says up to where they are committed.
+/// Appends entries of term 3 to the log and sets the commit index.
 pub(crate) fn append(data: &Path, payloads: Vec<Vec<u8>>, commit: u64) {
     let disk = DataDisk::new(data);
     let mut log = recovery::recover(disk, LogSettings::default(), Box::new(SystemRng)).unwrap().log;

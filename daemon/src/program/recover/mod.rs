@@ -1,14 +1,14 @@
 //! `tiebeamd recover`: offline repairs for failures from which a cluster cannot recover by itself.
 //!
-//! `--only-voter` is for a quorum that is lost for good: this node goes on alone, with everything
-//! that its log holds, in a new incarnation of the cluster. `--skip-entry` is for an entry that no
-//! member can apply ([`skip_entry`]). Both need the folder for themselves, ask for the
-//! cluster's name, and leave a record in the history.
+//! `--only-voter` handles a permanently lost quorum. This node continues alone with its entire log,
+//! in a new incarnation of the cluster. `--skip-entry` handles an entry that no node can apply
+//! ([`skip_entry`]). Both need exclusive access to the data directory, ask for the cluster's name, and
+//! leave a record in the history.
 //!
-//! **Interrupted anywhere, it is run again.** A file in the folder says from the first change to
-//! the last that it is under way; no daemon starts while it is there. The snapshot with the new
-//! State is what decides: before it, all is done anew from the old one, and what the history has
-//! beyond the old State is cut; after it, only the identity is left to be written.
+//! **An interrupted recovery is simply run again.** A marker file exists from the first change to
+//! the last, and no daemon starts while it exists. The commit point is the snapshot with the new
+//! State. Before it, a rerun starts over from the old State and truncates the history to match.
+//! After it, only the identity remains to be written.
 
 pub mod confirm;
 #[cfg(test)]
@@ -43,36 +43,36 @@ use tiebeamd_store::history::{
     History, HistoryError, HistoryOptions, HistoryThread, verify_segments,
 };
 
-/// What `recover --only-voter` was asked for.
+/// The options of `recover --only-voter`.
 #[derive(Clone, Debug)]
 pub struct OnlyVoterOptions {
     /// The data folder.
     pub data: PathBuf,
-    /// The cluster's name; without it the terminal is asked.
+    /// The cluster's name. If absent, the operator is prompted for it.
     pub cluster: Option<String>,
-    /// Whether a new CA is to be made: this node has not the old one's key.
+    /// Whether to create a new CA, because this node lacks the key of the old one.
     pub new_ca: bool,
 }
 
-/// Why nothing was recovered, or not all of it.
+/// The reason that a recovery failed or did not complete.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// A daemon runs on the folder, or it is not the caller's.
+    /// A daemon is using the data directory, or another user owns it.
     #[error("the folder cannot be used now")]
     Folder(#[source] HardeningError),
-    /// It is no node's.
+    /// The node's identity cannot be read or written.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
-    /// Snapshot and log give no State.
+    /// State cannot be reconstructed from the snapshot and the log.
     #[error("the State of this node cannot be had")]
     Replay(#[source] OfflineStateError),
-    /// The State does not know this node.
+    /// This node is not a member in its own State.
     #[error("this node is no member in its own State: it was removed, or joined again elsewhere")]
     NoMember,
-    /// There is a quorum.
+    /// This node is already the only voter, so it has a quorum.
     #[error("this node is the only voter already: nothing is lost, start it with tiebeamd run")]
     OnlyVoter,
-    /// Records are there that the log does not know.
+    /// The history has records whose entries are missing from the log.
     #[error(
         "the log has lost its end: the history has records up to {history}, snapshot and log only \
          up to {chain}; copy the folder away and see `tiebeamd check`"
@@ -83,7 +83,8 @@ pub enum RecoverError {
         /// The newest record of State.
         chain: u64,
     },
-    /// A start would find it damaged, and so would the rest of this.
+    /// The history is corrupt. Both a normal start and the remaining recovery steps would fail on
+    /// it.
     #[error("the history cannot be opened, so nothing was begun: take another node, or a backup")]
     Damaged(#[source] HistoryError),
     /// The operator did not agree.
@@ -104,7 +105,7 @@ pub enum RecoverError {
     /// A certificate cannot be issued.
     #[error("the node's certificate cannot be issued")]
     Certificates(#[source] CaError),
-    /// The configuration does not take the change.
+    /// The configuration rejects the change.
     #[error("the configuration cannot be changed")]
     Config(#[source] TreeError),
     /// The history cannot be written.
@@ -113,37 +114,37 @@ pub enum RecoverError {
     /// The snapshot cannot be written.
     #[error("the snapshot cannot be written")]
     Snapshot(#[source] SnapshotError),
-    /// The log cannot be begun anew.
+    /// The log cannot be reset.
     #[error("the log cannot be begun anew")]
     Log(#[source] RecoveryError),
-    /// A small file cannot be written.
+    /// The marker file cannot be written or synced.
     #[error("what is under way cannot be noted")]
     Marker(#[source] DurableError),
-    /// A small file cannot be removed.
+    /// A file cannot be removed.
     #[error("{} cannot be removed", .0.display())]
     Remove(PathBuf, #[source] std::io::Error),
-    /// A test stopped it here.
+    /// A test interrupted the recovery at this step.
     #[cfg(test)]
     #[error("stopped at {0}")]
     Stopped(&'static str),
 }
 
-/// What became of the folder.
+/// The result of a recovery.
 #[derive(Debug)]
 pub struct RecoveredNode {
-    /// The node as it is now.
+    /// The node's new identity.
     pub identity: Identity,
     /// The first State of the new incarnation.
     pub state: State,
 }
 
-/// A place between two steps: where a test may stop it.
+/// A hook that runs between two steps. Tests use it to interrupt the recovery.
 type StepHook<'a> = &'a mut dyn FnMut(&'static str) -> Result<(), RecoverError>;
 
 /// Makes this node the only member of a new incarnation of its cluster.
 ///
 /// # Errors
-/// See [`RecoverError`]; run it again once the reason is gone.
+/// See [`RecoverError`]. Run the recovery again after fixing the cause.
 pub fn become_only_voter(options: &OnlyVoterOptions) -> Result<RecoveredNode, RecoverError> {
     run_recovery(options, &mut |step| {
         tiebeamd_host::crash_point(step);
@@ -160,7 +161,7 @@ fn run_recovery(
     let _lock = hardening::lock_data_dir(data).map_err(RecoverError::Folder)?;
     let resumed = data.join(identity::RECOVERY_MARKER).exists();
     let offline = OfflineState::read(data).map_err(RecoverError::Replay)?;
-    // What the others may have decided does not count here, as long as nobody knows of it.
+    // Check membership only against entries that are known to be committed.
     let committed =
         offline.newest_committed(identity.raft_id()).map_err(RecoverError::Replay)?.state;
     let role = committed.members.get(&identity.node_id).ok_or(RecoverError::NoMember)?;
@@ -205,7 +206,7 @@ fn run_recovery(
     finish(data, identity, state, hook)
 }
 
-/// The last steps: all that is left once the new snapshot is durable.
+/// Runs the steps that remain once the new snapshot is durable.
 fn finish(
     data: &Path,
     identity: Identity,
@@ -220,8 +221,8 @@ fn finish(
     Ok(RecoveredNode { identity, state })
 }
 
-/// A history that is ahead of the log shows that a part of the log was lost as a whole. After an
-/// interruption it is ahead by what we wrote ourselves.
+/// Fails if the history is ahead of the log, which means that the log lost its tail. A resumed
+/// recovery skips the check, because the interrupted run may have added records.
 fn check_history(data: &Path, replayed: &ReplayedState, resumed: bool) -> Result<(), RecoverError> {
     let folder = data.join("history");
     if resumed || !folder.exists() {
@@ -238,14 +239,14 @@ fn check_history(data: &Path, replayed: &ReplayedState, resumed: bool) -> Result
     newest_record(data).map(drop).map_err(RecoverError::Damaged)
 }
 
-/// The newest record of a history, which is opened for it as by a start.
+/// Opens the history as a normal start does, and returns the index of its newest record.
 fn newest_record(data: &Path) -> Result<u64, HistoryError> {
     let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(data, None))?;
     let newest = thread.opened.last;
     thread.stop().map(|()| newest)
 }
 
-/// Whether a certificate can be issued that fits `ca.crt`.
+/// Checks that this node can issue a certificate that verifies against `ca.crt`.
 fn check_authority(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), RecoverError> {
     if new_ca {
         return Ok(());
@@ -256,7 +257,7 @@ fn check_authority(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), Rec
     if ca::key_matches_cert(key, &certificate) { Ok(()) } else { Err(RecoverError::NoAuthority) }
 }
 
-/// What the operator is told before the name is asked for.
+/// The warning shown to the operator before the confirmation prompt.
 fn confirmation_text(
     identity: &Identity,
     offline: &OfflineState,
@@ -318,9 +319,9 @@ fn new_incarnation(
     })
 }
 
-/// Makes the history end where State does, adds the records of the new incarnation, and gives its
-/// State. The snapshot that the replay began with says up to where the history was durable; what
-/// lies beyond is written again, by this run or by an interrupted one before it.
+/// Aligns the history with the replayed State, appends the records of the new incarnation, and
+/// returns its State. The history is known to be durable only up to the replay's base snapshot.
+/// Later records are rewritten, including those from an interrupted run.
 fn write_history(
     data: &Path,
     replayed: &ReplayedState,
@@ -348,7 +349,8 @@ fn write_history(
     written.and_then(|state| stopped.map(|()| state))
 }
 
-/// Records that this node never had, and that nobody can give it any more, lie below the new floor.
+/// Returns a history floor above the last gap, if there is one. No node is left to supply the
+/// missing records.
 fn floor_above_gaps(
     history: &History,
     missing: Option<(u64, u64)>,
@@ -362,14 +364,14 @@ fn floor_above_gaps(
     if last == replayed.from.index {
         return Ok(Some((last + 1, replayed.from.head)));
     }
-    // The link alone: the record may be that of a read, and pruned.
+    // Read only the link, because the record may be a pruned read.
     let links = history.links(last + 1, last + 1).map_err(RecoverError::History)?;
     let previous = links.first().and_then(|record| chain::from_text(&record.link.previous));
     Ok(previous.map(|previous| (last + 1, previous)))
 }
 
-/// A certificate for the new incarnation. The dropped members have the cluster's key: what is
-/// sealed from now on gets another.
+/// Rotates the cluster key and issues a certificate for the new incarnation. The dropped members
+/// know the old key, so new secrets must not be sealed with it.
 fn renew_keys(
     data: &Path,
     mut keys: NodeKeys,
@@ -387,7 +389,7 @@ fn renew_keys(
         .map_err(RecoverError::Certificates)
 }
 
-/// Issues this node's certificate, after a new one of the CA if that is asked for.
+/// Issues this node's certificate. With `new_ca`, creates a new CA certificate first.
 pub(crate) fn write_certificates(
     data: &Path,
     keys: &NodeKeys,
@@ -407,7 +409,7 @@ pub(crate) fn write_certificates(
     ca::write_certificate(data, ca::NODE_CERTIFICATE, &node)
 }
 
-/// The snapshot of the new incarnation, and a log that begins behind it.
+/// Writes the snapshot of the new incarnation and resets the log to start after it.
 fn write_state(
     data: &Path,
     identity: &Identity,
@@ -420,7 +422,7 @@ fn write_state(
     snapshot::save(DataDisk::new(data), SNAPSHOT_FOLDER, meta, &body)
         .map_err(RecoverError::Snapshot)?;
     hook("recover.snapshot.after")?;
-    // A snapshot that the log does not reach makes recovery begin the log anew.
+    // Recovery resets the log when the snapshot is ahead of it.
     recovery::recover(DataDisk::new(data), LogSettings::default(), Box::new(SystemRng))
         .map_err(RecoverError::Log)?;
     hook("recover.log.after")

@@ -1,9 +1,9 @@
 //! `tiebeamd recover --skip-entry`: replaces a log entry that no node can apply.
 //!
-//! In its place stands another one, made from it alone, whose effect is a record that says so. So
-//! all members on which this is done hold the same log, and whoever catches up later gets it from
-//! them. The log is written again beside the old one and put in its place in one step; the old one
-//! is kept, for whoever looks into why the entry could not be applied.
+//! The replacement is derived from the original entry alone, and applying it adds a record of the
+//! skip. All repaired nodes therefore have the same log, and nodes that catch up later replicate
+//! it. The new log is written next to the old one, and the two are swapped atomically. The old log
+//! is kept for investigating the failure.
 
 use super::confirm::{ConfirmError, confirm};
 use super::newest_record;
@@ -26,43 +26,43 @@ pub struct SkipOptions {
     pub data: PathBuf,
     /// Log index of the entry.
     pub index: u64,
-    /// The cluster's name; without it the terminal is asked.
+    /// The cluster's name. If absent, the operator is prompted for it.
     pub cluster: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum SkipError {
-    /// A daemon runs on the folder, or it is not the caller's.
+    /// A daemon is using the data directory, or another user owns it.
     #[error("the folder cannot be used now")]
     Folder(#[source] HardeningError),
-    /// It is no node's.
+    /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
     Identity(#[source] IdentityError),
     /// Snapshot or log cannot be read.
     #[error("snapshot and log cannot be read")]
     Read(#[source] OfflineStateError),
-    /// The entry was applied.
+    /// A snapshot already covers the entry.
     #[error("entry {index} is applied: the snapshot at index {snapshot} covers it")]
     Applied {
-        /// The entry.
+        /// The entry's index.
         index: u64,
-        /// The snapshot.
+        /// The snapshot's index.
         snapshot: u64,
     },
     /// There is no such entry.
     #[error("the log has no entry {index}: it ends at {last}")]
     NoEntry {
-        /// The entry.
+        /// The requested index.
         index: u64,
         last: u64,
     },
-    /// It stops nobody.
+    /// The history shows that this node has applied the entry.
     #[error(
         "entry {0} was applied on this node, whose history goes on behind it: the last line of the \
          node's log names the entry that cannot be; if it is this one, use the version that did it"
     )]
     InHistory(u64),
-    /// The entry is none of the cluster's users.
+    /// The entry is a membership change or is empty.
     #[error("entry {0} changes the members or is empty: it cannot be skipped")]
     NotSkippable(u64),
     /// The operator did not agree.
@@ -71,7 +71,7 @@ pub enum SkipError {
     /// The new log cannot be written.
     #[error("the log cannot be written again")]
     Write(#[source] RecoveryError),
-    /// A leftover cannot be removed.
+    /// The leftover of an earlier attempt cannot be removed.
     #[error("{} cannot be removed", .0.display())]
     Remove(PathBuf, #[source] std::io::Error),
     /// The logs cannot be exchanged.
@@ -84,21 +84,21 @@ pub enum SkipError {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum SkipOutcome {
-    /// It is skipped from now on.
+    /// This run replaced the entry.
     Replaced {
-        /// SHA-256 of the entry that stood there, hex: equal on all members.
+        /// SHA-256 of the original entry, in hex. It is the same on all nodes.
         digest: String,
-        /// The log as it was, below the data folder.
+        /// The directory of the old log, relative to the data directory.
         old_log: String,
     },
-    /// It was skipped by an earlier run.
+    /// An earlier run replaced the entry.
     AlreadyReplaced {
-        /// As above.
+        /// SHA-256 of the original entry, in hex.
         digest: String,
     },
 }
 
-/// Lets the daemon pass over an entry.
+/// Replaces a log entry so that the daemon skips it.
 ///
 /// # Errors
 /// See [`SkipError`].
@@ -147,8 +147,8 @@ pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
     Ok(SkipOutcome::Replaced { digest, old_log })
 }
 
-/// Whether the history has records that the entries before this one do not lead to. Then others
-/// would take their places, and the node would never start again.
+/// Whether the history has records beyond those that the entries before `index` produce. Skipping
+/// the entry would then produce conflicting records, and the node could never start again.
 fn was_applied(data: &Path, offline: &OfflineState, index: u64, own: u64) -> bool {
     let before = offline.committed_at(index - 1, own).map(|replayed| replayed.head().index);
     before.is_ok_and(|before| newest_record(data).is_ok_and(|newest| newest > before))

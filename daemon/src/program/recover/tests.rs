@@ -1,4 +1,4 @@
-//! A folder of a node of three whose two others are gone, and what becomes of it.
+//! Tests of recovering the data directory of the last surviving node of a three-node cluster.
 
 use super::fixture::{append, encoded_changes, proposal, single_node_folder};
 use super::skip_entry::{SkipError, SkipOptions, SkipOutcome, skip_entry};
@@ -12,16 +12,17 @@ use tiebeam_replica::recovery::{FIRST_POSITION, LOG_FOLDER};
 use tiebeamd_store::durable::scratch::ScratchFolder;
 use tiebeamd_store::history::fixture::RecordGenerator;
 
-/// Entries of the log that are known to be committed, and those that are not.
+/// The last index that is known to be committed. Later entries, up to `LAST`, are not.
 const COMMITTED: u64 = 6;
 const LAST: u64 = 9;
 
-/// Node 11 of 11, 12 and 13, with entries up to [`LAST`] in its log.
+/// Creates the data directory of node 11 in a cluster of 11, 12 and 13, with log entries up to
+/// [`LAST`].
 async fn survivor_dir() -> ScratchFolder {
     survivor_dir_with(|_| ()).await
 }
 
-/// The same, with a change to the State that its log begins with.
+/// Like `survivor_dir`, but applies `change` to the initial `State`.
 async fn survivor_dir_with(change: impl FnOnce(&mut State)) -> ScratchFolder {
     let folder = single_node_folder().await;
     let data = folder.path().to_owned();
@@ -54,7 +55,7 @@ fn recover_request(folder: &ScratchFolder) -> OnlyVoterOptions {
     OnlyVoterOptions { data, cluster: Some("prod".to_owned()), new_ca: false }
 }
 
-/// What must hold of a folder that was recovered, however often it took.
+/// Checks the invariants of a recovered data directory, regardless of the number of attempts.
 fn assert_recovered(folder: &ScratchFolder, steps: &str) {
     let data = folder.path();
     let identity = Identity::read(data).unwrap();
@@ -114,7 +115,7 @@ async fn a_recovery_interrupted_after_any_step_completes_when_rerun() {
     for step in steps {
         let folder = survivor_dir().await;
         for _ in 0..2 {
-            // Also twice at the same place, if it gets there again.
+            // Interrupt twice at the same step, if the second run reaches it.
             let stopped = run_recovery(&recover_request(&folder), &mut |at| match at == step {
                 true => Err(RecoverError::Stopped(at)),
                 false => Ok(()),
@@ -169,7 +170,7 @@ fn the_floor_moves_above_a_gap_even_if_a_pruned_record_follows_it() {
     let behind = HistoryOptions::for_recovery(folder.path(), Head { index: 21, hash: hash(21) });
     let thread = HistoryThread::spawn(&behind).unwrap();
     records[21..].iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
-    // Record 22 is that of a read.
+    // Record 22 belongs to a read job, so it is pruned.
     thread.handle.set_reads_below(31);
     assert_eq!(thread.history.record(22).unwrap(), None);
     let from = HistoryChain { index: 30, head: hash(30), ..HistoryChain::default() };
@@ -187,7 +188,7 @@ async fn an_unreadable_history_is_detected_before_recovery_starts() {
     history.stop().unwrap();
     let segment = folder.path().join("history/00000000000000000001.seg");
     let mut bytes = std::fs::read(&segment).unwrap();
-    // The format of a later version.
+    // Set the format byte to a newer version.
     bytes[3] = b'7';
     std::fs::write(&segment, bytes).unwrap();
     let refused = become_only_voter(&recover_request(&folder));

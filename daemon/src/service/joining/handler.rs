@@ -1,8 +1,9 @@
-//! The master's side of a join: the token, the job `node_add` in its issuer's name, the answer.
+//! The master's side of a join: checks the token, runs `node_add` as the token's issuer, and builds
+//! the response.
 //!
-//! The job goes the way of every other one, so there is a record of who came from where; the token
-//! is in none. A node whose answer got lost asks again with the same token and key, and is answered
-//! again; another key finds the token used. On the request path: it never panics.
+//! The job takes the normal pipeline, so the history records the node and its source address. The
+//! token is never recorded. A node whose response was lost can retry with the same token and key,
+//! but the token is spent for any other key. This code handles requests and must not panic.
 
 use super::token::ParsedJoinToken;
 use super::{JoinRequest, JoinResponse, KnownMember};
@@ -28,7 +29,7 @@ use tiebeamd_front::service::{Call, JoinCall};
 
 /// Longest wait for the end of `node_add`, which has a deadline of its own.
 const JOB_WAIT: Duration = Duration::from_secs(70);
-/// Hosts beside the address that a certificate is made out to.
+/// The maximum number of host names in a certificate, besides the node's address.
 const HOSTS_MAX: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +37,7 @@ pub enum JoinRefusal {
     /// The request is not well formed.
     #[error("{0}")]
     Malformed(String),
-    /// The token is not one that lets this node in. Which of the causes is not said.
+    /// The token is wrong, used or expired. The error does not reveal which.
     #[error("the token is wrong, was used, or has expired; make another one with node_token")]
     Token,
     /// The call was refused before there was a job.
@@ -45,14 +46,14 @@ pub enum JoinRefusal {
     /// The job did not end well.
     #[error("{text} (job {job})")]
     Job {
-        /// Its id.
+        /// The job's id.
         job: String,
         text: String,
     },
     /// The node's program is too old for this cluster.
     #[error("this cluster has feature level {0}: the joining node needs a newer version")]
     TooOld(u32),
-    /// Not now; the same request may succeed later.
+    /// A temporary failure. The same request may succeed later.
     #[error("{0}; try again")]
     Unavailable(&'static str),
 }
@@ -83,7 +84,7 @@ pub async fn handle_join(engine: Arc<Engine>, call: JoinCall) -> (StatusCode, Va
     }
 }
 
-/// A request, its token and the key that it proved.
+/// A join request with a valid token, and the public key whose possession it proved.
 struct VerifiedRequest {
     request: JoinRequest,
     token_id: String,
@@ -172,7 +173,7 @@ fn node_name(state: &State, node: u32) -> String {
     name.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned()
 }
 
-/// Runs `node_add` as the token's issuer, to its end.
+/// Runs `node_add` as the token's issuer and waits for it to finish.
 async fn run_node_add(
     engine: &Arc<Engine>,
     call: JoinCall,
@@ -220,8 +221,8 @@ async fn run_node_add(
     }
 }
 
-/// Everything that the new member has to know. State is part of it: raft panics on a member that
-/// replays changes of membership without knowing any member.
+/// Builds the response for the new node. It includes a snapshot, because raft panics if a node
+/// replays membership changes without knowing any member.
 async fn build_response(
     engine: &Engine,
     state: &Arc<State>,

@@ -1,7 +1,7 @@
 //! The master's side of a join, with the request and response types.
 //!
-//! `token` reads the text of a token, `handler` answers the node that has one. The node's key is
-//! made on the node and never leaves it.
+//! `token` parses join tokens, and `handler` serves join requests. The node's private key is
+//! generated on the node and never leaves it.
 
 pub mod handler;
 pub mod token;
@@ -11,60 +11,57 @@ use serde::{Deserialize, Serialize};
 /// The new node's request. It has no `Debug`, because it holds a token.
 #[derive(Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// The token's text.
+    /// The join token.
     pub token: String,
-    /// The id that it wants; without one it gets the next free one.
+    /// The requested node id. The default is the next free one.
     #[serde(default)]
     pub node_id: Option<u32>,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// `host:port` at which others reach it.
+    /// `host:port` at which others reach the node.
     pub address: String,
-    /// Further hosts, without port, that its certificate is to be valid for.
+    /// Additional host names, without port, for the node's certificate.
     #[serde(default)]
     pub hosts: Vec<String>,
-    /// A certificate request (PEM), which proves that it has the key.
+    /// A certificate signing request (PEM), which proves possession of the node's key.
     pub request: String,
-    /// The version of its program.
+    /// The node's `tiebeamd` version.
     pub version: String,
-    /// The newest feature level that it supports.
+    /// The highest feature level that the node supports.
     pub feature_level: u32,
 }
 
-/// Another member, as the new node has to know it.
+/// The details that a new node needs to connect to a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownMember {
-    /// Its raft id.
     pub raft_id: u64,
     /// `host:port`.
     pub address: String,
-    /// SHA-256 of its public key.
+    /// SHA-256 of the member's public key.
     pub key_hash: String,
 }
 
 /// The master's response. It has no `Debug`, because it holds the cluster's keys.
 #[derive(Serialize, Deserialize)]
 pub struct JoinResponse {
-    /// The cluster's id.
     pub cluster_id: String,
-    /// Its name.
     pub cluster_name: String,
-    /// The node's id.
+    /// The new node's id.
     pub node_id: u32,
-    /// Its incarnation.
+    /// The new node's incarnation.
     pub incarnation: u32,
-    /// Its certificate, PEM.
+    /// The new node's certificate, PEM.
     pub certificate: String,
-    /// The authority's certificate, PEM.
+    /// The CA certificate, PEM.
     pub ca: String,
     /// The content of `cluster.key`.
     pub cluster_key: String,
-    /// The members, this one included.
+    /// All members, including the new node.
     pub members: Vec<KnownMember>,
     /// The bytes of a State in which this node is a member, in base64.
     pub snapshot: String,
-    /// Log index of that State.
+    /// Log index of the snapshot.
     pub index: u64,
-    /// Its term.
+    /// Term of the snapshot.
     pub term: u64,
 }

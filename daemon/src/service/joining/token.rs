@@ -1,8 +1,7 @@
-//! The text of a token to join: `tbj1.<id>.<secret>.<fingerprint>`.
+//! Parses join tokens: `tbj1.<id>.<secret>.<fingerprint>`.
 //!
-//! The fingerprint is the beginning of the SHA-256 of the authority's certificate: with it a node
-//! that knows nothing yet knows whom to trust. The master makes these texts in the job
-//! `node_token`; here they are read.
+//! The fingerprint is a prefix of the SHA-256 of the CA certificate. It lets a new node
+//! authenticate the cluster. The job `node_token` creates the tokens.
 
 use crate::local::secret::Secret;
 use subtle::ConstantTimeEq;
@@ -12,10 +11,10 @@ use tiebeam_proto::canonical::hex;
 const PREFIX: &str = "tbj1";
 /// Digits of a fingerprint in a token.
 const PIN_DIGITS: usize = 32;
-/// Longest part of a token.
+/// The maximum length of a token's id or secret.
 const PART_BYTES_MAX: usize = 64;
 
-/// The beginning of a certificate's fingerprint.
+/// A prefix of the CA certificate's fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CaPin(String);
 
@@ -27,25 +26,23 @@ impl CaPin {
         is_hex.then(|| CaPin(digits.to_owned()))
     }
 
-    /// Whether a certificate (DER) is the one.
+    /// Whether a DER certificate has this fingerprint.
     pub fn matches(&self, certificate: &[u8]) -> bool {
         let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
         hex(digest.as_ref()).starts_with(&self.0)
     }
 }
 
-/// A token that was read.
 pub struct ParsedJoinToken {
-    /// Its id, under which State keeps its hash.
+    /// The id under which State stores the hash of the secret.
     pub id: String,
-    /// Its secret.
     pub secret: Secret<String>,
-    /// The cluster's authority.
+    /// The fingerprint of the cluster's CA.
     pub pin: CaPin,
 }
 
 impl ParsedJoinToken {
-    /// Reads a token; `None` if the text is none.
+    /// Parses a token. Returns `None` if it is malformed.
     pub fn parse(text: &str) -> Option<ParsedJoinToken> {
         let mut parts = text.trim().split('.');
         let (prefix, id, secret) = (parts.next()?, parts.next()?, parts.next()?);
@@ -62,7 +59,7 @@ impl ParsedJoinToken {
         Some(ParsedJoinToken { id: id.to_owned(), secret: Secret::new(secret.to_owned()), pin })
     }
 
-    /// Whether it has this hash; compared in constant time.
+    /// Whether the secret has this hash. The comparison takes constant time.
     pub fn has_hash(&self, hash: &str) -> bool {
         let own = crate::local::keys::one_time_hash(self.secret.expose());
         own.as_bytes().ct_eq(hash.as_bytes()).into()

@@ -1,4 +1,4 @@
-//! A method's arguments, by position or by name, checked by name either way.
+//! A method's arguments, passed by position or by name. Errors name the argument in both cases.
 
 use serde_json::Value;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
@@ -11,7 +11,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Reads arguments; names are the method's, in positional order.
+    /// Binds `params` to `names`, the method's argument names in positional order.
     ///
     /// # Errors
     /// Too many arguments, or a name that the method does not have.
@@ -47,7 +47,7 @@ impl Arguments {
         Ok(Arguments { method, names, values })
     }
 
-    /// The argument at this place; null if it was not given.
+    /// The argument at this position, or null if it was omitted.
     pub fn value(&self, at: usize) -> &Value {
         self.values.get(at).unwrap_or(&Value::Null)
     }
@@ -58,18 +58,18 @@ impl Arguments {
         RpcError::new(ErrorCode::InvalidArguments, text).field(name)
     }
 
-    /// A text that must be given.
+    /// A required string argument.
     ///
     /// # Errors
-    /// It is not a text.
+    /// The argument is not a string.
     pub fn text(&self, at: usize) -> Result<&str, RpcError> {
         self.value(at).as_str().ok_or_else(|| self.type_error(at, "a text"))
     }
 
-    /// A number of seconds, or `default`; at most `most`.
+    /// A number of seconds, capped at `max`. Returns `default` if the argument is null.
     ///
     /// # Errors
-    /// It is neither a number nor null, or negative.
+    /// The argument is negative, or neither a number nor null.
     pub fn seconds(&self, at: usize, default: u64, max: u64) -> Result<f64, RpcError> {
         match self.value(at) {
             Value::Null => Ok(default as f64),
@@ -81,10 +81,10 @@ impl Arguments {
         }
     }
 
-    /// An integer, or nothing.
+    /// An optional non-negative integer argument.
     ///
     /// # Errors
-    /// It is something else.
+    /// The argument is neither null nor a non-negative integer.
     pub fn integer(&self, at: usize) -> Result<Option<u64>, RpcError> {
         match self.value(at) {
             Value::Null => Ok(None),

@@ -1,4 +1,4 @@
-//! `job_list`, `job_help`, `job_desc`: answered by every node, from the declarations.
+//! `job_list`, `job_help` and `job_desc`. Every node serves them from the job declarations.
 
 use super::arguments::Arguments;
 use super::{Method, MethodAccess};

@@ -1,5 +1,5 @@
-//! The console's own methods: `console_code` for a login or a download that fits into a link, and
-//! `console_value`, which reads what is typed into a form.
+//! The methods of the web console. `console_code` issues a one-time code for a login or download
+//! link. `console_value` parses the input of a form field.
 
 use super::arguments::Arguments;
 use super::{Method, MethodAccess};
@@ -34,7 +34,7 @@ pub(super) const CONSOLE_VALUE: Method = Method {
     run: |_, _, arguments| Box::pin(async move { console_value(&arguments) }),
 };
 
-/// No parameter has more places for texts.
+/// The maximum number of JSON pointers in `strings`. No job parameter needs more.
 const POINTERS_MAX: usize = 64;
 
 fn console_value(a: &Arguments) -> Result<Value, RpcError> {

@@ -1,6 +1,6 @@
 //! Events: `subscribe` and `events` for clients that poll, and the stream behind `/ws`.
 //!
-//! What a subscriber may see is decided for each event when it is delivered.
+//! The subscriber's permissions are checked for each event at delivery.
 
 use super::arguments::Arguments;
 use super::{Method, MethodAccess, caller_name, until_revoked};
@@ -51,7 +51,7 @@ pub(super) const EVENTS: Method = Method {
     run: |engine, call, arguments| Box::pin(events(engine, call, arguments)),
 };
 
-/// Events of one answer or one pull.
+/// The maximum number of events read at a time.
 const PAGE_SIZE: usize = 256;
 /// The start of a new subscription: the filter's cursor, or now.
 fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> SubscriberCursor {
@@ -100,7 +100,7 @@ fn next_event_page(
     (out, SubscriberCursor { cursor, progress_count: update_count })
 }
 
-/// Both kinds of news, from when it was made on.
+/// Waits for events and progress updates that arrive after its creation.
 struct EventWatcher {
     events: watch::Receiver<(u64, u32)>,
     progress: watch::Receiver<u64>,
@@ -112,7 +112,7 @@ impl EventWatcher {
         EventWatcher { events: engine.applied.follow_events(), progress }
     }
 
-    /// Resolves when there is something; `None` if there will be nothing any more.
+    /// Waits for a new event or progress update. Returns `None` once a sender has closed.
     async fn changed(&mut self) -> Option<()> {
         tokio::select! {
             changed = self.events.changed() => changed.ok(),
@@ -147,7 +147,7 @@ fn event_stream(engine: Arc<Engine>, user: String, filter: SubscriptionFilter) -
 /// The stream of a `/ws` subscription with this filter.
 ///
 /// # Errors
-/// The filter does not fit.
+/// The filter is invalid.
 pub fn open_subscription(
     engine: Arc<Engine>,
     user: String,

@@ -1,5 +1,5 @@
-//! `job_history`: pages of what happened, newest first; jobs that the history does not have yet
-//! come before the first page. `{stage: executed}`, say, lists what runs and nothing else.
+//! `job_history`: pages of history records, newest first. Jobs that are not yet archived precede
+//! the first page. A filter such as `{stage: executed}` lists only live jobs.
 
 use super::arguments::Arguments;
 use super::child_jobs::add_parent;
@@ -68,7 +68,8 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     if only_live {
         return Ok(json!({"records": records, "cursor": null}));
     }
-    // Looked at first: a gap that is filled meanwhile may have had what the page lacks.
+    // Read the gaps before the search. A gap that is filled in between may hold records that the
+    // page lacks.
     let missing = engine.history.gaps(state.chain.floor_index.max(1));
     let page = tokio::task::spawn_blocking(move || {
         search(&engine, &request, (!sees_all).then_some(user.as_str()))
@@ -86,14 +87,15 @@ async fn job_history(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     })?;
     add_page(&mut records, page.records);
     let mut answer = json!({"records": records, "cursor": page.cursor});
-    // A page is not to look whole where records are missing.
+    // Report the gaps, so that the page does not appear complete.
     if !missing.is_empty() {
         answer["missing"] = json!(missing);
     }
     Ok(answer)
 }
 
-/// Records have a device's own name. A device that is gone is found under the name that it had.
+/// Resolves a name to the device's canonical name, which records use. An unknown name is returned
+/// unchanged, so that deleted devices can be found.
 fn canonical_device_name(state: &State, name: String) -> String {
     let registry = DeviceRegistry::for_device(&state.config, &name);
     DeviceSelector::new(&registry.devices).canonical_name(&name).map_or(name, str::to_owned)
@@ -130,11 +132,11 @@ fn search(
     Ok(page)
 }
 
-/// Longest wait for committed stamps: they come every 20 ms.
+/// Timeout for finished changes to be marked committed, which happens every 20 ms.
 const STAMPS_WAIT: Duration = Duration::from_millis(500);
 
-/// Waits until the changes that were made before this call are in the history, so that who made
-/// one finds it.
+/// Waits until the changes made before this call are in the history, so that callers can read their
+/// own writes.
 async fn wait_until_archived(engine: &Engine, at_call: &State) {
     let until = tokio::time::Instant::now() + STAMPS_WAIT;
     let waits =
@@ -144,9 +146,9 @@ async fn wait_until_archived(engine: &Engine, at_call: &State) {
     }
 }
 
-/// Jobs that fit the filter and are not in the history yet, newest first: those that have not
-/// finished, and changes that `seen`, the State at the call, had and whose stamp waits for a member
-/// that lags. They come before the first page, whatever its limit; later pages have none of them.
+/// The matching jobs that are not yet archived, newest first. These are the unfinished jobs, and
+/// the finished changes in `initial` (the State when the call began) that wait for a lagging node.
+/// They precede the first page regardless of its limit, and never appear on later pages.
 fn live_job_summaries(
     state: &State,
     initial: &State,
@@ -164,7 +166,8 @@ fn live_job_summaries(
     jobs.take(PAGE_RECORDS_MAX).map(|job| job_summary(&job.record, job.stage.name())).collect()
 }
 
-/// Adds a page of the history. What was archived since the live jobs were looked at is on it.
+/// Appends a page of the history. Drops live jobs that were archived in the meantime and are on the
+/// page.
 fn add_page(records: &mut Vec<Value>, page: Vec<Value>) {
     let jobs = page.iter().filter(|record| !record["stage"].is_null());
     let archived: BTreeSet<&str> = jobs.filter_map(|record| record["job"].as_str()).collect();

@@ -1,4 +1,4 @@
-//! The methods of a job's life: start, wait, result, exec, info, cancel, file.
+//! The RPC methods of a job's lifecycle: start, wait, result, exec, info, cancel and file.
 
 use super::arguments::Arguments;
 use super::{Method, MethodAccess, caller_name, child_jobs, output, until_cut_off};
@@ -105,8 +105,8 @@ pub(super) const JOB_FILE: Method = Method {
     run: |engine, call, arguments| Box::pin(job_file(engine, call, arguments)),
 };
 
-/// `job_file` and `job_info` wait this long for a final record. A change's committed stamp follows
-/// the caller's response by some milliseconds.
+/// `job_file` and `job_info` wait this long for the final record. A change is marked committed a
+/// few milliseconds after its caller gets the response.
 const ARCHIVE_WAIT: Duration = Duration::from_secs(2);
 
 async fn job_start(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value, RpcError> {
@@ -135,7 +135,8 @@ async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
         return to_json(result);
     }
     let _awaits = CommitWaitGuard::begin(&engine.cluster);
-    // Admission makes strings of the numbers in lists, so the job itself cannot warn of those.
+    // Collect these warnings now. Admission converts numbers in lists to strings, so the job itself
+    // cannot detect them.
     let declaration = tiebeam_jobs::find_job_or_internal(a.text(0)?).map(|job| &job.declaration);
     let numbers =
         declaration.map(|job| tiebeam_core::validate_call::number_warnings(job, &kwargs.params));
@@ -149,7 +150,7 @@ async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
         (None, _) => None,
         (Some(record), None) => Some(committed_result(&engine, &call, &record).await),
         (Some(record), Some(until)) => {
-            // A member that lags is not waited for any longer either.
+            // The caller's deadline also limits the wait for lagging nodes.
             let committed = committed_result(&engine, &call, &record);
             tokio::time::timeout_at(until, committed).await.ok()
         }
@@ -164,20 +165,21 @@ async fn job_exec(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
     to_json(answer)
 }
 
-/// The log index of a change that has no committed stamp yet.
+/// The log index of a job's change, if the change is not yet marked committed.
 fn change_index(engine: &Engine, id: &str) -> Option<u64> {
     tiebeam_executor::commit_wait::change_index(&engine.applied.state(), id)
 }
 
-/// The result of a job that has ended, once its change is committed. A master that is none any more
-/// may not say so: its answer is that of a job under way.
+/// Waits until the change of an ended job is committed, and returns the job's result. A node that
+/// loses leadership meanwhile cannot confirm the commit, and reports the job as unfinished.
 async fn committed_result(engine: &Arc<Engine>, call: &Call, record: &JobRecord) -> ResultObject {
     let mut answer = job_result::result_object(engine, caller_name(call), record, true);
     if record.result.result_revision.is_none() {
         return answer;
     }
     let Some(index) = change_index(engine, &record.job) else {
-        // Its stamp was faster than this answer: the record says who was waited for in vain.
+        // The change is already marked committed. Reload the record, which lists the nodes that did
+        // not apply it in time.
         let reloaded = engine.job_record(&record.job).ok().flatten().map(|(record, _)| record);
         return reloaded.map_or(answer, |record| {
             job_result::result_object(engine, caller_name(call), &record, true)
@@ -193,7 +195,7 @@ async fn committed_result(engine: &Arc<Engine>, call: &Call, record: &JobRecord)
     answer
 }
 
-/// Whether nothing is awaited any more of a job that has ended.
+/// Whether an ended job has no change that still waits to be committed.
 fn is_change_committed(engine: &Engine, id: &str) -> bool {
     change_index(engine, id).is_none_or(|index| engine.cluster.is_committed(index))
 }
@@ -209,15 +211,16 @@ fn to_json(mut result: ResultObject) -> Result<Value, RpcError> {
     Ok(json)
 }
 
-/// The owner of the caller's volatile results, which differs from a deleted namesake.
+/// The owner key for the caller's volatile results. It distinguishes the account from a deleted one
+/// of the same name.
 fn account_key(engine: &Engine, call: &Call) -> String {
     let user = caller_name(call);
     let created = tiebeam_core::account::creation_revision(&engine.applied.state().config, user);
     format!("{user} {}", created.unwrap_or(0))
 }
 
-/// Waits for a job's end: its record, or nothing when the time is over, the node drains or is
-/// removed, or the caller's login is revoked.
+/// Waits for a job to end and returns its record. Returns `None` on timeout, if the node drains or
+/// is removed, or if the caller's login is revoked.
 async fn wait_for_job(
     engine: &Arc<Engine>,
     call: &Call,
@@ -233,7 +236,8 @@ async fn wait_for_job(
         }
     };
     tokio::select! {
-        // A job may revoke the login of the caller who waits for it. The caller still gets its end.
+        // Poll the job's end first. A job may revoke its own caller's login, and the caller must
+        // still get the result.
         biased;
         _ = end => {}
         () = limit => {}
@@ -290,7 +294,7 @@ async fn job_result(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     })
 }
 
-/// Keeps that somebody read a job that is not theirs.
+/// Records that an auditor read another user's job.
 pub(super) fn audit_job_read(engine: &Engine, call: &Call, record: &JobRecord) {
     let user = caller_name(call);
     let is_auditor = engine.applied.state().is_in_any_group(user, &["auditor"]);
@@ -305,7 +309,7 @@ async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
     audit_job_read(&engine, &call, &record);
     let ended = ended && is_change_committed(&engine, id);
     if ended && change_index(&engine, id).is_some() {
-        // Its caller has an answer that says committed; so does the record.
+        // The job's caller was told that it is committed, so wait until the record agrees.
         until_archived(&engine, id).await;
         record = job_result::visible_record(&engine, caller_name(&call), id)?.0;
     }
@@ -319,7 +323,7 @@ async fn job_info(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
     info["stage"] = json!(stage);
     info["ended"] = json!(ended);
     if record.outcome.is_none() {
-        // As job_result says: a record that waits for its end has no code yet.
+        // Match `job_result`, which reports `UNFINISHED` until the job has an outcome.
         info["result"] = json!({"result_code": UNFINISHED});
     }
     if let (false, Some((percent, text))) = (ended, engine.metrics.progress.latest(id)) {
@@ -376,7 +380,7 @@ async fn job_cancel(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Val
     }
 }
 
-/// Waits for a while until the record of a job that has ended is in the history.
+/// Waits up to `ARCHIVE_WAIT` for the record of an ended job to reach the history.
 async fn until_archived(engine: &Engine, id: &str) {
     if let Some((_, sequence)) = parse_job_id(id) {
         let _ =
@@ -389,7 +393,7 @@ async fn job_file(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Value
     let (record, ended) = job_result::visible_record(&engine, caller_name(&call), id)?;
     audit_job_read(&engine, &call, &record);
     if ended {
-        // A file without its place in the chain, after that time, is a file all the same.
+        // If the wait times out, the file is returned without its chain link.
         until_archived(&engine, id).await;
     }
     match a.value(1) {

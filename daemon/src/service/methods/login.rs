@@ -21,7 +21,8 @@ use tiebeam_proto::{ErrorCode, Outcome, RpcError, time::Time};
 use tiebeamd_front::service::{Call, Credentials, MethodClass};
 use zeroize::Zeroizing;
 
-/// Logouts of one user in an hour, once half of the room for ended tokens is taken.
+/// The limit on logouts per user and hour. It applies once the table of revoked tokens is half
+/// full.
 const LOGOUTS_PER_HOUR: usize = 100;
 
 pub(super) const USER_LOGIN: Method = Method {
@@ -68,7 +69,7 @@ fn invalid_login() -> RpcError {
     RpcError::new(ErrorCode::LoginRequired, "the login is not valid")
 }
 
-/// Wall-clock time at which something ends that ends at this cluster time.
+/// Converts an expiry in cluster time to wall-clock time.
 fn wall_expiry(engine: &Engine, expires_us: u64) -> Time {
     let left = expires_us.saturating_sub(engine.applied.clock_us());
     Time(engine.proposer.wall_now().0.saturating_add(i64::try_from(left).unwrap_or(i64::MAX)))
@@ -104,7 +105,7 @@ async fn user_logout(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Va
     if claims.user != super::caller_name(&call) {
         return Err(RpcError::new(ErrorCode::Forbidden, "this is not a token of yours"));
     }
-    // State has room for a limited number of ended tokens, which one user must not take from all.
+    // State holds a limited number of revoked tokens, so one user must not fill the table.
     let is_crowded = engine.applied.state().revoked.len() >= REVOKED_MAX / 2;
     if is_crowded && !engine.logouts.try_consume(&claims.user, 1, LOGOUTS_PER_HOUR) {
         return Err(too_many_logouts());
@@ -122,7 +123,7 @@ fn too_many_logouts() -> RpcError {
         .hint("this one is still good: a new password ends all of a user's tokens")
 }
 
-/// Whether a token is good no more. State keeps a bounded number of those that were ended early.
+/// Whether a token is revoked or expired. A revocation can fail, because State's table is bounded.
 fn is_invalidated(state: &State, claims: &Claims) -> bool {
     state.revoked.contains_key(claims.id.as_str()) || claims.expires_us <= state.clock_us
 }
@@ -174,18 +175,18 @@ async fn user_init(engine: Arc<Engine>, call: Call, a: Arguments) -> Result<Valu
 fn user_init_response(record: &JobRecord) -> Result<Value, RpcError> {
     match record.outcome {
         Some(Outcome::Ok) => Ok(json!(true)),
-        // Late, cancelled or overtaken by other changes: nothing was done then either.
+        // A timeout, cancellation or conflict changes nothing, just like a failure.
         Some(Outcome::Failed | Outcome::Timeout | Outcome::Cancelled | Outcome::Conflict) => {
             let why = record.result.result_desc.as_deref().unwrap_or("no password was set");
             let error = RpcError::new(ErrorCode::TooBusy, why);
-            // Each try leaves a record: to repeat it is a person's to decide, not a client's.
+            // Each attempt leaves a record, so clients must not retry automatically.
             Err(RpcError { retryable: false, ..error }.hint("the one-time secret is still good"))
         }
         _ => Err(invalid_login()),
     }
 }
 
-/// The record of a job that has to wait for its user's lock: it has not failed by that.
+/// Waits for a job that is queued behind the lock on its user, and returns its record.
 async fn wait_for_record(
     engine: &Engine,
     call: &Call,

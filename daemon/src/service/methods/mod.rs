@@ -1,7 +1,7 @@
 //! The table of RPC methods, each with its routing, rights and help.
 //!
-//! `system.*` and `rpc.discover` are the front's, made from this table. A method is added by a row
-//! here; the security table of the tests fails until it has a row there too.
+//! The API server derives `system.*` and `rpc.discover` from this table. To add a method, add a row
+//! here and one to the tests' security table, which fails otherwise.
 
 pub mod arguments;
 mod catalogue;
@@ -28,26 +28,23 @@ pub use events::open_subscription;
 pub enum MethodAccess {
     /// Any user who is logged in. The method checks rights for each object.
     LoggedIn,
-    /// Everybody: the method is the login.
+    /// No login is required, because the method authenticates the caller itself.
     Everybody,
 }
 
-/// A method's function.
+/// The handler of a method.
 pub type MethodFn = fn(Arc<Engine>, Call, Arguments) -> BoxFuture<'static, Result<Value, RpcError>>;
 
-/// A row of the table.
+/// The declaration of an RPC method.
 pub struct Method {
-    /// Its name.
     pub name: &'static str,
     pub class: MethodClass,
     pub right: MethodAccess,
-    /// Its arguments in positional order.
+    /// The argument names, in positional order.
     pub arguments: &'static [&'static str],
     /// Result type and argument types, in XML-RPC's names, one list per form.
     pub signatures: &'static [&'static [&'static str]],
-    /// The help text.
     pub help: &'static str,
-    /// The function.
     pub run: MethodFn,
 }
 
@@ -77,7 +74,7 @@ pub static METHODS: &[Method] = &[
     login::USER_STATE,
 ];
 
-/// The row of a method.
+/// Looks up a method by name.
 pub fn find(name: &str) -> Option<&'static Method> {
     METHODS.iter().find(|method| method.name == name)
 }
@@ -85,7 +82,7 @@ pub fn find(name: &str) -> Option<&'static Method> {
 /// Runs a method.
 ///
 /// # Errors
-/// What the client is told.
+/// The error to return to the client.
 pub async fn run(
     engine: Arc<Engine>,
     call: Call,
@@ -114,7 +111,7 @@ pub(crate) fn caller_name(call: &Call) -> &str {
 /// A waiting call polls at this interval for a hung disk, which causes no event.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Resolves when the caller's login is revoked; a call that waits then answers.
+/// Resolves when the caller's login is revoked, so that a waiting call can return.
 pub(crate) async fn until_revoked(engine: &Engine, call: &Call) {
     match &call.caller {
         Some(caller) => login_validity::until_revoked(engine, caller).await,

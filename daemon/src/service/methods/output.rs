@@ -69,7 +69,7 @@ pub(super) async fn full_text(
     replicate::full_output(engine, &command).await.map(Value::String).map_err(output_error)
 }
 
-/// The command of this name, as the end that came late says it, if there is one.
+/// Finds a command by name. A late result in an addendum takes precedence over the job's record.
 fn find_command(
     engine: &Arc<Engine>,
     record: &JobRecord,

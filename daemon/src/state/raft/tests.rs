@@ -1,4 +1,5 @@
-//! What the raft thread hands on, in which order: turn by turn, without a thread.
+//! Tests of the raft thread's outputs and their order. The loop is stepped by hand, without a
+//! thread.
 
 use super::*;
 use std::sync::Mutex;
@@ -11,7 +12,7 @@ use tiebeam_replica::recovery::NodeStartState;
 use tiebeam_replica::snapshot::SnapshotMeta;
 use tiebeam_replica::{HardState, WriteBatch};
 
-/// What the thread sent, and the snapshot that it asked for.
+/// Records the messages that the thread sent and the snapshot that it requested.
 #[derive(Default)]
 struct RecordingOutbox {
     sent: Mutex<Vec<Vec<u8>>>,
@@ -39,7 +40,7 @@ impl Outbox for RecordingOutbox {
     }
 }
 
-/// A leader and a learner that lacks everything; the learner is the thread's.
+/// A leader and an empty learner. The raft thread drives the learner.
 struct LeaderLearnerPair {
     leader: Node,
     thread: RaftThread,
@@ -50,7 +51,7 @@ struct LeaderLearnerPair {
 
 const LEADER: u64 = 11 << 16 | 1;
 const LEARNER: u64 = 12 << 16 | 1;
-/// Where the leader's snapshot stands; its log begins there.
+/// Position of the leader's snapshot, where its log begins.
 const SNAPSHOT: LogPosition = LogPosition { index: 50, term: 2 };
 
 fn node(own: u64, mark: LogPosition) -> Node {
@@ -84,13 +85,14 @@ impl LeaderLearnerPair {
         LeaderLearnerPair { leader: node(LEADER, SNAPSHOT), thread, outbox, for_log, for_apply }
     }
 
-    /// One turn of the thread's loop.
+    /// Runs one iteration of the thread's loop.
     fn step_thread(&mut self, work: ToRaft) {
         self.thread.handle_message(work);
         self.thread.process_ready();
     }
 
-    /// The leader's turn: what it says reaches the learner, and its own disk is quick.
+    /// Steps the leader and exchanges its messages with the learner. The leader's writes complete
+    /// immediately.
     fn step_leader(&mut self, input: Input) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
@@ -117,7 +119,7 @@ impl LeaderLearnerPair {
         }
     }
 
-    /// The groups that the log writer was given, all of which are written now.
+    /// Acknowledges all batches queued for the log writer, and returns them.
     fn flush_log(&mut self) -> Vec<WriteBatch> {
         let mut groups = Vec::new();
         while let Ok(work) = self.for_log.try_recv() {
@@ -129,13 +131,13 @@ impl LeaderLearnerPair {
         groups
     }
 
-    /// Makes the leader the thread's node.
+    /// Swaps the nodes, so that the thread drives the leader.
     fn drive_leader(&mut self) {
         std::mem::swap(&mut self.leader, &mut self.thread.node);
         self.persist_and_apply();
     }
 
-    /// What the thread's node has to write is written, and what is committed is applied.
+    /// Persists the pending writes of the thread's node and applies its committed entries.
     fn persist_and_apply(&mut self) {
         self.step_thread(ToRaft::Electable(true));
         while !self.flush_log().is_empty() {}
@@ -143,7 +145,7 @@ impl LeaderLearnerPair {
         self.step_thread(ToRaft::Applied(applied));
     }
 
-    /// The learner says this to the thread's node, which leads.
+    /// Delivers a message from the learner to the thread's node, which must be the leader.
     fn receive_from_learner(&mut self, kind: MessageType, index: u64, reject: bool) {
         let mut message = eraftpb::Message::default();
         message.set_msg_type(kind);
@@ -154,12 +156,12 @@ impl LeaderLearnerPair {
         self.step_thread(ToRaft::Message { from: LEARNER, bytes: bytes.into() });
     }
 
-    /// Whether the thread's node waits until the learner has a snapshot.
+    /// Returns whether the thread's node is waiting for the learner to install a snapshot.
     fn is_awaiting_snapshot(&self) -> bool {
         self.thread.node.status().peers.iter().any(|peer| peer.in_snapshot)
     }
 
-    /// Lets the two talk until the learner asks for the leader's snapshot.
+    /// Exchanges messages until the learner requests the leader's snapshot.
     fn run_until_offer(&mut self) -> LogPosition {
         for _ in 0..50 {
             self.step_leader(Input::Tick);
@@ -172,14 +174,14 @@ impl LeaderLearnerPair {
     }
 }
 
-/// A log that begins behind a snapshot which is not durable would have no beginning if the node
-/// stopped now: the simulation found that.
+/// The log must not be reset to a snapshot that is not yet durable. After a crash, the log would
+/// start at a snapshot that does not exist.
 #[test]
 fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
     let mut pair = LeaderLearnerPair::new();
     let mark = pair.run_until_offer();
     assert_eq!(mark, SNAPSHOT);
-    // Whatever comes meanwhile waits behind it, too.
+    // Entries that arrive in the meantime also wait for the snapshot.
     for payload in ["one", "two"] {
         pair.step_leader(Input::Propose { ticket: 1, payload: payload.into() });
         pair.step_leader(Input::Tick);
@@ -197,7 +199,7 @@ fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
     let groups = pair.flush_log();
     assert_eq!(groups.first().and_then(|group| group.reset), Some(SNAPSHOT), "it begins anew");
     assert!(groups.windows(2).all(|pair| pair[0].number < pair[1].number), "in order");
-    // From here on it is a log like any other.
+    // After the install, replication continues normally.
     pair.step_thread(ToRaft::Applied(SNAPSHOT.index));
     pair.step_leader(Input::Tick);
     pair.step_leader(Input::Propose { ticket: 2, payload: "three".into() });
@@ -208,7 +210,8 @@ fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
     assert!(later.iter().any(|group| !group.entries.is_empty()), "entries follow");
 }
 
-/// With one of three voters away there would be no master until the snapshot is here.
+/// Otherwise a three-voter cluster with one voter down would have no master until the snapshot
+/// arrives.
 #[test]
 fn a_node_answers_its_leader_while_fetching_a_snapshot() {
     let mut pair = LeaderLearnerPair::new();
@@ -224,13 +227,14 @@ fn a_node_answers_its_leader_while_fetching_a_snapshot() {
         }
     }
     assert!(!pair.outbox.sent.lock().unwrap().is_empty());
-    // Nobody has it any more: the next offer counts, of the same leader too.
+    // If no peer has the snapshot, the offer is dropped. The next offer is then accepted, even from
+    // the same leader.
     pair.step_thread(ToRaft::SnapshotMissing(mark));
     assert!(pair.thread.offer.is_none());
 }
 
-/// The member goes on with the first one that it was offered, and raft would wait until it has the
-/// last one, which nobody fetches.
+/// The member keeps fetching the first snapshot that it was offered. Raft would otherwise wait for
+/// it to install the latest one, which it never fetches.
 #[test]
 fn replication_resumes_after_a_member_installs_an_older_snapshot() {
     let mut pair = LeaderLearnerPair::new();
@@ -257,7 +261,7 @@ fn a_slow_snapshot_fetch_does_not_block_offers_to_other_members() {
     assert_eq!(offered, [SNAPSHOT.index, 0]);
 }
 
-/// Under load there are several while a member fetches one.
+/// Under load, the leader takes several snapshots while a member fetches one.
 #[test]
 fn new_snapshots_do_not_compact_entries_that_a_lagging_member_needs() {
     let mut pair = LeaderLearnerPair::new();
@@ -288,7 +292,7 @@ fn more_entries_are_retained_while_a_member_waits_for_a_snapshot() {
     assert_eq!(offered, Some(0), "its wait counts from what it said last");
 }
 
-/// With every heartbeat it would fill the disk to its last byte.
+/// Retrying on every heartbeat would fill the disk completely.
 #[test]
 fn a_failed_snapshot_is_not_retried_on_every_heartbeat() {
     let mut pair = LeaderLearnerPair::new();
@@ -307,8 +311,8 @@ fn a_failed_snapshot_is_not_retried_on_every_heartbeat() {
     assert_ne!(asked(&mut pair), 0);
 }
 
-/// Who proposed a change that cannot be made decides anew. Told to try again it would do so for
-/// ever, and keep its locks.
+/// The proposer of an impossible conf change must plan again. With a retryable error it would retry
+/// forever and never release its locks.
 #[test]
 fn an_impossible_conf_change_is_reported_as_stale() {
     let mut pair = LeaderLearnerPair::new();

@@ -1,14 +1,14 @@
-//! Limits fetches of blobs from peers: one at a time for each blob, and few in all.
+//! Limits blob fetches from peers: one at a time per blob, and only a few in total.
 //!
-//! Free space is checked between two chunks, so the number of concurrent fetches bounds how late
-//! that check can be. A fetch holds a permit, and returns it by dropping it.
+//! Free space is checked between chunks, so the number of concurrent fetches bounds how far they
+//! can overshoot the check. Each fetch holds a permit, which is released on drop.
 
 use super::BlobStore;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// Blobs that are fetched at once.
+/// The maximum number of concurrent fetches.
 const CONCURRENT_MAX: usize = 2;
 
 #[derive(Debug, Default)]
@@ -44,12 +44,12 @@ impl Drop for FetchPermit {
 }
 
 impl BlobStore {
-    /// Waits until nobody fetches this blob and few others are fetched.
+    /// Waits until this blob is not being fetched and a fetch slot is free.
     pub async fn acquire_fetch_permit(&self, digest: &str) -> FetchPermit {
         let limit = &self.shared.fetch_limit;
         loop {
             let mut freed = std::pin::pin!(limit.freed.notified());
-            // From here on no notification is missed.
+            // Register for notifications before the check, so that none is missed.
             freed.as_mut().enable();
             if limit.try_begin(digest) {
                 return FetchPermit { blobs: self.clone(), digest: digest.to_owned() };

@@ -1,14 +1,14 @@
-//! Whole outputs of commands, by their SHA-256, in `<data>/blobs/`.
+//! Stores the complete outputs of commands in `<data>/blobs/`, named by their SHA-256.
 //!
-//! This module owns the folder: names, pieces, what comes from another member, and the order in
-//! which blobs and their jobs come and go. The host moves an output in; the daemon copies it to
-//! further members, makes up for lost copies and gives it up with its jobs. A record names a blob
-//! and its holders; the chain stands without it.
+//! This module owns the directory: file names, chunked reads, receiving blobs from peers, and the
+//! order of changes to blobs and their references. The host moves an output in. The daemon
+//! replicates it, repairs lost copies, and deletes it together with its jobs. A record names a blob
+//! and the nodes that hold it, but the chain verifies without the blob.
 //!
-//! Beside each blob lies `<digest>.jobs` (`references`). It is durable before the blob has its
-//! name, and one lock is held while either changes: so no stop leaves a blob that belongs to
-//! nobody, and none is removed for its old jobs while a new one gets it. A blob without such a file
-//! (a backup has none) stays.
+//! Each blob has a file `<digest>.jobs` (see `references`), which is durable before the blob gets
+//! its final name. One lock guards changes to both. A crash therefore leaves no unreferenced blob,
+//! and a blob is not deleted while a new job adds a reference. A blob without that file, such as
+//! one from a backup, is kept.
 
 mod fetch_limit;
 pub mod references;
@@ -27,26 +27,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_proto::canonical;
 
-/// Bytes of a piece on its way to another member.
+/// The size of a chunk that is sent to another node.
 pub const PIECE_BYTES: usize = 1 << 20;
-/// Bytes of a blob, at most: what a command may ask to be kept.
+/// The maximum size of a blob, which is the most output that a command may ask to keep.
 pub const BYTES_MAX: u64 = 1 << 30;
 /// The suffix of the file that lists a blob's jobs.
 const REFS_SUFFIX: &str = ".jobs";
 
-/// Counts unfinished files, for their names.
+/// A counter that makes the names of temporary files unique.
 static TEMP_COUNTER: AtomicU64 = AtomicU64::new(0);
 
-/// A blob that cannot be used.
+/// An error of the blob store.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
-    /// The name is no digest.
+    /// The name is not a valid digest.
     #[error("that is no digest")]
     InvalidDigest,
     /// The received bytes do not match the digest.
     #[error("what came has another digest: {0}")]
     DigestMismatch(String),
-    /// It is longer than a blob may be.
+    /// The blob exceeds the maximum size.
     #[error("it is longer than {BYTES_MAX} bytes")]
     TooLong,
     /// The disk failed.
@@ -72,7 +72,7 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> B
     move |source| BlobError::Io { operation, path, source }
 }
 
-/// The blobs of a data folder. A clone is the same.
+/// The blob store of a data directory. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct BlobStore {
     folder: PathBuf,
@@ -81,11 +81,11 @@ pub struct BlobStore {
 
 #[derive(Debug, Default)]
 struct BlobStoreState {
-    /// Held while a blob gets or loses its name, or its jobs change. Files say the truth: a panic
-    /// leaves them as a stop would.
+    /// Held while a blob is renamed or deleted, or its references change. Poisoning is harmless,
+    /// because the state is in the files and a panic leaves them as a crash would.
     change_lock: Mutex<()>,
     fetch_limit: FetchLimit,
-    /// Blobs of commands that ended here with fewer copies than they should have.
+    /// The blobs of local commands that ended with too few copies.
     under_replicated: Mutex<BTreeSet<String>>,
 }
 
@@ -100,7 +100,6 @@ impl BlobStore {
         BlobStore { folder: data.join("blobs"), shared: Arc::default() }
     }
 
-    /// The folder.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
@@ -113,7 +112,7 @@ impl BlobStore {
         self.shared.under_replicated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that a blob lacks copies: they are made up for soon.
+    /// Marks a blob as under-replicated, so that it is repaired soon.
     pub fn mark_under_replicated(&self, digest: &str) {
         self.under_replicated().insert(digest.to_owned());
     }
@@ -127,16 +126,16 @@ impl BlobStore {
         is_digest(digest).then(|| self.folder.join(digest)).ok_or(BlobError::InvalidDigest)
     }
 
-    /// Its bytes, if it is here.
+    /// The size of a blob in bytes, if it is stored on this node.
     pub fn size(&self, digest: &str) -> Option<u64> {
         let found = fs::metadata(self.path(digest).ok()?).ok()?;
         found.is_file().then_some(found.len())
     }
 
-    /// A piece of a blob from `at` on; shorter than [`PIECE_BYTES`] at its end.
+    /// Reads a chunk of a blob from offset `at`. The last chunk is shorter than [`PIECE_BYTES`].
     ///
     /// # Errors
-    /// It is not here, or cannot be read.
+    /// The blob is missing or cannot be read.
     pub fn read_chunk(&self, digest: &str, at: u64) -> Result<Vec<u8>, BlobError> {
         let path = self.path(digest)?;
         let file = File::open(&path).map_err(io_error("open", &path))?;
@@ -152,7 +151,7 @@ impl BlobStore {
         Ok(piece)
     }
 
-    /// The digests of all that are here, in order.
+    /// The digests of all stored blobs, sorted.
     ///
     /// # Errors
     /// The folder cannot be read.
@@ -172,7 +171,7 @@ impl BlobStore {
         Ok(names)
     }
 
-    /// Removes what a stop left of blobs that were being received.
+    /// Removes the temporary files of interrupted transfers.
     ///
     /// # Errors
     /// The disk failed.
@@ -199,7 +198,7 @@ impl BlobStore {
         Ok(alone.map(str::to_owned).collect())
     }
 
-    /// The jobs whose records name it, as far as it is known.
+    /// Reads the job references of a blob. They are empty if the file is missing.
     ///
     /// # Errors
     /// The disk failed.
@@ -212,7 +211,7 @@ impl BlobStore {
         }
     }
 
-    /// Notes durably that the records of these jobs name the blob; gives all that do.
+    /// Durably adds job references to a blob, and returns all its references.
     ///
     /// # Errors
     /// The disk failed.
@@ -221,7 +220,7 @@ impl BlobStore {
         self.add_refs_locked(digest, refs)
     }
 
-    /// The same, for who holds the order.
+    /// Like `add_refs`, for callers that already hold the lock.
     fn add_refs_locked(&self, digest: &str, refs: &BlobRefs) -> Result<BlobRefs, BlobError> {
         let (path, mut all) = (self.refs_path(digest)?, self.read_refs(digest)?);
         let new = all.missing_refs(refs);
@@ -235,7 +234,7 @@ impl BlobStore {
         Ok(all)
     }
 
-    /// Puts one line in place of the jobs that are archived at `head` or below.
+    /// Replaces the references of archived jobs with one line that covers the records up to `head`.
     ///
     /// # Errors
     /// The disk failed.
@@ -254,7 +253,8 @@ impl BlobStore {
         Ok(durable::replace(&path, folded.to_text().as_bytes(), 0o600)?)
     }
 
-    /// Notes the jobs if the blob is here; gives all that name it, or `None` if it is not.
+    /// Adds job references if the blob is stored here. Returns all its references, or `None` if the
+    /// blob is missing.
     ///
     /// # Errors
     /// The disk failed.
@@ -267,8 +267,8 @@ impl BlobStore {
         self.size(digest).map(|_| self.add_refs_locked(digest, refs)).transpose()
     }
 
-    /// Moves the output of a job's command in, if it is not here yet; gives whether it is here.
-    /// Whoever wrote it has synced it.
+    /// Moves a command's output file into the store, unless it was already moved. Returns whether
+    /// the blob is stored. The caller must have synced the file.
     ///
     /// # Errors
     /// The disk failed.
@@ -303,8 +303,8 @@ impl BlobStore {
         self.sync().map(|()| true)
     }
 
-    /// Removes a blob that is not what its name says, so that a sound one can take its place;
-    /// gives whether it was.
+    /// Removes a blob if its content does not match its digest, so that an intact copy can replace
+    /// it. Returns whether the blob was removed.
     ///
     /// # Errors
     /// The disk failed.
@@ -326,7 +326,7 @@ impl BlobStore {
             (one.dev(), one.ino()) == (other.dev(), other.ino())
         };
         let verified = file.metadata().map_err(io_error("look at", &path))?;
-        // A sound one may have taken its place meanwhile.
+        // An intact copy may have replaced the file in the meantime.
         if !fs::metadata(&path).is_ok_and(|now| same(&now, &verified)) {
             return Ok(false);
         }
@@ -335,7 +335,7 @@ impl BlobStore {
         self.sync().map(|()| true)
     }
 
-    /// A name of its own for a file that is not finished.
+    /// A unique path for a temporary file.
     fn temp_path(&self, digest: &str) -> PathBuf {
         let number = TEMP_COUNTER.fetch_add(1, Ordering::Relaxed);
         self.folder.join(format!(".{digest}.{}.{number}", std::process::id()))
@@ -360,8 +360,8 @@ impl BlobStore {
     }
 }
 
-/// A blob that is being received. It gets its name when all of it is here, durable and verified;
-/// dropped before that, it leaves nothing.
+/// A blob that is being received. It gets its final name once it is complete, durable and verified.
+/// Dropping it earlier deletes the temporary file.
 #[derive(Debug)]
 pub struct IncomingBlob {
     store: BlobStore,
@@ -374,10 +374,10 @@ pub struct IncomingBlob {
 }
 
 impl IncomingBlob {
-    /// Takes the next piece.
+    /// Appends the next chunk.
     ///
     /// # Errors
-    /// It is too long, or the disk failed.
+    /// The blob exceeds the maximum size, or the disk failed.
     pub fn push(&mut self, piece: &[u8]) -> Result<(), BlobError> {
         self.bytes += piece.len() as u64;
         if self.bytes > BYTES_MAX {
@@ -387,15 +387,15 @@ impl IncomingBlob {
         self.file.write_all(piece).map_err(io_error("write", &self.path))
     }
 
-    /// Bytes that were taken.
+    /// The number of bytes received so far.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Verifies it and gives it its jobs and then its name.
+    /// Verifies the digest, stores the references, and then gives the blob its final name.
     ///
     /// # Errors
-    /// It is not what its name says, or the disk failed.
+    /// The content does not match the digest, or the disk failed.
     pub fn finish(self, refs: &BlobRefs) -> Result<(), BlobError> {
         let found = canonical::hex(&self.hash.clone().finalize());
         if found != self.digest {
@@ -504,7 +504,8 @@ mod tests {
         let (_folder, blobs) = store();
         let digest = receive(&blobs, b"x", &BlobRefs::for_job("11.1"));
         let old = blobs.read_refs(&digest).unwrap();
-        // The old job's record is gone; before that is acted on another job prints the same.
+        // The old job's record is dropped. Before the blob is removed, a new job produces the same
+        // output.
         assert!(blobs.add_refs_if_present(&digest, &BlobRefs::for_job("11.8")).unwrap().is_some());
         assert!(!blobs.remove_if_unchanged(&digest, &old).unwrap());
         assert!(blobs.size(&digest).is_some());
@@ -520,7 +521,7 @@ mod tests {
         let own = folder.path().join("output");
         fs::write(&own, "x").unwrap();
         let digest = digest_of(b"x");
-        // Nothing can take the name: what a stop would leave just before.
+        // A directory blocks the rename. This leaves the same state as a crash just before it.
         fs::create_dir_all(folder.path().join(format!("blobs/{digest}/taken"))).unwrap();
         assert!(blobs.import_output(&digest, "11.3", &own).is_err());
         let mut incoming = blobs.receive(&digest).unwrap();

@@ -1,9 +1,9 @@
 //! Records which jobs reference a blob.
 //!
-//! Owns the text beside a blob, which also travels with the request for a copy: a line per job
-//! whose record names it. Of many jobs those that are archived become one line, `records` and the
-//! place in the chain up to which their records lie: so the text stays short, however many jobs
-//! print the same. Pure; `mod` reads and writes the files.
+//! This module defines the text that is stored next to a blob and sent with replication requests.
+//! It has one line per referencing job. When there are many, the archived jobs collapse into one
+//! line: `records` and the chain index up to which their records lie. The text thus stays short
+//! even if many jobs print the same output. The parent module does the file I/O.
 
 use crate::history::JobId;
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ pub const TEXT_BYTES_MAX: usize = 1 << 20;
 /// The prefix of the line for archived jobs.
 const RECORDS: &str = "records ";
 
-/// The jobs of a blob.
+/// The jobs that reference a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlobRefs {
     jobs: Vec<String>,
@@ -24,7 +24,7 @@ pub struct BlobRefs {
 }
 
 impl BlobRefs {
-    /// Of a blob that one job names.
+    /// The references of a blob that belongs to a single job.
     pub fn for_job(job: &str) -> BlobRefs {
         BlobRefs { jobs: vec![job.to_owned()], records: 0 }
     }
@@ -42,7 +42,7 @@ impl BlobRefs {
         refs
     }
 
-    /// The text.
+    /// Serializes the references, one per line.
     pub fn to_text(&self) -> String {
         let mut text: String = self.jobs.iter().map(|job| format!("{job}\n")).collect();
         if self.records > 0 {
@@ -51,17 +51,17 @@ impl BlobRefs {
         text
     }
 
-    /// The jobs that are named, as they were noted.
+    /// The ids of the listed jobs, in the order in which they were added.
     pub fn jobs(&self) -> &[String] {
         &self.jobs
     }
 
-    /// The place in the chain up to which further records may name the blob; 0 for none.
+    /// The chain index up to which unlisted records may reference the blob; 0 for none.
     pub fn archived_up_to(&self) -> u64 {
         self.records
     }
 
-    /// Whether nothing is known of its jobs.
+    /// Whether there are no references.
     pub fn is_empty(&self) -> bool {
         self.jobs.is_empty() && self.records == 0
     }
@@ -74,14 +74,15 @@ impl BlobRefs {
         BlobRefs { jobs, records }
     }
 
-    /// Takes more of them in.
+    /// Adds the references of `more` that are not yet present.
     pub fn merge(&mut self, more: BlobRefs) {
         let more = self.missing_refs(&more);
         self.jobs.extend(more.jobs);
         self.records = self.records.max(more.records);
     }
 
-    /// Replaces the ids of archived jobs by one mark: their records are at or below `head`.
+    /// Replaces the ids of archived jobs with a single bound, `head`. Their records must be at or
+    /// below it.
     pub fn compacted(mut self, is_archived: impl Fn(&str) -> bool, head: u64) -> BlobRefs {
         let named = self.jobs.len();
         self.jobs.retain(|job| !is_archived(job));

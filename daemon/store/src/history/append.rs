@@ -1,10 +1,11 @@
-//! The writing side of the segments: opening the folder, appending blocks, making them durable.
+//! Writes the history segments: opens the directory, appends blocks, and syncs them.
 //!
-//! One thread owns it. [`SegmentWriter::append`] hands a block to the operating system and returns;
-//! [`SegmentWriter::sync`] makes everything appended durable. A sync that failed is never tried again on
-//! the same pages: the caller stops. Opening cuts a torn tail, refuses damage, and brings the
-//! history to the head that State names: what lies beyond it is cut, and what is missing below it
-//! becomes a gap.
+//! One thread owns the writer. Its `append` writes a block without syncing, and its `sync` makes
+//! all appended blocks durable. A failed sync is never retried on the same pages, so the caller
+//! must stop.
+//!
+//! Opening truncates a torn tail, fails on corruption, and aligns the history with State's chain
+//! head. Records beyond the head are truncated, and records missing below it become a gap.
 
 use super::HistoryError;
 use super::block::{RecordBlock, ZSTD_LEVEL};
@@ -25,19 +26,19 @@ use tiebeam_proto::record::Archived;
 pub struct HistoryOpenReport {
     /// The newest record's index; 0 if there is none.
     pub last: u64,
-    /// Bytes of a torn tail that were cut; their records come again with the replay.
+    /// The bytes truncated from a torn tail. The log replay writes their records again.
     pub torn_bytes: u64,
     /// Records beyond State's head that were cut.
     pub cut_records: u64,
-    /// Records below State's head that are not here, from and to: they must come from a peer.
+    /// The range of records up to State's head that are missing and must be fetched from a peer.
     pub missing: Option<(u64, u64)>,
-    /// Segments whose index file was missing or did not fit, and is made again.
+    /// The number of segments whose index file was missing or stale, and is rebuilt.
     pub unindexed: usize,
-    /// Whether the hot index was made again, and why.
+    /// The reason for rebuilding the hot index, if it was rebuilt.
     pub index_rebuilt: Option<String>,
 }
 
-/// A record that is to be appended, its link checked.
+/// A record to append, with the hashes of its link parsed.
 #[derive(Clone, Debug)]
 pub(super) struct RecordToAppend {
     pub(super) index: u64,
@@ -61,10 +62,11 @@ impl RecordToAppend {
     }
 }
 
-/// The segments as their writer sees them.
+/// The writer of the history segments.
 pub(super) struct SegmentWriter {
     pub(super) segment_set: Arc<SegmentSet>,
-    /// The segment that grows; none until the first append after a full one or a gap.
+    /// The segment being appended to. After a full segment or a gap, it is `None` until the next
+    /// append.
     pub(super) open: Option<(Arc<Segment>, File)>,
     /// The newest record, or State's head if that is further; `None` in an empty folder.
     pub(super) head: Option<Head>,
@@ -75,12 +77,13 @@ pub(super) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Opens the folder, or makes it. `expected` is State's chain head, if it is to be enforced:
-    /// records beyond it are cut, unless `keep_beyond`. A segment is full at `segment_bytes`.
+    /// Opens or creates the directory. `expected` is State's chain head, if it is to be enforced.
+    /// Records beyond it are truncated unless `keep_beyond` is set. A segment is full at
+    /// `segment_bytes`.
     ///
     /// # Errors
-    /// [`HistoryError::Damaged`] for damage that is no torn tail, [`HistoryError::Forked`] if the
-    /// record at State's head has another hash, or what the operating system said.
+    /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
+    /// the record at State's head has a different hash, or an I/O error.
     pub(super) fn open(
         folder: &Path,
         (expected, keep_beyond): (Option<Head>, bool),
@@ -92,7 +95,7 @@ impl SegmentWriter {
             .mode(0o700)
             .create(folder)
             .map_err(HistoryError::io("make", folder))?;
-        // A segment that was filled has its name before that is durable.
+        // A crash may have come between the rename of a backfilled segment and the directory sync.
         sync_folder(folder)?;
         let mut opened = HistoryOpenReport::default();
         let segments = load_segments(folder, &mut opened)?;
@@ -122,7 +125,7 @@ impl SegmentWriter {
         Some(Head { index: extent.last, hash: extent.head })
     }
 
-    /// Brings the history to State's head.
+    /// Aligns the history with State's chain head, by truncating it or by reporting a gap.
     fn align_to_head(
         &mut self,
         expected: Head,
@@ -145,7 +148,7 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Checks that a record which is here has this hash.
+    /// Checks that the record at `index` has this hash, if it is stored.
     pub(super) fn check_hash(&self, index: u64, hash: &Hash) -> Result<(), HistoryError> {
         let block = self.segment_set.block(index)?;
         match block.as_ref().and_then(|block| block.stored_record(index)) {
@@ -154,7 +157,7 @@ impl SegmentWriter {
         }
     }
 
-    /// Removes every record above `index`; gives how many there were.
+    /// Removes every record above `index`, and returns their number.
     fn truncate_after(&mut self, index: u64) -> Result<u64, HistoryError> {
         let mut removed = 0;
         let mut segments = self.segment_set.segments();
@@ -202,7 +205,7 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Goes on with the newest segment, if it is not sealed and nothing is missing behind it.
+    /// Reopens the newest segment for appending, unless it is sealed, full or followed by a gap.
     fn reopen(&mut self) -> Result<(), HistoryError> {
         let newest = self.segment_set.segments().pop();
         let Some(segment) = newest.filter(|segment| segment.sealed().is_none()) else {
@@ -237,12 +240,12 @@ impl SegmentWriter {
         Ok(new)
     }
 
-    /// Appends records as one block and gives it.
+    /// Appends the records as one block, and returns that block.
     ///
     /// # Errors
-    /// [`HistoryError::OutOfOrder`] or [`HistoryError::Forked`] if they do not follow the newest
-    /// record, or what the operating system said; then nothing may be appended any more, unless the
-    /// disk was only full.
+    /// [`HistoryError::OutOfOrder`] or [`HistoryError::Forked`] if the records do not follow the
+    /// newest one, or an I/O error. After an error other than a full disk, nothing more may be
+    /// appended.
     pub(super) fn append(
         &mut self,
         entries: &[RecordToAppend],
@@ -321,7 +324,7 @@ impl SegmentWriter {
     /// Makes everything appended durable.
     ///
     /// # Errors
-    /// What the operating system said; then nothing of this segment may be called durable.
+    /// An I/O error. The segment must then not be reported as durable.
     pub(super) fn sync(&mut self) -> Result<(), HistoryError> {
         if let Some((segment, file)) = &self.open {
             let bytes = segment.extent().bytes;
@@ -333,7 +336,8 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Ends the open segment if it is full, after making it durable; it is then to be sealed.
+    /// Syncs and closes the open segment if it is full, so that it can be sealed. Returns whether
+    /// it was closed.
     pub(super) fn close_if_full(&mut self) -> Result<bool, HistoryError> {
         let full =
             |(segment, _): &(Arc<Segment>, File)| segment.extent().bytes >= self.segment_bytes;
@@ -345,12 +349,12 @@ impl SegmentWriter {
         Ok(true)
     }
 
-    /// Bytes of the segment that grows.
+    /// The size of the open segment in bytes.
     pub(super) fn open_bytes(&self) -> u64 {
         self.open.as_ref().map_or(0, |(segment, _)| segment.extent().bytes)
     }
 
-    /// The first record that no index file answers for.
+    /// The first record that no index file covers.
     pub(super) fn unsealed_from(&self) -> u64 {
         let segments = self.segment_set.segments();
         let unsealed = segments.iter().find(|segment| segment.sealed().is_none());
@@ -380,7 +384,8 @@ pub(super) fn remove_if_exists(path: &Path) -> Result<(), HistoryError> {
     }
 }
 
-/// The segments in the folder, oldest first. Cuts a torn tail, removes drafts.
+/// Loads the segments of the directory, oldest first. Truncates a torn tail and removes temporary
+/// files.
 fn load_segments(
     folder: &Path,
     opened: &mut HistoryOpenReport,
@@ -462,7 +467,7 @@ pub(super) fn list_folder(folder: &Path) -> Result<Vec<PathBuf>, HistoryError> {
     paths.collect::<Result<_, _>>().map_err(HistoryError::io("list", folder))
 }
 
-/// Removes what a crash left of index files in the making.
+/// Removes the temporary files that a crash left behind.
 fn remove_temp_files(folder: &Path) -> Result<(), HistoryError> {
     let draft = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "tmp");
     list_folder(folder)?

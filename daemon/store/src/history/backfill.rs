@@ -1,21 +1,24 @@
 //! Backfills gaps in the history. It verifies batches of records from a peer, newest first, and
 //! writes segments.
 //!
-//! A batch must end where the gap ends, with the hash that the record behind it follows, and each
-//! of its records must have its own hash; so what is taken is what the chain's head vouches for,
-//! and the next batch is verified against this one. (Below a pruned record, of which nothing but
-//! the hash is left, the order of hashes is the peer's word; peers are members, and a segment that
-//! was always here proves no more.) Each batch becomes a **part**: a file of blocks that no reader
-//! looks at. When the parts have a segment's bytes, or reach the end of the gap, they are copied in
-//! order into one file, which is synced, renamed to a segment, indexed, and shown to readers.
+//! A batch must end at the end of the gap, with the hash that the next record links to, and each
+//! record must match its hash. The chain's head thus authenticates the batch, which in turn
+//! authenticates the next one. Below a pruned record, of which only the hash remains, the order of
+//! hashes is taken on trust from the peer. That is acceptable, because peers are members and a
+//! local segment proves no more.
 //!
-//! Fetched batches are not synced, and are fetched again after a crash. At a start, the intact ones
-//! that are contiguous with the gap's end are reused. A crash between rename and index leaves a
-//! segment that is sealed at the next start, and obsolete batches, which are deleted.
+//! Each batch is written to a `.part` file, which readers ignore. When these files add up to a
+//! segment or fill the gap, they are concatenated into one file. That file is synced, renamed to a
+//! segment, indexed, and published to readers.
 //!
-//! It runs on the thread that calls [`HistoryHandle::fill`], beside the history thread, which
-//! appends elsewhere. Side: persist, but a failure here stops nothing: it is reported, and the gap
-//! stays.
+//! The `.part` files are not synced, so a crash may require fetching them again. At startup, the
+//! intact ones that are contiguous with the gap's end are reused. A crash between rename and
+//! indexing leaves a segment that is sealed at the next start, and obsolete batches, which are
+//! deleted.
+//!
+//! Backfill runs on the thread that calls `HistoryHandle::backfill`, while the history thread
+//! appends to other segments. A failure is reported and leaves the gap open, but does not stop the
+//! node.
 
 use super::append::{list_folder, remove_if_exists};
 use super::block::{BlockHeader, HEADER_BYTES, RecordBlock, StoredRecord, ZSTD_LEVEL};
@@ -38,23 +41,23 @@ use tiebeam_proto::chain::{self, GENESIS, Hash};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackfillError {
-    /// The record at its end has not the hash that the record behind it follows.
+    /// The hash of the batch's last record is not the one that the next record links to.
     #[error("record {0} is not the one that the next record follows")]
     EndMismatch(u64),
-    /// A record in it has not its hash.
+    /// A record does not match its hash.
     #[error("record {0} has not its hash")]
     HashMismatch(u64),
-    /// A record is pruned that is to be here.
+    /// A record is pruned although its content or digest is required.
     #[error("of record {0} there is only the hash")]
     Pruned(u64),
-    /// Record 1 follows something.
+    /// Record 1 does not link to the genesis hash.
     #[error("record 1 does not begin a chain")]
     NotGenesis,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackfillOutcome {
-    /// It was taken.
+    /// The batch was verified and stored.
     Stored { records: u64 },
     /// The batch is no longer needed: a newer gap has opened, or the floor has risen.
     NotWanted,
@@ -78,7 +81,7 @@ struct WrittenBatch {
     bytes: u64,
 }
 
-/// The batches of one gap, oldest records first; each follows the one before it.
+/// The fetched batches of one gap. They are contiguous and ordered oldest first.
 pub(super) struct Backfill {
     segment_set: Arc<SegmentSet>,
     segment_bytes: u64,
@@ -88,16 +91,18 @@ pub(super) struct Backfill {
 
 impl HistoryHandle {
     fn lock_backfill(&self) -> MutexGuard<'_, Backfill> {
-        // Files are the truth of it; a panic leaves the list as it was or as it will be.
+        // Ignore poisoning. The files are authoritative, and a panic leaves the list in its old or
+        // its new state.
         self.shared.backfill.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The records to ask for next, from and to: the rest of the newest gap. A batch that ends at
-    /// `to` is what [`HistoryHandle::fill`] takes. `None` if nothing is missing. Blocks, for a
-    /// second at most: it finishes what a crash or a new floor left.
+    /// The range of records to fetch next, which is the rest of the newest gap.
+    /// `HistoryHandle::backfill` accepts a batch that ends at the end of this range. Returns `None`
+    /// if nothing is missing. May block for up to a second, to finish work left by a crash or a new
+    /// floor.
     ///
     /// # Errors
-    /// What the operating system said.
+    /// An I/O error.
     pub fn next_missing_range(&self) -> Result<Option<(u64, u64)>, HistoryError> {
         let mut filler = self.lock_backfill();
         let wanted = filler.next_missing_range(&self.shared);
@@ -105,11 +110,12 @@ impl HistoryHandle {
         Ok(wanted?.map(|wanted| (wanted.from, wanted.to)))
     }
 
-    /// Verifies a batch and keeps its records. Blocks, for a second when a segment is made.
+    /// Verifies a batch and stores its records. Blocks for about a second when it completes a
+    /// segment.
     ///
     /// # Errors
-    /// [`HistoryError::Mismatch`] if it is not what belongs there; else what the operating system
-    /// said. Both leave the gap as it is.
+    /// [`HistoryError::Mismatch`] if the batch fails verification, or an I/O error. Both leave the
+    /// gap unchanged.
     pub fn backfill(&self, batch: &RecordBatch) -> Result<BackfillOutcome, HistoryError> {
         let metrics = &self.shared.metrics;
         let mut filler = self.lock_backfill();
@@ -146,15 +152,17 @@ impl Backfill {
         self.write_batch(&batch.0)?;
         if batch.first() == wanted.from || self.bytes() >= self.segment_bytes {
             self.install_segment()?;
-            // Reads in it may be pruned already.
+            // Wake the history thread, because the new segment may hold reads that are due for
+            // pruning.
             let _ = shared.queue.push_command(WriterCommand::Wake);
         }
         Ok(BackfillOutcome::Stored { records: batch.last() + 1 - batch.first() })
     }
 }
 
-/// Checks that the last record has this hash, and every record its own. Only below `reads_below`
-/// there may be pruned ones, and from `digests_from` on, if that is not 0, they leave their digest.
+/// Checks that the last record has the hash `anchor`, and that every record matches its own hash.
+/// Only records below `reads_below` may be pruned. From `digests_from` on, unless that is 0, a
+/// pruned record must have its digest.
 fn verify_batch(
     block: &RecordBlock,
     anchor: &Hash,
@@ -188,7 +196,7 @@ fn part_path(folder: &Path, first: u64) -> PathBuf {
 }
 
 impl Backfill {
-    /// Looks for batches that an earlier run left, and removes those that are of no use.
+    /// Loads the batches that an earlier run left, and removes the unusable ones.
     pub(super) fn open(
         segment_set: &Arc<SegmentSet>,
         segment_bytes: u64,
@@ -295,7 +303,7 @@ impl Backfill {
         Ok(bytes)
     }
 
-    /// Makes one segment of all batches and shows it to readers.
+    /// Merges all batches into one segment and publishes it to readers.
     fn install_segment(&mut self) -> Result<(), HistoryError> {
         let Some((oldest, newest)) = self.batches.front().zip(self.batches.back()) else {
             return Ok(());
@@ -319,8 +327,8 @@ impl Backfill {
         };
         let segment = Arc::new(Segment::new(folder, oldest.first, extent));
         if let Err(error) = sync_folder(folder).and_then(|()| indexer::seal_now(&segment)) {
-            // The next attempt may begin with an older record, in a file of another name: a start
-            // that found both would call it damage.
+            // Remove the segment, because the next attempt may start at an older record and use
+            // another file name. Startup would treat the two overlapping files as corruption.
             remove_if_exists(&path)?;
             return Err(error);
         }
@@ -333,8 +341,8 @@ impl Backfill {
         self.discard()
     }
 
-    /// Copies the blocks of all batches into one file and syncs it; `None` if one of them is
-    /// broken.
+    /// Copies the blocks of all batches into one file and syncs it. Returns `None` if a batch is
+    /// corrupt.
     fn concatenate_batches(
         &self,
         draft: &Path,

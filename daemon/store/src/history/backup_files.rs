@@ -1,28 +1,29 @@
 //! Lists the segment files and their valid lengths, for a backup.
 //!
-//! It reads only, and works beside a running daemon: segments are only appended to, and each is
-//! held open, so that one which is dropped or replaced meanwhile is still read as it was.
+//! This module only reads, and is safe next to a running daemon. Segments are append-only, and each
+//! file is held open, so it stays readable if it is deleted or replaced in the meantime.
 
 use super::segment::{index_path, segment_path};
 use super::{HistoryError, append, recover};
 use std::fs::File;
 use std::path::Path;
 
-/// A file of the history.
+/// An open segment or index file to copy into a backup.
 #[derive(Debug)]
 pub struct ExportFile {
-    /// Its name in the folder.
+    /// The file's name in the history directory.
     pub name: String,
-    /// The file, at its beginning.
+    /// The open file, positioned at its start.
     pub file: File,
     pub bytes: u64,
 }
 
-/// The files that hold the records up to `upto`, which must be durable. The last one may hold a few
-/// more, to the end of a block; whoever opens them says where the chain ends.
+/// Opens the files that hold the records up to `upto`, which must be durable. The last file may
+/// hold a few more, up to the end of a block. The reader must therefore supply the end of the
+/// chain.
 ///
 /// # Errors
-/// What the operating system said: a segment may have been dropped below the floor meanwhile.
+/// An I/O error, for example because retention deleted a segment in the meantime.
 pub fn export_files(folder: &Path, upto: u64) -> Result<Vec<ExportFile>, HistoryError> {
     if upto == 0 {
         return Ok(Vec::new());

@@ -1,20 +1,20 @@
 //! The format of the blocks in a history segment.
 //!
-//! A block is a header and a run of records in chain order, compressed with zstd. The header's
-//! CRC covers the header and the stored bytes, so a block is whole or it is nothing. This module
-//! turns records into bytes and back; it opens no file. The segments write blocks, every reader
-//! and the check decode them. Persist side: it reports, and never guesses.
+//! A block is a header and a run of records in chain order, compressed with zstd. The header's CRC
+//! covers the header and the stored bytes, so a partial block is always detected. This module
+//! encodes and decodes blocks, and does no I/O. The segment writer encodes them, and the readers
+//! and the verifier decode them. Invalid input is reported as an error and never repaired.
 //!
 //! ```text
 //! "TBH1" | crc32c | first index u64 | count u32 | raw bytes u32 | stored bytes u32 | codec u32
 //!        | durable to u64 | previous hash [32] | stored bytes
 //! raw: per record: length u32 | this hash [32] | canonical JSON
 //! ```
-//! All integers are little-endian. `durable to` is the offset in this file below which everything
-//! was synced when the block was written: it tells a torn tail from damage. A length of
-//! `u32::MAX` stands for a pruned record, of which only the 32 bytes of its hash are left. Where
-//! the second chain has a pruned record, its length is `u32::MAX - 1`, and the 32 bytes of its
-//! digest follow; a block with such a record begins with "TBH2".
+//! All integers are little-endian. `durable to` is the file offset below which everything was
+//! synced when the block was written. It distinguishes a torn tail from corruption. A length of
+//! `u32::MAX` marks a pruned record, of which only the 32-byte hash remains. A pruned record in the
+//! second chain has the length `u32::MAX - 1`, and its 32-byte digest follows. A block with such a
+//! record begins with "TBH2".
 
 use std::sync::Arc;
 use tiebeam_proto::chain::{self, Hash};
@@ -23,25 +23,25 @@ use tiebeam_proto::record::{Archived, ChainLink};
 /// Bytes of a block's header.
 pub(super) const HEADER_BYTES: usize = 72;
 
-/// The first bytes of every block; the digit behind them is the format.
+/// The first bytes of every block. The digit after them is the format version.
 pub(super) const MAGIC: &[u8; 3] = b"TBH";
 
 /// The formats: without digests of pruned records, and with them.
 pub(super) const FORMATS: [u8; 2] = [b'1', b'2'];
 
-/// Largest block that is believed: one record has at most a few MiB.
+/// The largest block size that is accepted. One record has at most a few MiB.
 const RAW_BYTES_MAX: u32 = 256 << 20;
 
-/// zstd's level: 3 is 40 % slower than 1 and saves 4 % on records.
+/// The zstd compression level. Level 3 is 40 % slower than 1 and saves only 4 % on records.
 pub(super) const ZSTD_LEVEL: i32 = 1;
 
 /// The one codec of this format.
 const CODEC_ZSTD: u32 = 1;
 
-/// In place of a length: the record was pruned.
+/// The length value that marks a pruned record.
 const PRUNED: u32 = u32::MAX;
 
-/// The same, and its digest follows.
+/// The length value that marks a pruned record whose digest follows.
 const PRUNED_WITH_DIGEST: u32 = u32::MAX - 1;
 
 /// Bytes in front of each record inside a block.
@@ -61,7 +61,7 @@ pub(super) struct BlockHeader {
 }
 
 impl BlockHeader {
-    /// Reads a header; `None` if these bytes cannot be one.
+    /// Parses a header. Returns `None` if the bytes are not a valid one.
     pub(super) fn read(bytes: &[u8; HEADER_BYTES]) -> Option<BlockHeader> {
         let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
         let long = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| bytes[at + i]));
@@ -108,14 +108,15 @@ impl BlockHeader {
         crc32c::crc32c_append(crc32c::crc32c(&self.to_bytes()[8..]), stored)
     }
 
-    /// The header of the same block in another file, everything before which is synced.
+    /// Encodes this header for a copy of the block at `offset` in another file. The bytes before
+    /// `offset` count as synced.
     pub(super) fn encode_at_offset(&self, offset: u64, stored: &[u8]) -> [u8; HEADER_BYTES] {
         let mut header = BlockHeader { durable_to: offset, ..self.clone() };
         header.crc = header.checksum(stored);
         header.to_bytes()
     }
 
-    /// Whether header and stored bytes are what was written.
+    /// Whether the stored bytes match the header's length and checksum.
     pub(super) fn is_valid_for(&self, stored: &[u8]) -> bool {
         stored.len() == self.stored_bytes as usize && self.checksum(stored) == self.crc
     }
@@ -144,14 +145,14 @@ pub(super) struct RecordBlock {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RecordBody<'a> {
-    /// Its canonical JSON.
+    /// The record's canonical JSON.
     Full(&'a [u8]),
-    /// It was pruned: its digest, if the second chain has it.
+    /// A pruned record, with its digest if it belongs to the second chain.
     Pruned(Option<Hash>),
 }
 
 impl<'a> RecordBody<'a> {
-    /// The canonical JSON.
+    /// The canonical JSON, unless the record was pruned.
     pub(super) fn canonical(self) -> Option<&'a [u8]> {
         match self {
             RecordBody::Full(canonical) => Some(canonical),
@@ -166,12 +167,12 @@ impl<'a> From<Option<&'a [u8]>> for RecordBody<'a> {
     }
 }
 
-/// A record as it stands in a block.
+/// A record as it is stored in a block.
 pub(super) struct StoredRecord<'a> {
     pub(super) index: u64,
     pub(super) previous: Hash,
     pub(super) this: Hash,
-    /// `None` if it was pruned.
+    /// The canonical JSON, or `None` if the record was pruned.
     pub(super) canonical: Option<&'a [u8]>,
     /// The digest that remains of a pruned record.
     pub(super) digest: Option<Hash>,
@@ -183,12 +184,12 @@ impl<'a> StoredRecord<'a> {
         self.canonical.map_or(RecordBody::Pruned(self.digest), RecordBody::Full)
     }
 
-    /// The record as everybody else knows it; `None` if it was pruned.
+    /// Converts to an `Archived` record. Returns `None` if the record was pruned.
     pub(super) fn archived(&self) -> Option<Archived> {
         self.canonical.map(|bytes| Archived { link: self.link(), canonical: Arc::from(bytes) })
     }
 
-    /// Its place in the chain.
+    /// The record's index and hashes in the chain.
     pub(super) fn link(&self) -> ChainLink {
         ChainLink {
             index: self.index,
@@ -199,8 +200,8 @@ impl<'a> StoredRecord<'a> {
 }
 
 impl RecordBlock {
-    /// A block of the records that follow `previous`, the first of them with index `first`.
-    /// `None` stands for a pruned record.
+    /// Builds a block from the records that follow the hash `previous`, starting at index `first`.
+    /// A body of `None` means a pruned record.
     pub(super) fn from_records<'a, B: Into<RecordBody<'a>>>(
         first: u64,
         previous: Hash,
@@ -228,10 +229,10 @@ impl RecordBlock {
         block
     }
 
-    /// The bytes for the file.
+    /// Compresses the block and prepends its header.
     ///
     /// # Errors
-    /// zstd's, which it has only when memory is at its end.
+    /// zstd fails, which happens only when memory is exhausted.
     pub(super) fn encode(
         &self,
         durable_to: u64,
@@ -254,7 +255,7 @@ impl RecordBlock {
         Ok(bytes)
     }
 
-    /// Decodes a block; the error says in words what is wrong with it.
+    /// Decodes a block. The error describes the corruption.
     pub(super) fn decode(header: &BlockHeader, stored: &[u8]) -> Result<RecordBlock, &'static str> {
         if !header.is_valid_for(stored) {
             return Err("the checksum of a block does not match");
@@ -284,7 +285,7 @@ impl RecordBlock {
         self.first + self.starts.len() as u64 - 1
     }
 
-    /// Bytes in memory, about.
+    /// The approximate size in memory.
     pub(super) fn memory_bytes(&self) -> usize {
         self.raw.len() + 4 * self.starts.len()
     }
@@ -314,7 +315,7 @@ impl RecordBlock {
     }
 }
 
-/// The record at the start of these bytes: its hash, and what is there of it.
+/// Parses the record at the start of these bytes into its hash and its body.
 fn parse_record(raw: &[u8]) -> Option<(Hash, RecordBody<'_>)> {
     let (length, rest) = raw.split_first_chunk::<4>()?;
     let (this, rest) = rest.split_first_chunk::<32>()?;

@@ -1,9 +1,9 @@
 //! Summaries of runs of records, which let a search skip many records at once.
 //!
-//! First the time range and the dictionaries (names, users, sets of nodes), which tell whether
-//! the run can hold a match at all; then a few bytes per record. An unsealed block has its block
-//! summary in the hot index, a sealed segment has block summaries of about 512 records in its index
-//! file. Pure; bytes that are no block summary give `None`.
+//! A summary starts with the time range and the dictionaries (names, users, sets of nodes), which
+//! show whether the run can contain a match. A few bytes per record follow. The summary of an
+//! unsealed block is in the hot index. A sealed segment's index file has one summary for about
+//! every 512 records. This module does no I/O, and decoding invalid bytes returns `None`.
 
 use super::index_fields::{IndexFields, JobId, RecordSubject};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ pub(super) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-/// Appends a signed integer; near zero is short.
+/// Appends a signed integer in zigzag encoding, which keeps values near zero short.
 fn put_signed(out: &mut Vec<u8>, value: i64) {
     put_varint(out, ((value << 1) ^ (value >> 63)) as u64);
 }
@@ -29,7 +29,7 @@ pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Takes values from the front of packed bytes.
+/// Decodes values from the front of a byte slice.
 pub(super) struct VarintReader<'a>(pub(super) &'a [u8]);
 
 impl<'a> VarintReader<'a> {
@@ -98,7 +98,7 @@ impl<T: Ord + Clone> DictionaryEncoder<T> {
     }
 }
 
-/// Packs the facts of consecutive records, of which the first has index `first`.
+/// Encodes the index fields of consecutive records, starting at index `first`, as a block summary.
 pub(super) fn encode_summary<'a>(
     first: u64,
     facts: impl ExactSizeIterator<Item = &'a IndexFields>,
@@ -158,7 +158,7 @@ impl<'a> BlockSummary<'a> {
         Some(BlockSummary { first, count, times, names, users, nodes, rows: reader.0 })
     }
 
-    /// The facts of every record, oldest first.
+    /// Decodes the index fields of every record, oldest first.
     pub(super) fn decode_rows(&self) -> Option<Vec<IndexFields>> {
         let mut reader = VarintReader(self.rows);
         let (mut before, mut sequence) = (0i64, 0i64);
@@ -230,7 +230,8 @@ fn encode_flags(facts: &IndexFields) -> u8 {
         RecordSubject::Audit => 2,
         RecordSubject::Tree | RecordSubject::Other => 3,
     };
-    // A record that is no job has no kind, so its bits mark full trees instead.
+    // A record that is not a job has no kind, so the kind bits mark full configuration trees
+    // instead.
     let kind = match facts.kind {
         _ if facts.subject == RecordSubject::Tree => 0,
         _ if facts.subject == RecordSubject::Other => 3,

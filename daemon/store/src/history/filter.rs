@@ -8,20 +8,20 @@ use serde_json::Value;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
 
-/// Records of a page whose caller names no limit.
+/// The default number of records in a page.
 const DEFAULT_PAGE_SIZE: usize = 50;
 
-/// The sorts of records that a search is for.
+/// The types of records that a search selects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecordSelection {
     /// Everything but events.
     #[default]
     Listed,
-    /// Everything but full trees and reads that went well.
+    /// Everything except full configuration trees and successful reads.
     Notable,
     /// Jobs that made a revision.
     Changes,
-    /// Events with one of these words, and those whose word the index does not know.
+    /// Events of one of these types, and events whose type is not in the index.
     Events(&'static [&'static str]),
 }
 
@@ -57,38 +57,38 @@ pub struct HistoryFilter {
     /// The job's name.
     pub name: Option<String>,
     pub user: Option<String>,
-    /// The master that took it, or a node that one of its commands ran on.
+    /// The master that accepted the job, or a node that ran one of its commands.
     pub node: Option<u32>,
     pub outcome: Option<Outcome>,
-    /// Its last stage.
+    /// The job's last stage.
     pub stage: Option<Stage>,
-    /// It ended then or later.
+    /// The earliest end time, inclusive.
     pub since: Option<Time>,
-    /// It ended then or before.
+    /// The latest end time, inclusive.
     pub until: Option<Time>,
-    /// The revision it made.
+    /// The revision that the job created.
     pub revision: Option<u64>,
-    /// Its id; finds its addenda too.
+    /// The job's id. The job's addenda match too.
     pub job: Option<String>,
-    /// A device. The indexes know none, so this only keeps the jobs that change or act on any
-    /// device; the caller reads their records.
+    /// A device name. Devices are not indexed, so this only selects jobs that change or act on any
+    /// device. The caller must check their records.
     pub device: Option<String>,
-    /// The id of a job whose child jobs are wanted. The indexes know none; the caller reads the
-    /// records.
+    /// The id of a parent job whose children are wanted. Parents are not indexed, so the caller
+    /// must check the records.
     pub parent: Option<String>,
-    /// The kinds of jobs that are wanted; all records if there is none.
+    /// The job kinds to match. An empty list matches all records.
     pub kinds: Vec<tiebeam_proto::Kind>,
-    /// A word in it: refused, it comes with a later version.
+    /// A full-text query. This version rejects it.
     pub text: Option<String>,
-    /// The sorts of records.
+    /// The types of records to match.
     pub subjects: RecordSelection,
-    /// The lowest record that is looked at.
+    /// The lowest record index to search.
     pub first_record: u64,
     /// The first job of the caller's account, if the caller sees only own jobs.
     pub first_own_job: u64,
 }
 
-/// A filter with the place and size of the page, as `job_history` takes them.
+/// The arguments of `job_history`: a filter, a cursor and a page size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HistoryRequest {
     pub filter: HistoryFilter,
@@ -102,7 +102,8 @@ impl HistoryRequest {
     /// Reads the argument of `job_history`: an object, or nothing.
     ///
     /// # Errors
-    /// `invalid_arguments` that names the key; for `text`, that it is not in this version.
+    /// `invalid_arguments` with the offending key. The key `text` is reported as unsupported in
+    /// this version.
     pub fn read(argument: &Value) -> Result<HistoryRequest, RpcError> {
         let mut request = HistoryRequest { limit: DEFAULT_PAGE_SIZE, ..HistoryRequest::default() };
         let filter = match argument {

@@ -8,7 +8,7 @@ use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
 
-/// Makes the records of a chain.
+/// Generates chained records.
 pub struct RecordGenerator(pub Head);
 
 /// 2026-11-20T04:05:06Z.
@@ -21,25 +21,25 @@ impl Default for RecordGenerator {
 }
 
 impl RecordGenerator {
-    /// A chain that begins.
+    /// Starts an empty chain.
     pub fn new() -> RecordGenerator {
         RecordGenerator(Head::EMPTY)
     }
 
-    /// Links a record.
+    /// Appends a record to the chain.
     pub fn link(&mut self, record: &Value) -> Archived {
         let canonical: Arc<[u8]> = canonical::to_vec(record).into();
         Archived { link: self.0.extend(&canonical), canonical }
     }
 
-    /// A job `11.<index>`, a second after the one before. Every third is a change that made
-    /// revision index / 3; names, users and nodes go round.
+    /// The next job, `11.<index>`, one second after the previous one. Every third job is a change
+    /// that creates revision index / 3. Names, users and nodes cycle.
     pub fn job(&mut self) -> Archived {
         let index = self.0.index + 1;
         self.link(&job_record(index))
     }
 
-    /// Many jobs.
+    /// The next `count` jobs.
     pub fn jobs(&mut self, count: usize) -> Vec<Archived> {
         (0..count).map(|_| self.job()).collect()
     }
@@ -52,7 +52,7 @@ impl RecordGenerator {
         self.link(&audit)
     }
 
-    /// Late evidence about a job.
+    /// An addendum to a job's record.
     pub fn addendum(&mut self, job: &str) -> Archived {
         let time = Time(BASE_TIME_US + self.0.index as i64 * 1_000_000);
         self.link(&json!({"format": 1, "addendum": job, "time": time, "note": "it ended"}))
@@ -65,7 +65,7 @@ fn noise(index: u64, count: u8) -> String {
     (0..count).map(hash).collect()
 }
 
-/// About 1.5 KB of a job's record.
+/// A job record of about 1.5 KB.
 pub fn job_record(index: u64) -> Value {
     let time = |us: i64| Time(BASE_TIME_US + index as i64 * 1_000_000 + us);
     let changes = index.is_multiple_of(3);

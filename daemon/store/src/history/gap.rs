@@ -1,8 +1,8 @@
 //! Tracks the ranges of records that this node lacks between the floor and the head.
 //!
-//! Nothing of it is stored: a gap is what lies between two segments, or between the newest segment
-//! and the chain head that State jumped to. After a restart the segments say the same again, and
-//! the snapshot says where State stands. Readers and the filling use it.
+//! Gaps are computed, not stored. A gap lies between two segments, or between the newest segment
+//! and the chain head that State skipped to. After a restart, the segments and the snapshot yield
+//! the same gaps. Readers and the backfill use this module.
 
 use super::HistoryError;
 use super::append::SegmentWriter;
@@ -12,14 +12,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::{Hash, Head};
 
 impl HistoryShared {
-    /// The head that State jumped to last.
+    /// The chain head that State last skipped to.
     fn skipped_head(&self) -> Option<Head> {
         *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The missing records from `floor` on, as inclusive ranges, oldest first.
     pub(super) fn gaps(&self, floor: u64) -> Vec<(u64, u64)> {
-        // Before the segments: one that is filled in meanwhile must not look like a gap.
+        // Read the head before the segments. Otherwise a segment added in between would look like a
+        // gap.
         let end = self.skipped_head().map_or(0, |head| head.index);
         let (mut gaps, mut next) = (Vec::new(), floor);
         for segment in self.segments() {
@@ -46,8 +47,8 @@ impl HistoryShared {
 }
 
 impl SegmentWriter {
-    /// Goes on behind `head`, if it lies beyond the newest record; gives whether it does. What was
-    /// appended is durable already: the caller has synced it.
+    /// Continues the history after `head` if `head` is beyond the newest record, and returns
+    /// whether it is. The caller has already synced all appended records.
     pub(super) fn skip_to(&mut self, head: Head) -> Result<bool, HistoryError> {
         if head.index <= self.head.map_or(0, |head| head.index) {
             self.check_hash(head.index, &head.hash)?;
@@ -60,15 +61,15 @@ impl SegmentWriter {
 }
 
 impl History {
-    /// The lowest index at or above `floor` from which on nothing is missing, down from the
-    /// newest record.
+    /// The lowest index at or above `floor` from which the history is contiguous up to the newest
+    /// record.
     pub fn contiguous_above(&self, floor: u64) -> u64 {
         self.shared.gaps(floor).last().map_or(floor, |(_, to)| to + 1)
     }
 
-    /// The lowest index from which on every record up to the newest is here, down to the floor.
-    /// It is one above the newest if none is. What was collected for a gap and is no segment yet
-    /// does not count.
+    /// The lowest index, not below the floor, from which the history is contiguous up to the newest
+    /// record. Returns the newest index plus one if no such record is stored. Backfilled records
+    /// count only once they form a segment.
     pub fn contiguous_from(&self) -> u64 {
         match self.shared.gaps(self.floor()).last() {
             Some((_, to)) => to + 1,
@@ -76,7 +77,7 @@ impl History {
         }
     }
 
-    /// The newest record up to which none above `above` is missing.
+    /// The last index of the contiguous range of records that follows `above`.
     pub fn contiguous_to(&self, above: u64) -> u64 {
         // Read this before the gaps, because a skip records its gap first.
         let newest = self.newest();

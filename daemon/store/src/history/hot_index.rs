@@ -1,10 +1,11 @@
 //! The hot index, which finds the newest records until their segment is sealed.
 //!
-//! It is a sorted map behind a small trait; `sled` is today's engine, used as its limits demand:
-//! one tree, so that a batch is atomic; no flusher of its own; `flush` followed by our own
-//! fdatasync, because flush alone makes nothing durable; every call behind a catch of panics.
-//! It holds no truth: whatever is wrong with it, it is dropped and made again from the segments.
-//! The history thread writes it, any thread reads.
+//! The index is a sorted map behind a small trait, implemented with `sled`. It uses a single tree,
+//! so that batches are atomic, and disables sled's background flusher. Each `flush` is followed by
+//! an fdatasync, because `flush` alone is not durable. Every call into sled catches panics.
+//!
+//! The index holds only derived data. After any failure it is deleted and rebuilt from the
+//! segments. The history thread writes it, and any thread may read it.
 //!
 //! | key | value |
 //! |---|---|
@@ -14,8 +15,8 @@
 //! | `r`, revision / 64 | likewise of up to 64 revisions |
 //! | `m`, name | a watermark of this node |
 //!
-//! Jobs and revisions share rows because a row of their own costs sled ten times as much, in time
-//! and in memory, as the 9 bytes that it would hold.
+//! Jobs and revisions are packed into shared rows. A separate sled row would cost ten times as much
+//! time and memory as the 9 bytes that it holds.
 
 use super::index_fields::JobId;
 use std::collections::BTreeMap;
@@ -24,29 +25,29 @@ use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-/// Bytes that sled may keep in memory: an idle daemon is to stay small.
+/// Size of sled's cache. It is small to limit the memory use of an idle daemon.
 const CACHE_BYTES: u64 = 4 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum IndexError {
-    /// The engine refused.
+    /// The storage engine returned an error.
     #[error("the engine refused")]
     Engine(#[source] sled::Error),
-    /// The engine panicked; its files are not to be trusted any more.
+    /// The storage engine panicked, so its files may be corrupt.
     #[error("the engine panicked")]
     Panicked,
-    /// Its folder could not be made, or its file not be synced.
+    /// Creating the index directory or syncing its file failed.
     #[error("cannot make or sync {}", .0.display())]
     Sync(PathBuf, #[source] std::io::Error),
-    /// A row is not what was written.
+    /// A row is corrupt.
     #[error("a row is not what was written")]
     CorruptRow,
-    /// It could not be made again and is out of use.
+    /// The index could not be rebuilt and is disabled.
     #[error("it is out of use")]
     Disabled,
 }
 
-/// Rows to put and to remove, all of them or none.
+/// An atomic set of row insertions and removals.
 #[derive(Clone, Debug, Default)]
 pub struct IndexBatch {
     /// Keys and values to put.
@@ -60,22 +61,23 @@ pub type IndexRow = (Vec<u8>, Vec<u8>);
 
 /// A sorted map of small rows that survives a restart.
 pub trait HotIndex: Send + Sync {
-    /// Writes a batch whole; it is durable after the next [`HotIndex::sync`].
+    /// Writes a batch atomically. The batch is durable after the next [`HotIndex::sync`].
     ///
     /// # Errors
-    /// The engine's.
+    /// Fails if the storage engine fails.
     fn write(&self, batch: IndexBatch) -> Result<(), IndexError>;
 
     /// The value of a key.
     ///
     /// # Errors
-    /// The engine's.
+    /// Fails if the storage engine fails.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, IndexError>;
 
-    /// Up to `limit` rows with `from <= key <= to`, by key, or from the last one down.
+    /// Returns up to `limit` rows with `from <= key <= to`, in ascending key order unless
+    /// `descending` is set.
     ///
     /// # Errors
-    /// The engine's.
+    /// Fails if the storage engine fails.
     fn scan(
         &self,
         from: &[u8],
@@ -87,7 +89,7 @@ pub trait HotIndex: Send + Sync {
     /// Makes everything written durable.
     ///
     /// # Errors
-    /// The engine's or the operating system's.
+    /// Fails on a storage engine error or an I/O error.
     fn sync(&self) -> Result<(), IndexError>;
 }
 
@@ -98,11 +100,11 @@ pub struct SledIndex {
 }
 
 impl SledIndex {
-    /// Opens the folder, or makes it.
+    /// Opens the index in `folder`, creating the directory if needed.
     ///
     /// # Errors
-    /// [`IndexError::Panicked`] if sled cannot live with its files, else sled's or the operating
-    /// system's error.
+    /// [`IndexError::Panicked`] if sled panics on its files, otherwise a sled error or an I/O
+    /// error.
     pub fn open(folder: &Path) -> Result<SledIndex, IndexError> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(folder);
         created.map_err(|error| IndexError::Sync(folder.to_owned(), error))?;
@@ -122,7 +124,7 @@ impl SledIndex {
     }
 }
 
-/// Calls the engine and turns a panic of it into an error.
+/// Calls the storage engine and converts a panic into an error.
 fn catch_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, IndexError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(result) => result.map_err(IndexError::Engine),
@@ -130,7 +132,7 @@ fn catch_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, IndexErro
     }
 }
 
-/// Closes an index that failed; a panic of the engine in its last breath stays here.
+/// Drops a failed index, catching any panic of the storage engine while it closes.
 pub(super) fn discard(index: Box<dyn HotIndex>) {
     if catch_unwind(AssertUnwindSafe(|| drop(index))).is_err() {
         tracing::warn!("the hot index panicked when it was closed");
@@ -185,10 +187,11 @@ pub(super) fn summary_key(first: u64) -> Vec<u8> {
     key(b'b', &[&first.to_be_bytes()])
 }
 
-/// Numbers that share a row: a block's jobs lie in two or three rows.
+/// Numbers that differ only in this many low bits share a row, so a block's jobs span two or three
+/// rows.
 const SHARED_BITS: u32 = 6;
 
-/// A number's row, and its place in it.
+/// The key of a shared row, and the slot of one job or revision in that row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowSlot {
     pub(super) key: Vec<u8>,
@@ -196,14 +199,14 @@ pub(super) struct RowSlot {
 }
 
 impl RowSlot {
-    /// The key of a job's record.
+    /// The slot that holds the record index of a job.
     pub(super) fn job(id: JobId) -> RowSlot {
         let high = id.sequence >> SHARED_BITS;
         let key = key(b'j', &[&id.node.to_be_bytes(), &high.to_be_bytes()]);
         RowSlot { key, low: low_bits(id.sequence) }
     }
 
-    /// The key of the record that made a revision.
+    /// The slot that holds the index of the record that created a revision.
     pub(super) fn revision(revision: u64) -> RowSlot {
         let high = revision >> SHARED_BITS;
         RowSlot { key: key(b'r', &[&high.to_be_bytes()]), low: low_bits(revision) }
@@ -214,14 +217,14 @@ fn low_bits(number: u64) -> u8 {
     (number & ((1 << SHARED_BITS) - 1)) as u8
 }
 
-/// The records noted in a shared row, by the low bits of their number.
+/// Decodes a shared row into record indexes, keyed by the low bits of the job sequence or revision.
 pub(super) fn decode_shared_row(row: &[u8]) -> BTreeMap<u8, u64> {
     let decode_entry =
         |decode_entry: &[u8]| Some((*decode_entry.first()?, trailing_u64(decode_entry).ok()?));
     row.chunks_exact(9).filter_map(decode_entry).collect()
 }
 
-/// A shared row with these records.
+/// Encodes record indexes as a shared row.
 pub(super) fn encode_shared_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
     let mut row = Vec::with_capacity(entries.len() * 9);
     for (low, index) in entries {
@@ -231,7 +234,7 @@ pub(super) fn encode_shared_row(entries: &BTreeMap<u8, u64>) -> Vec<u8> {
     row
 }
 
-/// The revision that a shared row's key and low bits stand for.
+/// Reconstructs a revision from a shared row's key and the low bits.
 pub(super) fn decode_revision(key: &[u8], low: u8) -> Result<u64, IndexError> {
     Ok(trailing_u64(key)? << SHARED_BITS | u64::from(low))
 }

@@ -1,31 +1,31 @@
 //! Extracts the fields by which a record is indexed.
 //!
-//! They are read from the record's canonical JSON once, when it is archived; the block summaries
-//! keep them in a compact form. This module is pure. It takes any bytes: a record that it does not
-//! understand is kept and found by its index all the same.
+//! The fields are parsed from the record's canonical JSON once, when the record is archived. Block
+//! summaries store them in a compact form. This module is pure and accepts any bytes. A record that
+//! it cannot parse is still stored and can be found by its index.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Kind, Outcome, Stage, time::Time};
 
-/// Bytes of a reason that a list shows; the record has the whole.
+/// Maximum bytes of a reason shown in a listing. The record has the full reason.
 const NOTE_BYTES_MAX: usize = 120;
 
-/// The event name under which a pruned record is indexed, to tell it from an event.
+/// The event name under which a pruned record is indexed, to distinguish it from a real event.
 const PRUNED: &str = "pruned";
 
 /// A job's id, `<node id>.<sequence>`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobId {
-    /// The node that took the job.
+    /// The node that accepted the job.
     pub node: u32,
-    /// Its number.
+    /// The job's sequence number.
     pub sequence: u64,
 }
 
 impl JobId {
-    /// Reads the text form; `None` if it is not exactly what [`JobId`] displays.
+    /// Parses a job id. Returns `None` unless `text` is exactly the display form of a [`JobId`].
     pub fn parse(text: &str) -> Option<JobId> {
         let (node, sequence) = text.split_once('.')?;
         let is_canonical = |digits: &str| {
@@ -47,40 +47,40 @@ impl std::fmt::Display for JobId {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecordSubject {
-    /// It is the record of this job.
+    /// The record of this job.
     Job(JobId),
-    /// It adds to the record of this job.
+    /// An addendum to the record of this job.
     Addendum(JobId),
-    /// It is a fact about access.
+    /// An audit record about access.
     Audit,
-    /// It is the whole configuration at a revision.
+    /// A full copy of the configuration at a revision.
     Tree,
     /// A kind of record that this version does not know.
     #[default]
     Other,
 }
 
-/// By what a record is found, and what a list shows of it.
+/// The fields of a record that searches match and listings show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IndexFields {
     pub subject: RecordSubject,
     pub kind: Option<Kind>,
     pub outcome: Option<Outcome>,
-    /// Whether its last stage is `committed`; else it is `finished`.
+    /// True if the job's last stage is `committed`, false if it is `finished`.
     pub committed: bool,
-    /// The job's name, or the word of the audit record.
+    /// The job's name, or the type of the audit record.
     pub name: String,
     /// The job's user, or the subject of an audit record; empty if there is none.
     pub user: String,
-    /// The master that took it and the nodes of its commands, sorted.
+    /// The master that scheduled the job and the nodes that ran its commands, sorted.
     pub nodes: Vec<u32>,
-    /// Submission, or the time of the fact; microseconds since 1970.
+    /// A job's submission time, or the time of any other record, in microseconds since 1970.
     pub begun: i64,
     /// The time of the last stage.
     pub ended: i64,
-    /// The revision it made.
+    /// The revision that the job created.
     pub revision: Option<u64>,
-    /// The beginning of its reason, or the object of the audit record.
+    /// The truncated reason of the job, or the object of the audit record.
     pub note: String,
     /// An event's name. Block summaries of earlier versions have none.
     pub event: String,
@@ -139,15 +139,15 @@ struct ResultFields {
 }
 
 impl IndexFields {
-    /// Reads them from a record's canonical JSON.
+    /// Parses the index fields from a record's canonical JSON.
     pub fn from_json(canonical: &[u8]) -> IndexFields {
-        // One check of the whole is cheaper than the parser's check of each text.
+        // Validating UTF-8 once is cheaper than letting the parser validate each string.
         let parsed =
             std::str::from_utf8(canonical).ok().and_then(|text| serde_json::from_str(text).ok());
         parsed.map(IndexFields::from_parsed).unwrap_or_default()
     }
 
-    /// The facts of a record that is parsed already.
+    /// Extracts the index fields from a parsed record.
     pub fn from_value(record: &Value) -> IndexFields {
         RecordFields::deserialize(record).map(IndexFields::from_parsed).unwrap_or_default()
     }
@@ -190,7 +190,7 @@ impl IndexFields {
         }
     }
 
-    /// Extracts the fields from a job's typed record, which spares apply the parsing.
+    /// Extracts the index fields from a typed job record, so that apply need not parse JSON.
     pub fn from_job(record: &JobRecord) -> IndexFields {
         let stages = &record.stages;
         let begun = stages.submitted.unwrap_or_default();
@@ -220,7 +220,7 @@ impl IndexFields {
         self.ended.saturating_sub(self.clock_offset_us)
     }
 
-    /// The name under which the indexes have the record.
+    /// The name under which the record is indexed.
     pub(super) fn indexed_name(&self) -> &str {
         match self.subject {
             RecordSubject::Other if self.kind == Some(Kind::Read) => PRUNED,
@@ -229,12 +229,13 @@ impl IndexFields {
         }
     }
 
-    /// Whether this is an event, or may be one: earlier versions indexed no event name.
+    /// Whether the record may be an event. This is inexact because earlier versions indexed no
+    /// event name.
     pub(super) fn may_be_event(&self) -> bool {
         self.subject == RecordSubject::Other && self.indexed_name() != PRUNED
     }
 
-    /// The job that this is the record of.
+    /// The job's id, if this is a job record.
     pub fn job(&self) -> Option<JobId> {
         match self.subject {
             RecordSubject::Job(id) => Some(id),
@@ -245,18 +246,18 @@ impl IndexFields {
         }
     }
 
-    /// The fields of a pruned record: it was a read, not earlier than this.
+    /// The fields of a pruned record, which was a read job that ended at or after `since_us`.
     pub(super) fn pruned(since_us: i64) -> IndexFields {
         let kind = Some(Kind::Read);
         IndexFields { kind, begun: since_us, ended: since_us, ..IndexFields::default() }
     }
 
-    /// Whether this is the record of a read: one of those that are pruned.
+    /// Whether this is the record of a read job. Only these records are pruned.
     pub fn is_read(&self) -> bool {
         self.kind == Some(Kind::Read) && self.job().is_some()
     }
 
-    /// The job that this is the record of, or adds to.
+    /// The job's id, if this is a job record or an addendum.
     pub fn related_job(&self) -> Option<JobId> {
         match self.subject {
             RecordSubject::Job(id) | RecordSubject::Addendum(id) => Some(id),
@@ -264,13 +265,13 @@ impl IndexFields {
         }
     }
 
-    /// The job's last stage; `None` for what is no job.
+    /// The job's last stage, or `None` if this is not a job record.
     pub fn stage(&self) -> Option<Stage> {
         let stage = if self.committed { Stage::Committed } else { Stage::Finished };
         self.job().map(|_| stage)
     }
 
-    /// The `kind` of its line in `chain.jsonl`.
+    /// The `kind` of the record's line in `chain.jsonl`.
     pub fn line_kind(&self) -> &'static str {
         match self.subject {
             RecordSubject::Addendum(_) => "addendum",
@@ -280,7 +281,7 @@ impl IndexFields {
         }
     }
 
-    /// The object that a list shows; keys without a value are absent.
+    /// The JSON summary of the record for listings. Keys without a value are omitted.
     pub fn summary(&self, index: u64) -> Value {
         let mut summary = Map::new();
         let mut put = |key: &str, value: Value| {

@@ -1,9 +1,10 @@
-//! Fills the hot index, brings it up to the segments at the start, and empties it behind seals.
+//! Maintains the hot index: adds new blocks, catches up at startup, and removes the rows of sealed
+//! segments.
 //!
-//! Two watermarks govern it, each written in the batch that makes it true: `applied` (the newest
-//! record whose rows are in, with its hash) and `from` (the oldest whose rows are still in). An
-//! index that cannot be opened, or whose `applied` is not in the segments, is dropped and made
-//! again. Used by the history thread only.
+//! The index has two watermarks, each written in the same batch as the rows that it describes.
+//! `applied` is the newest indexed record, with its hash. `from` is the oldest record that is still
+//! indexed. The index is deleted and rebuilt if it cannot be opened, or if `applied` is not in the
+//! segments. Only the history thread uses this module.
 
 use super::HistoryError;
 use super::append::SegmentWriter;
@@ -27,10 +28,10 @@ use tiebeam_proto::report::chain;
 const APPLIED: &str = "history.applied";
 const FROM: &str = "history.from";
 
-/// The hot index and how far it goes.
+/// The hot index and the start of the range that it covers.
 pub(super) struct Indexer {
     pub(super) index: Box<dyn HotIndex>,
-    /// The oldest record whose rows are in.
+    /// The oldest record that is in the hot index.
     pub(super) from: u64,
     /// The reason for a rebuild, if there was one.
     pub(super) rebuild_reason: Option<String>,
@@ -59,7 +60,8 @@ pub(super) fn open(folder: &Path, segments: &SegmentWriter) -> Result<Indexer, H
     Ok(hot)
 }
 
-/// The index as it is, with `applied` and `from`, if it can be used; else the reason why not.
+/// Opens the existing index and returns it with `applied` and `from`, or returns the reason why it
+/// is unusable.
 fn open_existing(folder: &Path, segments: &SegmentWriter) -> Result<(SledIndex, u64, u64), String> {
     let index = SledIndex::open(folder).map_err(|error| chain(&error))?;
     let read = |name| index.get(&watermark_key(name)).map_err(|error| chain(&error));
@@ -82,12 +84,13 @@ fn open_existing(folder: &Path, segments: &SegmentWriter) -> Result<(SledIndex, 
 }
 
 impl Indexer {
-    /// Puts in the rows of everything above `applied` that is not sealed. What this index cannot
-    /// cover any more is sealed now.
+    /// Indexes all unsealed records above `applied`. Segments that this index cannot cover are
+    /// sealed immediately.
     fn catch_up(&mut self, segments: &SegmentWriter, applied: u64) -> Result<(), HistoryError> {
         for segment in segments.unsealed() {
             let is_covered = applied >= segment.last() && self.is_block_indexed(segment.first)?;
-            // If its rows are all here the sealing thread does it, without keeping us.
+            // A fully indexed segment is left to the sealing thread, so that it does not delay
+            // startup.
             if !is_covered {
                 seal_now(&segment)?;
             }
@@ -98,7 +101,7 @@ impl Indexer {
         };
         let file = segment.open()?;
         let locations = segment.block_locations()?;
-        // Blocks that end at or below `applied` are not read: a start after a kill has few left.
+        // Skip blocks that end at or below `applied`. Few blocks remain, even after a kill.
         let after = locations.partition_point(|place| place.first <= applied);
         for location in locations.iter().skip(after.saturating_sub(1)) {
             let block = segment.read_block(&file, *location)?;
@@ -110,14 +113,14 @@ impl Indexer {
         Ok(())
     }
 
-    /// Whether the block that begins with this record has its rows here. One that came from a peer
-    /// into a gap never had any.
+    /// Whether the block that starts at record `first` is in the hot index. Blocks backfilled from
+    /// a peer never are.
     fn is_block_indexed(&self, first: u64) -> Result<bool, HistoryError> {
         let row = self.index.get(&summary_key(first)).map_err(HistoryError::Index)?;
         Ok(row.is_some() && self.from > 0 && self.from <= first)
     }
 
-    /// Gives an index that has no rows, because all is sealed, its watermarks.
+    /// Writes the initial watermarks of an index that is empty because all segments are sealed.
     fn init_watermarks(&mut self, segments: &SegmentWriter) -> Result<(), IndexError> {
         let newest = segments.segment_set.segments().pop();
         let Some(segment) = newest.filter(|_| self.from == 0) else {
@@ -132,7 +135,7 @@ impl Indexer {
         self.index.write(IndexBatch { puts, removes: Vec::new() })
     }
 
-    /// Puts in the rows of one block, all of them or none.
+    /// Inserts the rows of one block atomically.
     pub(super) fn index_block<F: Borrow<IndexFields>>(
         &mut self,
         block: &RecordBlock,
@@ -165,8 +168,8 @@ impl Indexer {
         self.index.write(batch)
     }
 
-    /// Removes the rows of up to `blocks` blocks that begin before `boundary`: they are in index
-    /// files now. Gives whether there may be more.
+    /// Removes the rows of up to `blocks` blocks that start before `boundary`, which index files
+    /// cover. Returns whether more such rows may remain.
     pub(super) fn remove_sealed_rows(
         &mut self,
         boundary: u64,
@@ -209,17 +212,17 @@ impl Indexer {
     }
 }
 
-/// The shared rows that note a record.
+/// The slots in shared rows that point to a record.
 fn row_slots(fields: &IndexFields) -> impl Iterator<Item = RowSlot> {
     fields.job().map(RowSlot::job).into_iter().chain(fields.revision.map(RowSlot::revision))
 }
 
-/// The value of the `applied` mark: the record's hash and index.
+/// Encodes the value of the `applied` watermark: the record's hash and index.
 fn encode_applied(hash: Hash, index: u64) -> Vec<u8> {
     [&hash[..], &index.to_be_bytes()].concat()
 }
 
-/// The facts of a block's records.
+/// The index fields of each record in a block.
 pub(super) fn block_fields(block: &RecordBlock) -> Vec<IndexFields> {
     block
         .records()

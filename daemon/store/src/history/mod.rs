@@ -1,10 +1,10 @@
-//! The history: every final record, in chain order, kept for good and found again.
+//! The history: durable, searchable storage of every final record, in chain order.
 //!
-//! It owns `<data>/history/` (segments of compressed blocks, and for each sealed segment an index
-//! file) and `<data>/index/` (the hot index). Apply's effects reach it as [`Archived`] records
-//! through [`HistoryHandle`]; one thread writes; any thread reads through [`History`], and sees a
-//! record from the moment it was handed over. It decides nothing about records: their order, hashes
-//! and the floor are State's.
+//! This module owns `<data>/history/` (segments of compressed blocks, and an index file for each
+//! sealed segment) and `<data>/index/` (the hot index). Apply delivers [`Archived`] records through
+//! [`HistoryHandle`], and a single thread writes them. Any thread may read through [`History`], and
+//! sees a record as soon as it is queued. State, not this module, determines the order of records,
+//! their hashes and the floor.
 //!
 //! ```text
 //! archive() ─► pending (memory, bounded) ─► segment block ─► hot index ─► sealed segment's index
@@ -12,24 +12,24 @@
 //! ```
 //!
 //! The segments are the only source of truth. The hot index and the index files are rebuilt from
-//! them when they are missing, corrupt or ahead. Records up to [`Metrics::durable`] are durable,
-//! and the replay of the raft log delivers the later ones again.
+//! them when they are missing, corrupt or ahead. Records up to [`HistoryMetrics::durable`] are
+//! durable, and the replay of the raft log delivers the later ones again.
 //!
-//! **Extents.** A segment is named by its first record, and each block says what its records
-//! follow, so a history may have gaps: a node that was given a snapshot appends behind State's
-//! head while older records are still missing. [`History::gaps`] names them. They are filled from a
-//! peer with [`HistoryHandle::fill`], newest first, each batch verified against the hash that
-//! follows it, and become segments like all others.
+//! **Gaps.** A segment is named after its first record, and each block stores the hash that
+//! precedes its records, so a history may have gaps. A node that installed a snapshot appends after
+//! State's head while older records are still missing. [`History::gaps`] lists the gaps.
+//! [`HistoryHandle::fill`] backfills them from a peer, newest first, and verifies each batch
+//! against the hash that follows it. The backfilled records become ordinary segments.
 //!
-//! **The floor** is State's: from the moment a cut is applied, readers see nothing below it. The
-//! files go later, when a snapshot that holds the floor is durable, in whole segments.
+//! **The floor** is set by State. As soon as a new floor is applied, readers see nothing below it.
+//! Entire segments are deleted later, once a snapshot with that floor is durable.
 //!
-//! **Records of reads** are pruned below another index of State: hidden at once, taken out of
-//! sealed segments later (`prune`). What is left of each is its hash.
+//! **Records of read jobs** are pruned below a second index that State sets. They are hidden
+//! immediately, and removed from sealed segments later (`prune`). Only their hashes remain.
 //!
-//! Caveats. Rot in the last group that was written, together with a power cut, looks like a torn
-//! tail and is cut; the replay delivers it again. A search passes over a bounded number of records
-//! per page, so a page may be short, or empty, and still have a cursor.
+//! Caveats: corruption in the last written group, combined with a power loss, looks like a torn
+//! tail and is truncated. The replay delivers those records again. A search scans a bounded number
+//! of records per page, so a page may be short or empty and still have a cursor.
 //!
 //! A full disk makes the thread wait. Any other write error stops the thread, and fails every
 //! acknowledgement that waits for it. A read error names the file and the offset.
@@ -83,39 +83,39 @@ pub use writer::{HistoryHandle, HistoryMetrics, HistoryThread};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A segment is sealed when it has this many bytes: a few seconds' work to check or to index, and
-/// a few hundred files at the history's bound of 20 GiB.
+/// A segment is sealed at this size. Verifying or indexing one takes a few seconds, and a history
+/// at its limit of 20 GiB has a few hundred files.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 
-/// Bytes of records in one block: enough for zstd to see what records share, little enough that
-/// a look-up decompresses for about 0.1 ms.
+/// Uncompressed bytes of records per block. This is enough for zstd to exploit redundancy between
+/// records, while a lookup decompresses for only about 0.1 ms.
 pub const BLOCK_RAW_BYTES: usize = 128 << 10;
 
-/// Why the history could not do what it was asked.
+/// An error of a history operation.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The operating system refused something.
+    /// An I/O operation failed.
     #[error("cannot {operation} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
-        /// On which file or folder.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// A file does not hold what was written to it.
+    /// A file is corrupt.
     #[error("{} is damaged at byte {offset}: {reason}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset of the corruption.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         reason: String,
     },
-    /// A record that is here already has another hash: two histories, or damage in State.
+    /// A stored record has a different hash. Either two histories diverged or State is corrupt.
     #[error("record {index} is in the history with another hash")]
     Forked {
         /// The record.
@@ -124,47 +124,47 @@ pub enum HistoryError {
     /// A record does not follow the newest one.
     #[error("record {index} was delivered where {expected} is next")]
     OutOfOrder {
-        /// What came.
+        /// The index that was delivered.
         index: u64,
-        /// What was due.
+        /// The index that was expected.
         expected: u64,
     },
-    /// A record's link is not two hashes in their text form.
+    /// A record's link does not consist of two valid hash strings.
     #[error("the link of record {index} holds something that is no hash")]
     InvalidLink {
         /// The record.
         index: u64,
     },
-    /// What a peer sent for a gap is not what belongs there.
+    /// The records that a peer sent do not match the gap.
     #[error("a parcel of records does not fit")]
     Mismatch(#[source] BackfillError),
     /// The hot index failed.
     #[error("the hot index failed")]
     Index(#[source] IndexError),
-    /// A filter asks for something that cannot be.
+    /// A filter is invalid.
     #[error("`{field}` is not valid: {reason}")]
     BadFilter {
         /// The key of the filter.
         field: &'static str,
-        /// What is wrong with it.
+        /// The reason why the value is invalid.
         reason: &'static str,
     },
-    /// A filter asks for something that a later version brings.
+    /// A filter uses a feature that this version does not implement.
     #[error("`{0}` is not built yet")]
     NotInThisVersion(&'static str),
-    /// The thread has stopped, and why.
+    /// The history thread has stopped for the given reason.
     #[error("the history has stopped: {0}")]
     Stopped(Arc<str>),
 }
 
 impl HistoryError {
-    /// For `map_err` on an operation of the operating system.
+    /// Returns a `map_err` closure that wraps an I/O error.
     fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> HistoryError {
         let path = path.to_owned();
         move |source| HistoryError::Io { operation, path, source }
     }
 
-    /// Whether a write, not a sync, failed for want of room.
+    /// Whether a write failed for lack of disk space. A failed sync does not count.
     fn is_disk_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         let HistoryError::Io { operation: "write" | "create", source, .. } = self else {

@@ -10,17 +10,17 @@ pub struct HistoryOptions {
     pub folder: PathBuf,
     /// `<data>/index`.
     pub index_folder: PathBuf,
-    /// State's chain head, if records beyond it are to be cut and missing ones to be known; else
-    /// whatever is here stays, and replayed records are compared with it.
+    /// State's chain head. If set, records beyond it are truncated and missing ones are tracked as
+    /// gaps. If `None`, all stored records remain, and replayed records are compared with them.
     pub expected: Option<Head>,
-    /// Records beyond `expected` stay, and are compared with what is replayed.
+    /// Retains records beyond `expected` and compares them with the replayed ones.
     pub keep_beyond: bool,
     /// Bytes at which a segment is full.
     pub segment_bytes: u64,
 }
 
 impl HistoryOptions {
-    /// A history in `<data>/history` and `<data>/index` with the usual sizes.
+    /// Options for a history in `<data>/history` and `<data>/index`, with default sizes.
     pub fn in_data_dir(data_folder: &std::path::Path, expected: Option<Head>) -> HistoryOptions {
         HistoryOptions {
             folder: data_folder.join("history"),
@@ -31,8 +31,9 @@ impl HistoryOptions {
         }
     }
 
-    /// The history of a node that recovers from a snapshot with this chain head. What is missing
-    /// below the head is a gap, for the snapshot may be a peer's; what lies beyond it stays.
+    /// Options for a node that recovers from a snapshot with this chain head. Records missing below
+    /// the head are a gap, because the snapshot may come from a peer. Records beyond the head are
+    /// retained.
     pub fn for_recovery(data_folder: &std::path::Path, head: Head) -> HistoryOptions {
         HistoryOptions { keep_beyond: true, ..HistoryOptions::in_data_dir(data_folder, Some(head)) }
     }

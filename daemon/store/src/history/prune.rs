@@ -1,13 +1,15 @@
-//! Prunes records of reads: it hides them first, and later removes them from segments.
+//! Prunes the records of read jobs by hiding them first and removing them from segments later.
 //!
-//! State says below which index no record of a read is kept. From then on readers do not see them.
-//! They leave the disk later: a sealed segment that lies below as a whole is written again without
-//! them, once a snapshot that says so is durable, and once the lines of the chain are copied to
-//! where they outlive the records. What is left of each is its hash, so the chain still verifies.
+//! State sets the index below which read records are pruned, and readers stop seeing them
+//! immediately. A sealed segment that lies entirely below that index is later rewritten without
+//! them. This requires that a snapshot with that index is durable, and that the records' chain
+//! lines have been copied to storage that outlives them. Each pruned record leaves its hash, so the
+//! chain still verifies.
 //!
-//! Readers never see half of the exchange: the files change while nobody reads, between two names.
-//! A crash leaves the old segment, or the new one without its index file, which is then made again;
-//! never a segment with the index file of the other. It runs on the sealing thread.
+//! Files are swapped by renaming while no reader is active, so readers never see a partial swap. A
+//! crash leaves either the old segment, or the new one without its index file, which is then
+//! rebuilt. A segment is never paired with the other's index file. Pruning runs on the sealing
+//! thread.
 
 use super::HistoryError;
 use super::append::remove_if_exists;
@@ -31,20 +33,20 @@ use tiebeam_proto::chain::{GENESIS, Hash};
 use tiebeam_proto::proof::digest;
 use tiebeam_proto::record::Archived;
 
-/// Pause between two attempts to find a moment without a reader: a search takes up to 30 ms.
+/// Delay between attempts to take the exclusive file lock. A search holds the lock for up to 30 ms.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Attempts before the segment is left as it is for now.
+/// Attempts to take the lock before pruning of the segment is postponed.
 const LOCK_ATTEMPTS: u32 = 6_000;
 
 /// State's bounds for pruned records. The indexes only rise.
 #[derive(Debug, Default)]
 pub(super) struct PruneState {
-    /// State's: reads below it are hidden.
+    /// Read records below this index are hidden. Set by State.
     below: AtomicU64,
-    /// The same in a snapshot that is durable.
+    /// The value of `below` in the latest durable snapshot.
     durable_below: AtomicU64,
-    /// The lines of the records up to this one are kept elsewhere.
+    /// The chain lines of records up to this index are stored elsewhere.
     released: AtomicU64,
     /// The first record of the second chain, and the link that it follows; 0 while there is none.
     proof: Mutex<(u64, Hash)>,
@@ -56,7 +58,7 @@ impl PruneState {
         self.below.load(Relaxed)
     }
 
-    /// Reads below this record may leave the disk.
+    /// Read records below this index may be removed from disk.
     pub(super) fn removable_below(&self) -> u64 {
         let released = self.released.load(Relaxed);
         self.durable_below.load(Relaxed).min(released.saturating_add(1)).min(self.below())
@@ -68,28 +70,26 @@ impl PruneState {
         *self.proof.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether this record is hidden.
     pub(super) fn is_hidden(&self, record: &Archived) -> bool {
         record.link.index < self.below() && IndexFields::from_json(&record.canonical).is_read()
     }
 }
 
 impl HistoryHandle {
-    /// Tells State's index below which reads are pruned: from now on readers do not see them. It
-    /// never goes down.
+    /// Hides read records below `index`, which comes from State. The index never decreases.
     pub fn set_reads_below(&self, index: u64) {
         self.shared.reads.below.fetch_max(index, Relaxed);
     }
 
-    /// Tells where the second chain begins: with which record, and behind which link. From there on
-    /// a pruned record leaves its digest.
+    /// Sets the first record of the second chain and the link that precedes it. Records pruned from
+    /// there on leave their digest.
     pub fn set_second_chain(&self, first: u64, begin: Hash) {
         let mut proof = self.shared.reads.proof.lock().unwrap_or_else(PoisonError::into_inner);
         *proof = (first, begin);
     }
 
-    /// Takes reads below this record out of sealed segments, later. To be called when a snapshot
-    /// that has this index is durable.
+    /// Schedules the removal of read records below `index` from sealed segments. Call only after a
+    /// snapshot with this index is durable.
     pub fn prune_below(&self, index: u64) {
         self.set_reads_below(index);
         if self.shared.reads.durable_below.fetch_max(index, Relaxed) < index {
@@ -106,7 +106,8 @@ impl HistoryHandle {
     }
 }
 
-/// Has the history's thread look for work. One that has stopped finds it after the next start.
+/// Wakes the history thread to check for work. If the thread has stopped, it finds the work after
+/// the next start.
 fn wake_writer(shared: &HistoryShared) {
     let _ = shared.queue.push_command(WriterCommand::Wake);
 }
@@ -123,12 +124,12 @@ pub(super) fn needs_pruning(segment: &Segment, below: u64) -> bool {
     segment.last() < below && segment.sealed().is_some_and(|sealed| sealed.footer.reads != Some(0))
 }
 
-/// Writes a sealed segment again without its records of reads, and puts it in its place.
+/// Rewrites a sealed segment without its read records and replaces the original.
 ///
 /// # Errors
-/// Damage, what the operating system said, `Interrupted` once `stop` is set, or `WouldBlock` if
-/// there was no moment without a reader; then the segment is what it was. If only the index file
-/// could not be put in place the segment is an unsealed one, and is sealed again.
+/// Fails on corruption or an I/O error, with `Interrupted` once `stop` is set, or with `WouldBlock`
+/// if readers never released the lock. The segment is then unchanged. If only installing the index
+/// file fails, the segment becomes unsealed and is sealed again.
 pub(super) fn prune(
     segment_set: &SegmentSet,
     segment: &Segment,
@@ -155,7 +156,8 @@ pub(super) fn prune(
     Ok(())
 }
 
-/// A moment without a reader; `None` if none comes, or there is no more time for it.
+/// Polls for the exclusive lock on the segment files. Returns `None` if all attempts fail or `stop`
+/// is set.
 fn wait_for_lock<'a>(
     segment_set: &'a SegmentSet,
     stop: &AtomicBool,
@@ -172,7 +174,7 @@ fn wait_for_lock<'a>(
     None
 }
 
-/// The new files while they are made.
+/// The temporary files of a segment that is being rewritten.
 struct PruneTempFiles {
     segment: Segment,
     index: PathBuf,
@@ -188,12 +190,13 @@ impl PruneTempFiles {
     }
 
     fn discard(&self) {
-        // A draft that stays goes at the next start.
+        // Leftover temporary files are removed at the next start.
         let _ = fs::remove_file(&self.segment.path);
         let _ = fs::remove_file(&self.index);
     }
 
-    /// Writes both files, durable under their temporary names; gives the segment as it is to be.
+    /// Writes and syncs both files under their temporary names. Returns the segment as it will be
+    /// after the swap.
     fn write(
         &self,
         old: &Segment,
@@ -223,7 +226,7 @@ impl PruneTempFiles {
             .and_then(|()| rename(&self.segment.path, &pruned.path));
         if let Err(error) = replaced {
             self.discard();
-            // Without it the segment is sealed again at the next start.
+            // If restoring the index file fails, the segment is sealed again at the next start.
             let _ = fs::rename(&aside, &index);
             return Err(error);
         }
@@ -258,10 +261,10 @@ fn rename(from: &Path, to: &Path) -> Result<(), HistoryError> {
     fs::rename(from, to).map_err(HistoryError::io("rename", from))
 }
 
-/// A record, or the digest that it left if it had one.
+/// A record's bytes, or for a pruned record its digest, if it has one.
 type RecordOrDigest = Result<Vec<u8>, Option<Hash>>;
 
-/// Records of a block to be, with their bytes.
+/// The records collected for the next block, and their total size.
 #[derive(Default)]
 struct PrunedBlockBuilder {
     first: u64,
@@ -271,8 +274,8 @@ struct PrunedBlockBuilder {
 }
 
 impl PrunedBlockBuilder {
-    /// Adds a record, or what is to be left of one. With `digests` a record that goes now leaves
-    /// its digest.
+    /// Adds a record, or only its hash if it is pruned. If `digests` is set, a newly pruned record
+    /// also leaves its digest.
     fn add(&mut self, stored: &StoredRecord<'_>, digests: bool) {
         if self.records.is_empty() {
             (self.first, self.previous) = (stored.index, stored.previous);
@@ -285,7 +288,7 @@ impl PrunedBlockBuilder {
         self.records.push((stored.this, retained.map(<[u8]>::to_vec).ok_or_else(pruned_digest)));
     }
 
-    /// Appends what was gathered as one block.
+    /// Appends the collected records as one block.
     fn flush(
         &mut self,
         out: &mut BufWriter<File>,
@@ -301,7 +304,8 @@ impl PrunedBlockBuilder {
         });
         let block = RecordBlock::from_records(self.first, self.previous, records);
         let offset = draft.extent().bytes;
-        // The file gets its name when all of it is durable: every block before this one is.
+        // Mark all earlier blocks as durable, because the file is only renamed after it is fully
+        // synced.
         let bytes = block
             .encode(offset, compressor)
             .map_err(HistoryError::io("compress for", &draft.path))?;
@@ -315,7 +319,8 @@ impl PrunedBlockBuilder {
     }
 }
 
-/// Writes the segment's records to the draft's file, reads as their hashes only, and syncs it.
+/// Copies the segment's records to the temporary file, reducing read records to their hashes, and
+/// syncs the file.
 fn rewrite(
     old: &Segment,
     draft: &Segment,

@@ -1,10 +1,10 @@
 //! Reads the history by job, by record number, by revision or by range.
 //!
-//! Any thread may read while the writer appends. A look-up goes from left to right through
-//! memory, hot index and index files; a record is in the next place before it leaves the one
-//! before, so it is never missed. What a caller may see is the caller's to decide, but for
-//! searches ([`super::search`]), where hidden records must not even cost a place on the page.
-//! Request side: it returns errors, it never panics.
+//! Any thread may read while the writer appends. A lookup checks the queue, the hot index and the
+//! index files, in that order. A record enters the next stage before it leaves the previous one, so
+//! it is never missed. Callers enforce access rights, except in searches ([`super::search`]), where
+//! hidden records must not take up space on a page. This code serves requests, so it returns errors
+//! and never panics.
 
 use super::HistoryError;
 use super::backfill::Backfill;
@@ -30,13 +30,13 @@ use tiebeam_proto::proof;
 use tiebeam_proto::record::{Archived, ChainLink};
 use tiebeam_proto::time::Time;
 
-/// Bytes that one call of [`History::range`] gives at most, but for a single larger record.
+/// Maximum bytes that one call of [`History::range`] returns, unless a single record is larger.
 const RANGE_BYTES_MAX: usize = 1 << 20;
 
 /// A record's overhead in [`History::links`].
 const LINK_BYTES: usize = 100;
 
-/// Records that one page of [`History::revisions`] looks at: each costs a block.
+/// Maximum records that one page of [`History::revisions`] scans. Each costs a block read.
 const REVISIONS_SCANNED_MAX: usize = 2_000;
 
 pub(super) struct HistoryShared {
@@ -44,20 +44,20 @@ pub(super) struct HistoryShared {
     pub(super) hot: RwLock<Option<Indexer>>,
     pub(super) queue: WriteQueue,
     pub(super) metrics: HistoryMetrics,
-    /// State's floor: readers see nothing below it, whether it was removed yet or not.
+    /// State's floor. Readers see no records below it, even those that are still on disk.
     pub(super) floor: AtomicU64,
     /// The pruned records of reads, and how far they may be removed from disk.
     pub(super) reads: PruneState,
-    /// The head that State jumped to last; what lies below it may be missing.
+    /// The chain head that State last skipped to. Records below it may be missing.
     pub(super) skipped: Mutex<Option<Head>>,
     /// The batches that were fetched for a gap.
     pub(super) backfill: Mutex<Backfill>,
 }
 
-/// A record, or what is left of a pruned one.
+/// A record with its chain link. A pruned record has only the link and possibly a digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainedRecord {
-    /// Its place in the chain.
+    /// The record's position in the chain.
     pub link: ChainLink,
     /// Its canonical JSON; `None` if it was pruned.
     pub canonical: Option<Arc<[u8]>>,
@@ -69,7 +69,7 @@ pub struct ChainedRecord {
 }
 
 impl ChainedRecord {
-    /// The facts of the record, as far as they are known.
+    /// The record's index fields, which are partial for a pruned record.
     pub fn index_fields(&self) -> IndexFields {
         self.canonical
             .as_ref()
@@ -83,12 +83,12 @@ pub struct History {
     pub(super) shared: Arc<HistoryShared>,
 }
 
-/// A page of records that made revisions, newest first.
+/// A page of records that created revisions, newest first.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RevisionPage {
-    /// The records, each with the revision it made.
+    /// The records, each with the revision that it created.
     pub records: Vec<(u64, Archived)>,
-    /// The revision to go on with; `None` at the end.
+    /// The first revision of the next page, or `None` on the last page.
     pub next: Option<u64>,
 }
 
@@ -120,7 +120,7 @@ impl History {
     /// The record with this number; `None` if it is not here or was pruned.
     ///
     /// # Errors
-    /// Damage, or what the operating system said.
+    /// Fails on corruption or an I/O error.
     pub fn record(&self, index: u64) -> Result<Option<Archived>, HistoryError> {
         if index < self.shared.floor() {
             return Ok(None);
@@ -135,7 +135,7 @@ impl History {
     /// The record of a job; `None` if the job is not archived, or there is none with this id.
     ///
     /// # Errors
-    /// Damage, or what the operating system or the index said.
+    /// Fails on corruption, an I/O error or an index error.
     pub fn job(&self, id: &str) -> Result<Option<Archived>, HistoryError> {
         let Some(id) = JobId::parse(id) else {
             return Ok(None);
@@ -167,14 +167,14 @@ impl History {
                 return Ok(Some(index));
             }
         }
-        // A job that no index file has may be a recent one, which only the hot index could find.
+        // The job may be too recent for the index files, so report a failure of the hot index.
         hot_result
     }
 
-    /// The facts that were added after the job's record was final, oldest first.
+    /// The addenda that were appended after the job's record was final, oldest first.
     ///
     /// # Errors
-    /// Damage, or what the operating system or the index said.
+    /// Fails on corruption, an I/O error or an index error.
     pub fn addenda(&self, id: &str) -> Result<Vec<Archived>, HistoryError> {
         let Some(id) = JobId::parse(id) else {
             return Ok(Vec::new());
@@ -209,11 +209,11 @@ impl History {
         Ok(found)
     }
 
-    /// The record of the job that made a revision; `None` if it is not archived yet, or is not
-    /// here.
+    /// The record of the job that created a revision. Returns `None` if it is not archived yet or
+    /// is missing on this node.
     ///
     /// # Errors
-    /// Damage, or what the operating system or the index said.
+    /// Fails on corruption, an I/O error or an index error.
     pub fn revision(&self, revision: u64) -> Result<Option<Archived>, HistoryError> {
         match self.revision_at_most(revision)? {
             Some((found, index)) if found == revision => self.record(index),
@@ -221,11 +221,11 @@ impl History {
         }
     }
 
-    /// The highest revision up to this one whose record is here, with the record's number.
+    /// The highest revision up to `revision` whose record is on this node, and that record's index.
     fn revision_at_most(&self, revision: u64) -> Result<Option<(u64, u64)>, HistoryError> {
         let mut best = self.shared.queue.revision_at_most(revision);
         let (first, slot) = (SharedRow::revision(0), SharedRow::revision(revision));
-        // The row of the revision may hold higher ones only; then it is the row before.
+        // Scan two rows, because the revision's own row may hold only higher revisions.
         let rows = self.with_hot_index(|index| index.scan(&first.key, &slot.key, true, 2))?;
         for (key, row) in &rows {
             let top = if *key == slot.key { slot.low } else { u8::MAX };
@@ -249,12 +249,12 @@ impl History {
         Ok(best)
     }
 
-    /// A page of the records that made revisions up to `upto`, newest first. `path` keeps those
-    /// that changed that path, something below it, or something that it lies in; `since` those
-    /// that ended then or later. A page may be short and still have a `next`.
+    /// Returns a page of the records that created revisions up to `upto`, newest first. `path`
+    /// selects records that changed that path, a descendant or an ancestor. `since` selects records
+    /// that ended at or after that time. A page may be short and still have a `next`.
     ///
     /// # Errors
-    /// Damage, or what the operating system or the index said.
+    /// Fails on corruption, an I/O error or an index error.
     pub fn revisions(
         &self,
         upto: u64,
@@ -288,11 +288,11 @@ impl History {
         Ok(page)
     }
 
-    /// Records from `from` to `to`, oldest first, as far as they fit into 1 MiB; at least one, if
-    /// there is one. Pruned and missing ones are left out: the indices tell.
+    /// Returns the records from `from` to `to`, oldest first, up to 1 MiB but at least one if any
+    /// exists. Pruned and missing records are omitted, which shows as jumps in the indexes.
     ///
     /// # Errors
-    /// Damage, or what the operating system said.
+    /// Fails on corruption or an I/O error.
     pub fn range(&self, from: u64, to: u64) -> Result<Vec<Archived>, HistoryError> {
         let (mut records, mut bytes) = (Vec::new(), 0);
         let to = to.min(self.shared.newest().unwrap_or(0));
@@ -307,11 +307,12 @@ impl History {
         Ok(records)
     }
 
-    /// The links of all records from `from` to `to`, oldest first, pruned ones included, about a
-    /// MiB of records at a time. Records that are only hidden come whole.
+    /// Returns the links of all records from `from` to `to`, oldest first and including pruned
+    /// ones, up to about 1 MiB per call. Records that are hidden but still stored include their
+    /// content.
     ///
     /// # Errors
-    /// Damage, or what the operating system said.
+    /// Fails on corruption or an I/O error.
     pub fn links(&self, from: u64, to: u64) -> Result<Vec<ChainedRecord>, HistoryError> {
         let (mut links, mut bytes) = (Vec::new(), 0);
         let to = to.min(self.shared.newest().unwrap_or(0));
@@ -326,11 +327,11 @@ impl History {
         Ok(links)
     }
 
-    /// The link of the second chain that a record follows; `None` if that chain does not reach
-    /// there, or a record before it is not here.
+    /// The link of the second chain that precedes record `index`. Returns `None` if that chain does
+    /// not reach the record, or if an earlier record is missing.
     ///
     /// # Errors
-    /// Damage, or what the operating system said.
+    /// Fails on corruption or an I/O error.
     pub fn link_before(&self, index: u64) -> Result<Option<Hash>, HistoryError> {
         let (first, mut link) = self.second_chain_start();
         let mut next = first;
@@ -367,7 +368,7 @@ impl History {
         }))
     }
 
-    /// This index, or the next one that a segment or the memory may have.
+    /// The first index at or after `index` that a segment or the queue may hold.
     fn skip_gap(&self, index: u64) -> u64 {
         // Read the memory first, because a record is in a segment before it leaves the memory.
         let pending = self.shared.queue.oldest_from(index);
@@ -391,12 +392,12 @@ impl History {
         &self.shared.segment_set.folder
     }
 
-    /// The newest record that was handed over; 0 if there is none.
+    /// The index of the newest queued or stored record, or 0 if there is none.
     pub fn newest(&self) -> u64 {
         self.shared.newest().unwrap_or(0)
     }
 
-    /// The oldest record that is here; `None` in an empty history.
+    /// The index of the oldest record on this node, or `None` if the history is empty.
     pub fn oldest(&self) -> Option<u64> {
         let floor = self.shared.floor();
         let segment = self.shared.segments().first().map(|segment| segment.first.max(floor));
@@ -408,19 +409,19 @@ impl History {
         self.shared.gaps(floor)
     }
 
-    /// A watermark that [`super::HistoryHandle::set_watermark`] kept.
+    /// Reads a watermark stored by [`super::HistoryHandle::set_watermark`].
     ///
     /// # Errors
-    /// What the index said.
+    /// Fails if the hot index fails.
     pub fn watermark(&self, name: &str) -> Result<Option<u64>, HistoryError> {
         let value = self.with_hot_index(|index| index.get(&watermark_key(name)))?;
         value.map(|value| trailing_u64(&value).map_err(HistoryError::Index)).transpose()
     }
 
-    /// Checks every record that is written now: checksums, order, hashes, and the second chain.
+    /// Verifies the checksums, order, hashes and second chain of all records written so far.
     ///
     /// # Errors
-    /// What the operating system said; damage is in the report.
+    /// Fails on an I/O error. Corruption is listed in the report instead.
     pub fn verify(&self, proven: SecondChainBounds) -> Result<HistoryVerifyReport, HistoryError> {
         let upto = self.shared.metrics.written.load(Ordering::Relaxed);
         let segment_set = &self.shared.segment_set;

@@ -1,8 +1,8 @@
 //! The queue of records and commands for the history's writer thread.
 //!
-//! It is queue and memory in one: the thread takes records from it in order, and readers find them
-//! in it until they can be found in the segments and the index. It is bounded; a producer that is
-//! faster than the disk waits here. Locks are held for a few map operations, never across I/O.
+//! The queue also serves reads. The writer takes records from it in order, and readers find them
+//! here until they are in the segments and the index. The queue is bounded, so a producer that is
+//! faster than the disk blocks. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
 use super::index_fields::{IndexFields, JobId, RecordSubject};
@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 
-/// Records that may wait: half a second's worth at 20,000 a second.
+/// Maximum number of queued records: about half a second's worth at 20,000 per second.
 pub(super) const PENDING_RECORDS_MAX: usize = 8192;
 
 /// The limit of queued bytes. A single record is always accepted.
 const PENDING_BYTES_MAX: usize = 32 << 20;
 
-/// A small block waits this long for more records. Readers see its records meanwhile, and a sync
-/// does not wait for it.
+/// The time that a small block waits for more records. Readers see its records meanwhile, and a
+/// sync ends the wait.
 const LINGER: Duration = Duration::from_millis(20);
 
 /// The callback of a sync, which gets the last durable record.
@@ -27,15 +27,15 @@ pub(super) type SyncCallback = Box<dyn FnOnce(Result<u64, HistoryError>) + Send>
 
 /// A command for the history thread.
 pub(super) enum WriterCommand {
-    /// Answer when everything up to this record is durable.
+    /// Runs the callback once all records up to this index are durable.
     SyncTo(u64, SyncCallback),
-    /// Keep a watermark.
+    /// Stores a watermark.
     SetWatermark(String, u64),
-    /// Go on behind this head, and answer when that is so.
+    /// Continues the history after this head, then runs the callback.
     SkipTo(Head, SyncCallback),
-    /// Remove whole segments below this record.
+    /// Removes the segments that lie entirely below this record.
     DropBelow(u64),
-    /// The sealing thread has ended.
+    /// Wakes the thread to check for work, for example after the sealing thread has finished.
     Wake,
 }
 
@@ -57,7 +57,7 @@ struct WriteQueueState {
     taken: u64,
     untaken_bytes: usize,
     commands: Vec<WriterCommand>,
-    /// Whether the thread waits for a first record, rather than for company to it.
+    /// Whether the thread waits for a first record, as opposed to more records for a small block.
     idle: bool,
     stopping: bool,
     failed: Option<Arc<str>>,
@@ -66,11 +66,11 @@ struct WriteQueueState {
 pub(super) struct WriterWork {
     pub(super) records: Vec<PendingRecord>,
     pub(super) commands: Vec<WriterCommand>,
-    /// Nothing will come any more, and nothing is left.
+    /// The queue is stopped and drained.
     pub(super) ended: bool,
 }
 
-/// The queue between those who archive, the thread, and those who read.
+/// The queue that producers, the writer thread and readers share.
 #[derive(Default)]
 pub(super) struct WriteQueue {
     inner: Mutex<WriteQueueState>,
@@ -83,7 +83,7 @@ impl WriteQueue {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a record over; waits while there is no room.
+    /// Queues a record, blocking while the queue is full.
     pub(super) fn archive(
         &self,
         record: Archived,
@@ -118,8 +118,8 @@ impl WriteQueue {
         Ok(())
     }
 
-    /// Waits for something to do, `wait` at most, and takes a block's worth of it. `urgent`: a
-    /// small block is not to wait for company.
+    /// Waits up to `wait` for work, then takes up to one block of records and all commands. If
+    /// `urgent` is set, a small block does not wait for more records.
     pub(super) fn take(&self, wait: Option<Duration>, urgent: bool) -> WriterWork {
         let mut inner = self.lock();
         if !inner.has_work() {
@@ -145,7 +145,7 @@ impl WriteQueue {
         inner.take()
     }
 
-    /// Forgets records that can be found elsewhere now.
+    /// Removes the records up to `upto`, which readers can find in the segments.
     pub(super) fn remove_written(&self, upto: u64) {
         let mut inner = self.lock();
         while let Some(entry) = inner.pending.first_entry().filter(|entry| *entry.key() <= upto) {
@@ -169,7 +169,7 @@ impl WriteQueue {
         self.lock().stopping
     }
 
-    /// Takes no more records; the thread ends when it has written what is here.
+    /// Rejects further records. The thread exits after it has written the queued ones.
     pub(super) fn stop(&self) {
         self.lock().stopping = true;
         self.work.notify_one();
@@ -184,43 +184,43 @@ impl WriteQueue {
         std::mem::take(&mut inner.commands)
     }
 
-    /// The record with this index, if it waits here.
+    /// The record with this index, if it is queued.
     pub(super) fn record(&self, index: u64) -> Option<PendingRecord> {
         self.lock().pending.get(&index).cloned()
     }
 
-    /// The record of this job, if it waits here.
+    /// The record of this job, if it is queued.
     pub(super) fn job(&self, id: JobId) -> Option<Archived> {
         let inner = self.lock();
         inner.pending.get(inner.jobs.get(&id)?).map(|pending| pending.record.clone())
     }
 
-    /// The addenda to this job that wait here, oldest first.
+    /// The queued addenda of this job, oldest first.
     pub(super) fn addenda(&self, id: JobId) -> Vec<Archived> {
         let inner = self.lock();
         let indices = inner.addenda.range((id, 0)..=(id, u64::MAX));
         indices.filter_map(|(_, index)| Some(inner.pending.get(index)?.record.clone())).collect()
     }
 
-    /// The highest revision up to this one that waits here, with its record.
+    /// The highest queued revision up to `revision`, and its record's index.
     pub(super) fn revision_at_most(&self, revision: u64) -> Option<(u64, u64)> {
         let inner = self.lock();
         inner.revisions.range(..=revision).next_back().map(|(revision, index)| (*revision, *index))
     }
 
-    /// The facts of all records up to `last` that wait here, newest first.
+    /// The index fields of all queued records up to `last`, newest first.
     pub(super) fn fields_up_to(&self, last: u64) -> Vec<(u64, Arc<IndexFields>)> {
         let inner = self.lock();
         let range = inner.pending.range(..=last).rev();
         range.map(|(index, pending)| (*index, Arc::clone(&pending.fields))).collect()
     }
 
-    /// The newest record that waits here.
+    /// The index of the newest queued record.
     pub(super) fn newest(&self) -> Option<u64> {
         self.lock().pending.last_key_value().map(|(index, _)| *index)
     }
 
-    /// The oldest record from this one on that waits here.
+    /// The index of the oldest queued record at or after `index`.
     pub(super) fn oldest_from(&self, index: u64) -> Option<u64> {
         self.lock().pending.range(index..).next().map(|(index, _)| *index)
     }
@@ -258,7 +258,7 @@ impl WriteQueueState {
         let before = self.pending.insert(index, pending);
         self.bytes = self.bytes + bytes - before.map_or(0, |old| old.record.canonical.len());
         self.untaken_bytes += bytes;
-        // A record that comes again, below what was taken, is taken again.
+        // Rewind `taken`, so that the thread also takes a redelivered record.
         self.taken = self.taken.min(index.saturating_sub(1));
     }
 

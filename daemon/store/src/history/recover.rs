@@ -1,9 +1,9 @@
-//! Reads a segment file that has no index file, and tells a torn tail from damage.
+//! Scans a segment file that has no index file, and distinguishes a torn tail from corruption.
 //!
-//! A block is valid or it is not; only the last segment may end in an invalid one. Behind it there
-//! may still be valid blocks: the disk writes in any order. If one of them says that the invalid
-//! place was synced before, that place is damage, and is reported; else everything from there on
-//! was never acknowledged as durable, and is cut. Called when the history is opened.
+//! Only the last segment may end in an invalid block. Valid blocks may still follow that block,
+//! because the disk reorders writes. If one of them shows that the invalid offset had been synced,
+//! the file is reported as corrupt. Otherwise nothing from that offset on was acknowledged as
+//! durable, and the tail is truncated. This runs when the history is opened.
 
 use super::HistoryError;
 use super::block::{BlockHeader, FORMATS, HEADER_BYTES, MAGIC, RecordBlock};
@@ -23,7 +23,7 @@ pub(super) struct SegmentScan {
     pub(super) head: Hash,
     /// Bytes of valid blocks from the start.
     pub(super) bytes: u64,
-    /// Bytes behind them, which are to be cut.
+    /// Bytes after the valid blocks, which must be truncated.
     pub(super) torn: u64,
 }
 
@@ -74,7 +74,7 @@ pub(super) fn scan(path: &Path, first: u64, tail: bool) -> Result<SegmentScan, H
 /// Bytes that are read at once.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// A file, read in large pieces: blocks can be as small as a record.
+/// Reads a file in large chunks, because a block can be as small as one record.
 struct ChunkedFileReader<'a> {
     file: File,
     path: &'a Path,
@@ -91,7 +91,7 @@ impl<'a> ChunkedFileReader<'a> {
         Ok(ChunkedFileReader { file, path, length, begin: 0, bytes: Vec::new() })
     }
 
-    /// So many bytes from here; `None` if the file ends before.
+    /// Returns `count` bytes at `offset`, or `None` if the file is too short.
     fn read(&mut self, offset: u64, count: usize) -> Result<Option<&[u8]>, HistoryError> {
         if self.length.saturating_sub(offset) < count as u64 {
             return Ok(None);
@@ -126,7 +126,8 @@ impl<'a> ChunkedFileReader<'a> {
     }
 }
 
-/// Decides about what lies behind the last valid block: an error if it is damage.
+/// Checks the bytes after the last valid block. Fails if they are corruption rather than a torn
+/// tail.
 fn check_tail(window: &mut ChunkedFileReader, from: u64, tail: bool) -> Result<(), HistoryError> {
     let path = window.path;
     let damage = |what: &str| Err(HistoryError::damaged(path, from, what));
@@ -154,7 +155,8 @@ fn check_tail(window: &mut ChunkedFileReader, from: u64, tail: bool) -> Result<(
     Ok(())
 }
 
-/// The format of the block at this offset, if it begins as one of another version.
+/// The format of the block at `offset`, if the block was written in a format that this version does
+/// not know.
 fn unknown_format(file: &File, offset: u64) -> Option<char> {
     let mut begin = [0; MAGIC.len() + 1];
     file.read_exact_at(&mut begin, offset).ok()?;

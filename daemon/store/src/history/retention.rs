@@ -1,12 +1,13 @@
 //! Measures the history, finds the floor for a size limit, and drops the segments below it.
 //!
-//! Only whole segments go, from the oldest on, and never the newest: its last record is what the
-//! next one follows. An unsealed segment is dropped too, or it would block all later ones. A
-//! segment leaves the list before its files go, and its index file goes before it; so a crash in
-//! between leaves a segment that is sealed and dropped again, or nothing.
-//! The replay delivers records below the floor only to be passed over: they are older than the
-//! newest one here. State decides the floor, the oldest record to keep. This module only proposes
-//! one.
+//! Only entire segments are dropped, oldest first. The newest is never dropped, because the next
+//! record links to its last one. Unsealed segments are dropped too, since they would otherwise
+//! block all later ones. A segment is removed from the list first, then its index file is deleted,
+//! then the segment file. A crash in between leaves at most a segment that is sealed and dropped
+//! again.
+//!
+//! Replayed records below the floor are skipped, because they are older than the newest stored
+//! record. State decides the floor, the oldest record to retain. This module only proposes one.
 
 use super::HistoryError;
 use super::append::{SegmentWriter, remove_if_exists};
@@ -35,11 +36,11 @@ impl SegmentSet {
 }
 
 impl SegmentWriter {
-    /// Removes the segments that end below `floor`; gives how many there were. None of them may be
-    /// in work on the sealing thread.
+    /// Removes the segments that end below `floor` and returns their number. The sealing thread
+    /// must not be working on any of them.
     ///
     /// # Errors
-    /// What the operating system said; what is left is dropped after the next start.
+    /// Fails on an I/O error. Remaining files are dropped after the next start.
     pub(super) fn drop_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
         let segments = self.segment_set.segments();
         let old = |segment: &&Arc<Segment>| segment.last() < floor;
@@ -47,7 +48,8 @@ impl SegmentWriter {
         let Some(dropped) = segments.get(..count).filter(|dropped| !dropped.is_empty()) else {
             return Ok(0);
         };
-        // By name: a filled gap may put a segment before them meanwhile.
+        // Remove by identity, not position, because a backfill may insert an earlier segment
+        // concurrently.
         let is_dropped = |own: &Arc<Segment>| dropped.iter().any(|other| Arc::ptr_eq(other, own));
         self.segment_set.update(|list| list.retain(|own| !is_dropped(own)), true);
         for segment in dropped {
@@ -60,7 +62,8 @@ impl SegmentWriter {
     }
 }
 
-/// Removes index files without a segment: one that was made again while its segment was dropped.
+/// Removes index files that have no segment. This happens if an index is rebuilt while its segment
+/// is dropped.
 pub(super) fn remove_orphans(
     folder: &Path,
     files: &[PathBuf],
@@ -95,8 +98,8 @@ impl History {
         self.shared.segment_set.bytes()
     }
 
-    /// The floor with which the history would have at most `bytes_max`, as far as whole segments
-    /// go, and the hash that the record there follows; `None` if it is within its bound.
+    /// The floor that would shrink the history to `bytes_max` by dropping entire segments, and the
+    /// hash that precedes the record there. Returns `None` if the history is within the limit.
     pub fn floor_for_size(&self, bytes_max: u64) -> Option<(u64, Hash)> {
         let segments = self.shared.segment_set.segments();
         let mut bytes: u64 = segments.iter().map(|segment| segment.total_bytes()).sum();
@@ -111,11 +114,11 @@ impl History {
         floor
     }
 
-    /// The full tree of a revision: it follows the record of the job that made it. `None` if
-    /// there is none, or it is not here.
+    /// The full configuration at a revision, which is stored right after the record of the job that
+    /// created it. Returns `None` if there is none or it is missing on this node.
     ///
     /// # Errors
-    /// Damage, or what the operating system or the index said.
+    /// Fails on corruption, an I/O error or an index error.
     pub fn full_tree(&self, revision: u64) -> Result<Option<TreeRecord>, HistoryError> {
         let Some(job_record) = self.revision(revision)? else {
             return Ok(None);

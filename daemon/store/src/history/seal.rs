@@ -1,8 +1,8 @@
 //! Seals a segment: reads it once, checking every block, and writes its index file beside it.
 //!
-//! The file is built under a temporary name, synced, and renamed; so it is there whole or not at
-//! all. Building reads the segment only, so the same code serves a full segment, one whose sealing
-//! a crash interrupted, and one whose index file was lost. It runs on a thread of its own.
+//! The index file is written under a temporary name, synced and renamed, so it is either complete
+//! or absent. Building reads only the segment, so the same code handles a full segment, an
+//! interrupted seal and a lost index file. Sealing runs on its own thread.
 
 use super::HistoryError;
 use super::block_summary;
@@ -17,13 +17,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Records of one run: its block summary has about 12 KiB, which is one read.
+/// Records per run. A run's block summary is about 12 KiB and takes one read.
 const RUN_RECORDS: usize = 512;
 
 /// Builds and writes the index file of a segment that no longer grows.
 ///
 /// # Errors
-/// What a file said, a damaged block, or `Interrupted` once `stop` is set.
+/// Fails on an I/O error or a corrupt block, or with `Interrupted` once `stop` is set.
 pub(super) fn build(
     segment: &Segment,
     locations: &[BlockLocation],
@@ -45,8 +45,8 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
     durable::sync_folder_io(folder).map_err(HistoryError::io("sync", folder))
 }
 
-/// Writes the index of a segment to a file, whole and durable, or leaves none. Pruned records at
-/// the segment's start get the time `since_us`.
+/// Writes and syncs a segment's index file at `draft`, and removes the file on failure. Pruned
+/// records at the segment's start get the time `since_us`.
 pub(super) fn write(
     segment: &Segment,
     locations: &[BlockLocation],
@@ -56,7 +56,7 @@ pub(super) fn write(
 ) -> Result<(), HistoryError> {
     let result = write_sections(segment, locations, draft, since_us, stop);
     if result.is_err() {
-        // The error that counts is the first one; a draft that stays goes at the next start.
+        // Report the first error. A leftover temporary file is removed at the next start.
         let _ = fs::remove_file(draft);
     }
     result
@@ -94,7 +94,7 @@ fn write_sections(
     file.and_then(|file| file.sync_all()).map_err(HistoryError::io("sync", draft))
 }
 
-/// The file being written, and the section in it.
+/// Writes an index file and tracks the span of the current section.
 struct SectionWriter {
     out: BufWriter<File>,
     at: u64,
@@ -115,20 +115,20 @@ impl SectionWriter {
     }
 }
 
-/// Everything but the block summaries, while a segment is read.
+/// Accumulates all sections except the block summaries while a segment is read.
 #[derive(Default)]
 struct IndexTables {
     runs: Vec<u8>,
     run_count: u64,
     summary_bytes: u64,
-    /// Per term: the last run that has it, and the packed steps from run to run.
+    /// For each term, the last run that contains it and the delta-encoded numbers of all such runs.
     terms: BTreeMap<Vec<u8>, (Option<u64>, Vec<u8>)>,
     jobs: Vec<(u32, u64, u64)>,
     addenda: Vec<(u32, u64, u64)>,
     revisions: Vec<(u64, u64)>,
     times: Option<(i64, i64)>,
     reads: u64,
-    /// When the newest record ended that was looked at.
+    /// The end time of the latest record read so far.
     newest_us: i64,
 }
 
@@ -160,7 +160,8 @@ fn collect_runs(
 }
 
 impl IndexTables {
-    /// The facts of a record; a pruned one is given the time of the one before it.
+    /// Extracts a record's index fields and counts read jobs. A pruned record gets the time of the
+    /// preceding record.
     fn extract_fields(&mut self, canonical: Option<&[u8]>) -> IndexFields {
         let fields =
             canonical.map_or_else(|| IndexFields::pruned(self.newest_us), IndexFields::from_json);
@@ -171,7 +172,7 @@ impl IndexTables {
         fields
     }
 
-    /// Adds a run and gives its block summary.
+    /// Adds a run and returns its block summary.
     fn add_run(&mut self, first: u64, run: &[IndexFields]) -> Vec<u8> {
         for (index, fields) in (first..).zip(run) {
             match fields.subject {
@@ -267,7 +268,7 @@ fn search_terms(fields: &IndexFields) -> impl Iterator<Item = Vec<u8>> {
     texts.into_iter().flatten().chain(outcome).chain(nodes)
 }
 
-/// The term that tells an index file with the words of events from one of an earlier version.
+/// A marker term in index files that contain event names. Files of earlier versions lack it.
 pub(super) const HAS_EVENT_TERMS: &[u8] = b"e";
 
 /// One term: `n` name, `u` user, `d` node, `o` outcome, `e` event.

@@ -1,10 +1,11 @@
 //! Searches the history by user, job and time, in pages with the newest first.
 //!
-//! A search walks down the chain: through memory, then block summaries in the hot index, then the
-//! runs that the index files name for the filter's terms. It reads no record, only facts. Each page
-//! has a budget; when that is spent the page ends early, with a cursor. A cursor is a place in the
-//! chain, so records that arrive meanwhile move nothing. Whoever does not see all sees his own jobs
-//! and nothing else: neither audit records nor their number. Request side: it never panics.
+//! A search walks the chain backwards: first the queue, then the block summaries in the hot index,
+//! then the runs that the index files list for the filter's terms. It reads only index fields,
+//! never records. Each page has a work budget, and ends early with a cursor when the budget is
+//! spent. A cursor is a position in the chain, so new records do not shift the pages. A restricted
+//! user sees only their own jobs, and neither audit records nor their number. This code serves
+//! requests and never panics.
 
 use super::HistoryError;
 use super::block_summary::BlockSummary;
@@ -38,26 +39,26 @@ pub struct SearchPage {
     pub cursor: Option<String>,
 }
 
-/// A page of a search, as facts.
+/// A page of search results as index fields.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SearchHits {
-    /// The records' numbers and facts, newest first.
+    /// The indexes and index fields of the records, newest first.
     pub records: Vec<(u64, IndexFields)>,
-    /// The record to go on with; `None` at the end.
+    /// The record at which the next page starts, or `None` on the last page.
     pub next: Option<u64>,
 }
 
-/// A walk down the chain.
+/// The state of a backward scan through the chain.
 struct SearchScan<'a> {
     filter: &'a HistoryFilter,
     visible_to: Option<&'a str>,
     limit: usize,
     budget: usize,
-    /// Below it nothing is looked at.
+    /// Records below this index are not scanned.
     floor: u64,
-    /// Below it no read is looked at.
+    /// Read records below this index are skipped.
     reads_below: u64,
-    /// The next record to look at.
+    /// The next record to scan.
     next: u64,
     found: Vec<(u64, IndexFields)>,
 }
@@ -66,12 +67,12 @@ struct SearchScan<'a> {
 type Flow = ControlFlow<()>;
 
 impl History {
-    /// A page of a search. `visible_to`: the user who may see his own jobs only; `None` for one
-    /// who sees all. `limit` is cut to [`PAGE_RECORDS_MAX`].
+    /// Returns one page of search results. `visible_to` restricts the results to that user's own
+    /// jobs, and `None` shows all records. `limit` is capped at [`PAGE_RECORDS_MAX`].
     ///
     /// # Errors
-    /// [`HistoryError::BadFilter`] for a cursor that is none, [`HistoryError::NotInThisVersion`]
-    /// for `text`, else damage or what the operating system or the index said.
+    /// [`HistoryError::BadFilter`] for an invalid cursor, and [`HistoryError::NotInThisVersion`]
+    /// for a `text` filter. Also fails on corruption, an I/O error or an index error.
     pub fn search(
         &self,
         filter: &HistoryFilter,
@@ -88,10 +89,10 @@ impl History {
         Ok(SearchPage { records, cursor: found.next.map(|next| format!("h{next}")) })
     }
 
-    /// As [`History::search`], from the record `newest` down.
+    /// Like [`History::search`], but starts at record `newest` and returns index fields.
     ///
     /// # Errors
-    /// Damage, or what the operating system or the index said.
+    /// Fails on corruption, an I/O error or an index error.
     pub fn find(
         &self,
         filter: &HistoryFilter,
@@ -118,7 +119,7 @@ impl History {
         Ok(SearchHits { records: walk.found, next: more.then_some(walk.next) })
     }
 
-    /// Looks at the few records that a job id or a revision names.
+    /// Scans only the few records that the filter's job id or revision identifies.
     fn walk_by_id(&self, walk: &mut SearchScan<'_>) -> Result<Flow, HistoryError> {
         let mut records = Vec::new();
         if let Some(id) = &walk.filter.job {
@@ -174,7 +175,8 @@ impl History {
             let rows = match self
                 .with_hot_index(|index| index.scan(&from, &to, true, SUMMARIES_PER_SCAN))
             {
-                // The newest are not found then; health says so.
+                // Without the hot index, the newest records are not found. The health check reports
+                // this.
                 Err(HistoryError::Index(IndexError::Disabled)) => Vec::new(),
                 rows => rows?,
             };
@@ -186,7 +188,8 @@ impl History {
             if rows.len() == SUMMARIES_PER_SCAN && walk.next >= segment.first {
                 continue;
             }
-            // Sealed meanwhile: rows may have gone before they were seen.
+            // If the segment was sealed during the scan, its rows may have been removed before they
+            // were read.
             return match segment.verified_index()? {
                 Some(sealed) => walk_sealed(walk, segment, &sealed),
                 None => Ok(ControlFlow::Continue(())),
@@ -249,7 +252,7 @@ impl SearchScan<'_> {
         if self.budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Looks at the records of a block summary that lie at or below the walk's place.
+    /// Scans the records of a block summary that are at or below `self.next`.
     fn visit_summary(
         &mut self,
         bytes: &[u8],
@@ -278,7 +281,7 @@ impl SearchScan<'_> {
         Ok(self.check_budget())
     }
 
-    /// Looks at one record, puts it on the page if it fits, and moves below it.
+    /// Adds the record to the page if it matches, and advances to the preceding record.
     fn visit_record(&mut self, index: u64, fields: &IndexFields) -> Flow {
         if index > self.next {
             return ControlFlow::Continue(());

@@ -1,8 +1,8 @@
 //! Reads the blocks of one segment file.
 //!
-//! A segment grows until it is sealed; then it never changes, and its index file knows its blocks.
-//! Reading is by position (`pread`), so it needs no lock against the writer: what is in the block
-//! table was written whole. The writer is [`super::append`].
+//! A segment grows until it is sealed. After that it is immutable, and its index file lists its
+//! blocks. Reads use `pread` and need no lock against the writer, because a block enters the block
+//! table only after it is completely written. The writer is [`super::append`].
 
 use super::block::{BlockHeader, HEADER_BYTES, RecordBlock};
 use super::segment_index::SegmentIndex;
@@ -28,7 +28,7 @@ pub(super) struct SegmentExtent {
     pub(super) last: u64,
     /// The hash of the last record.
     pub(super) head: Hash,
-    /// Bytes of whole blocks.
+    /// Total size of the completely written blocks.
     pub(super) bytes: u64,
     /// Every block, oldest first; empty once the segment is sealed.
     pub(super) locations: Vec<BlockLocation>,
@@ -39,7 +39,7 @@ pub(super) struct SegmentExtent {
 /// A segment of the history.
 #[derive(Debug)]
 pub(super) struct Segment {
-    /// Index of its first record: its name.
+    /// The index of the first record, which is also the file name.
     pub(super) first: u64,
     pub(super) path: PathBuf,
     extent: RwLock<SegmentExtent>,
@@ -60,18 +60,18 @@ impl Segment {
         Segment::with_path(segment_path(folder, first), first, extent)
     }
 
-    /// A segment in a file of another name: one that is being made.
+    /// Creates a segment with an explicit path, for a temporary file that is being written.
     pub(super) fn with_path(path: PathBuf, first: u64, extent: SegmentExtent) -> Segment {
         Segment { first, path, extent: RwLock::new(extent) }
     }
 
-    /// A look at what changes; held for a few instructions only.
+    /// Locks the segment's mutable state for reading. Hold the guard only briefly.
     pub(super) fn extent(&self) -> RwLockReadGuard<'_, SegmentExtent> {
         // The lock guards plain fields, which no panic leaves half written.
         self.extent.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes what changes.
+    /// Modifies the segment's extent under its write lock.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut SegmentExtent) -> T) -> T {
         change(&mut self.extent.write().unwrap_or_else(PoisonError::into_inner))
     }
@@ -106,7 +106,7 @@ impl Segment {
         self.verified_index()?.map_or(Ok(None), |sealed| sealed.block_location(index))
     }
 
-    /// Every block's place, oldest first.
+    /// The locations of all blocks, oldest first.
     pub(super) fn block_locations(&self) -> Result<Vec<BlockLocation>, HistoryError> {
         match self.verified_index()? {
             Some(sealed) => sealed.block_locations(),
@@ -114,7 +114,7 @@ impl Segment {
         }
     }
 
-    /// Reads the block at this place.
+    /// Reads and decodes the block at `location`.
     pub(super) fn read_block(
         &self,
         file: &File,
@@ -144,8 +144,8 @@ impl Segment {
             .ok_or_else(|| HistoryError::damaged(&self.path, offset, "no block begins here"))
     }
 
-    /// The index file, if the segment is sealed, checked once for every bit of it. A damaged one
-    /// is made again from the segment, for it is no truth of its own.
+    /// The index file, if the segment is sealed. Its checksums are verified on first use, and a
+    /// corrupt file is rebuilt from the segment.
     pub(super) fn verified_index(&self) -> Result<Option<Arc<SegmentIndex>>, HistoryError> {
         let Some(sealed) = self.sealed() else {
             return Ok(None);
@@ -161,7 +161,7 @@ impl Segment {
         Ok(Some(rebuilt))
     }
 
-    /// Makes a sealed segment grow again: its block table comes back into memory.
+    /// Reopens a sealed segment for appending by loading its block table into memory.
     pub(super) fn unseal(&self) -> Result<(), HistoryError> {
         if self.sealed().is_some() {
             let scan = recover::scan(&self.path, self.first, false)?;

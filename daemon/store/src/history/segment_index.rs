@@ -1,15 +1,15 @@
 //! Reads the index file of a sealed segment, which has sorted tables by user, job and time.
 //!
-//! It is written once by [`super::seal`] and never changes. Only its footer stays in memory, about
-//! 300 bytes a segment; tables are searched where they lie. It holds no truth: one that is
-//! missing or damaged is made again from the segment.
+//! The file is written once by [`super::seal`] and never changes. Only its footer stays in memory,
+//! about 300 bytes per segment. Tables are searched on disk. The file holds only derived data, and
+//! is rebuilt from the segment if it is missing or corrupt.
 //!
 //! ```text
 //! block summaries | runs | places | terms | jobs | addenda | revisions | footer
 //! ```
-//! Table rows have a fixed size and begin with their key in big-endian, so that bytes sort as
-//! numbers do. `terms` leads from a name, user, node or outcome to the runs that have it; a run is
-//! one block summary of about 512 records.
+//! Table rows have a fixed size and begin with a big-endian key, so that byte order equals numeric
+//! order. `terms` maps a name, user, node or outcome to the runs that contain it. A run is one
+//! block summary of about 512 records.
 
 use super::HistoryError;
 use super::block_summary::VarintReader;
@@ -27,10 +27,10 @@ const MAGIC: &[u8; 4] = b"TBX1";
 /// Bytes of the footer.
 pub(super) const FOOTER_BYTES: usize = 4 + 4 + 10 * 8 + 64 + SECTIONS * 20;
 
-/// The sections of the file.
+/// The number of sections in the file.
 pub(super) const SECTIONS: usize = 7;
 
-/// A section, by its place in the file.
+/// The sections of an index file, in file order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IndexSection {
     /// The block summaries, one after the other.
@@ -50,7 +50,7 @@ pub(super) enum IndexSection {
 }
 
 impl IndexSection {
-    /// Bytes of a row; 1 where there are none.
+    /// The size of a row, or 1 for a section without fixed-size rows.
     pub(super) const fn row_bytes(self) -> usize {
         match self {
             IndexSection::Summaries | IndexSection::Terms => 1,
@@ -80,7 +80,7 @@ pub(super) struct IndexFooter {
     pub(super) revisions: (u64, u64),
     /// Lowest and highest sequence of a job or addendum.
     pub(super) sequences: (u64, u64),
-    /// Records of reads that are not pruned; `None` if they were not counted.
+    /// The number of unpruned read records, or `None` if they were not counted.
     pub(super) reads: Option<u64>,
     pub(super) previous: Hash,
     pub(super) head: Hash,
@@ -145,11 +145,11 @@ impl IndexFooter {
 pub(super) struct SegmentIndex {
     path: PathBuf,
     pub(super) footer: IndexFooter,
-    /// Whether every section was found to be what was written.
+    /// Whether the checksums of all sections have been verified.
     verified: AtomicBool,
 }
 
-/// The place of one block summary in the file.
+/// The location of one block summary in the file.
 pub(super) struct SummaryLocation {
     pub(super) first: u64,
     offset: u64,
@@ -237,7 +237,7 @@ impl SegmentIndex {
         Ok(row)
     }
 
-    /// The number of rows whose front is at most `key`.
+    /// The number of rows whose prefix is at most `key`.
     fn upper_bound<const N: usize>(
         &self,
         file: &File,
@@ -277,7 +277,7 @@ impl SegmentIndex {
             .map(|row| BlockLocation { first: u64_at(&row, 0), offset: u64_at(&row, 8) }))
     }
 
-    /// Every block's place, oldest first.
+    /// The locations of all blocks, oldest first.
     pub(super) fn block_locations(&self) -> Result<Vec<BlockLocation>, HistoryError> {
         let bytes = self.read_section(IndexSection::Locations)?;
         let place = |row: &[u8]| BlockLocation { first: u64_at(row, 0), offset: u64_at(row, 8) };
@@ -328,12 +328,12 @@ impl SegmentIndex {
         Ok(row.transpose()?.map(|row| (u64_at(&row, 0), u64_at(&row, 8))))
     }
 
-    /// The terms of this index, to look several of them up.
+    /// Reads the terms section, so that the caller can look up several terms in it.
     pub(super) fn terms(&self) -> Result<Vec<u8>, HistoryError> {
         self.read_section(IndexSection::Terms)
     }
 
-    /// The runs that begin at or before this record, oldest first.
+    /// The locations of all runs, oldest first.
     pub(super) fn runs(&self) -> Result<Vec<SummaryLocation>, HistoryError> {
         let bytes = self.read_section(IndexSection::Runs)?;
         let run = |row: &[u8]| SummaryLocation {
@@ -356,13 +356,13 @@ impl SegmentIndex {
         Ok(bytes)
     }
 
-    /// A handle for [`SegmentIndex::read_summary`].
+    /// Opens the file for use with `read_summary`.
     pub(super) fn reader(&self) -> Result<File, HistoryError> {
         self.file()
     }
 }
 
-/// The big-endian number at this place of a row.
+/// Reads the big-endian number at offset `at` of a row.
 fn u64_at(row: &[u8], at: usize) -> u64 {
     let bytes = row.get(at..at + 8).and_then(|bytes| bytes.try_into().ok());
     bytes.map_or(0, u64::from_be_bytes)

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use tiebeam_proto::record::Archived;
 
-/// Bytes of decompressed blocks that are kept: an idle daemon is to stay small.
+/// Size of the cache of decompressed blocks. It is small to limit the memory use of an idle daemon.
 const CACHE_BYTES: usize = 2 << 20;
 
 /// All segments of one history folder.
@@ -23,25 +23,25 @@ pub(super) struct SegmentSet {
     segments: RwLock<Vec<Arc<Segment>>>,
     /// Most recently used first.
     cache: Mutex<VecDeque<Arc<RecordBlock>>>,
-    /// Held while files of sealed segments are read, and to put others in their place.
+    /// Held shared to read the files of sealed segments, and exclusively to replace them.
     files: RwLock<()>,
 }
 
 impl SegmentSet {
-    /// The segments, oldest first.
+    /// Creates a set from segments that are sorted oldest first.
     pub(super) fn new(folder: PathBuf, segments: Vec<Arc<Segment>>) -> SegmentSet {
         let (segments, cache) = (RwLock::new(segments), Mutex::default());
         SegmentSet { folder, segments, cache, files: RwLock::new(()) }
     }
 
-    /// While it is held, no sealed segment changes its files: to be taken before the list of
-    /// segments is looked at, and not twice by one thread.
+    /// Takes the shared lock that prevents the files of sealed segments from being replaced. Take
+    /// it before reading the segment list, and never twice on one thread.
     pub(super) fn lock_files_shared(&self) -> RwLockReadGuard<'_, ()> {
         self.files.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The exclusive lock on the files of sealed segments, if no reader has them. It is never
-    /// awaited, because readers would queue behind the waiter.
+    /// Takes the exclusive lock on the files of sealed segments, if no reader holds it. This never
+    /// blocks, because readers would queue behind the waiter.
     pub(super) fn try_lock_files(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         match self.files.try_write() {
             Ok(guard) => Some(guard),
@@ -55,7 +55,7 @@ impl SegmentSet {
         self.segments.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Changes the list. The cache forgets everything if records may have gone.
+    /// Modifies the segment list. Set `clear_cache` if records may have been removed.
     pub(super) fn update(&self, change: impl FnOnce(&mut Vec<Arc<Segment>>), clear_cache: bool) {
         change(&mut self.segments.write().unwrap_or_else(PoisonError::into_inner));
         if clear_cache {

@@ -1,4 +1,4 @@
-//! Tests of the history as a whole: what a crash, a flipped bit or a lost folder leaves.
+//! End-to-end tests of the history: recovery after a crash, a flipped bit or a lost directory.
 
 mod gaps;
 mod prune;
@@ -14,7 +14,7 @@ use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 use tiebeam_testkit::eventually;
 
-/// Small segments, so that a few hundred records fill several.
+/// Returns options with small segments, so that a few hundred records fill several.
 fn test_options(folder: &ScratchFolder, expected: Option<Head>) -> HistoryOptions {
     HistoryOptions { segment_bytes: 9_000, ..HistoryOptions::in_data_dir(folder.path(), expected) }
 }
@@ -23,7 +23,7 @@ fn spawn(folder: &ScratchFolder) -> HistoryThread {
     HistoryThread::spawn(&test_options(folder, None)).unwrap()
 }
 
-/// Archives in groups, each made durable, so that there are many blocks.
+/// Archives the records in batches and syncs each batch, so that many blocks are written.
 fn archive(thread: &HistoryThread, records: &[Archived]) {
     for group in records.chunks(25) {
         group.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
@@ -37,12 +37,12 @@ fn wait_until_sealed(thread: &HistoryThread) {
     eventually("the full segments are sealed", || !behind());
 }
 
-/// A history of several sealed segments and a growing one.
+/// Creates a history with several sealed segments and an open one.
 fn sealed_history(count: usize) -> (ScratchFolder, Vec<Archived>) {
     write_history(count, 9_000)
 }
 
-/// A history of one growing segment.
+/// Creates a history with a single open segment.
 fn unsealed_history(count: usize) -> (ScratchFolder, Vec<Archived>) {
     write_history(count, 1 << 20)
 }
@@ -92,7 +92,7 @@ fn indices(page: &SearchPage) -> Vec<u64> {
 fn the_history_works_without_its_index_until_that_can_be_created() {
     let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
     let records = maker.jobs(40);
-    // Where its folder is to be there is something that it cannot remove.
+    // Block the index directory with a file that the history cannot remove.
     let index_path = folder.path().join("index");
     std::fs::write(&index_path, "in the way").unwrap();
     let thread = HistoryThread::spawn(&HistoryOptions::in_data_dir(folder.path(), None)).unwrap();
@@ -113,7 +113,7 @@ fn the_history_works_without_its_index_until_that_can_be_created() {
 fn a_segment_that_cannot_be_sealed_does_not_block_later_ones() {
     let (folder, records) = (ScratchFolder::new(), RecordGenerator::new().jobs(400));
     let thread = spawn(&folder);
-    // Its index file has no place, and then the disk spoils it.
+    // Block the first segment's index file with a directory. The segment is corrupted further down.
     let index_path = folder.path().join("history/00000000000000000001.idx");
     std::fs::create_dir(&index_path).unwrap();
     archive(&thread, &records);
@@ -125,7 +125,8 @@ fn a_segment_that_cannot_be_sealed_does_not_block_later_ones() {
     assert_all_found(&thread.history, &records);
     flip_bit(&segment_files(&folder, "seg")[0], 100);
     std::fs::remove_dir(&index_path).unwrap();
-    // It is given up with what lies below the floor, not kept with all that follows.
+    // The unsealed segment is dropped with the other records below the floor. It must not keep
+    // later segments from being dropped.
     let (floor, _) = thread.history.floor_for_size(thread.history.bytes() / 2).unwrap();
     thread.handle.drop_below(floor);
     eventually("a segment is dropped", || thread.handle.metrics().dropped.load(Relaxed) > 0);
@@ -186,7 +187,7 @@ fn a_record_is_readable_as_soon_as_it_is_archived() {
                         let found = indices(&page);
                         assert!(found.windows(2).all(|two| two[0] == two[1] + 1), "{found:?}");
                         assert!(found[0] >= newest);
-                        // None is passed over on its way from the memory to a segment.
+                        // No record is missed while it moves from memory to a segment.
                         let links = history.links(newest.saturating_sub(9).max(1), newest).unwrap();
                         assert_eq!(links.len() as u64, newest.min(10));
                     }
@@ -236,7 +237,7 @@ fn a_torn_tail_is_truncated_and_restored_by_replay() {
         file.set_len(length.wrapping_add_signed(damage)).unwrap();
         let thread = spawn(&folder);
         assert!(thread.opened.torn_bytes > 0 && thread.opened.last < 110);
-        // The hot index knew the records that were cut.
+        // The hot index is rebuilt because it contained the truncated records.
         assert!(thread.opened.index_rebuilt.is_some());
         let lost = thread.opened.last;
         records[50..].iter().for_each(|r| thread.handle.archive(r.clone()).unwrap());
@@ -250,7 +251,8 @@ fn a_torn_tail_is_truncated_and_restored_by_replay() {
 
 #[test]
 fn a_flipped_bit_is_never_silently_dropped() {
-    // In the last block: a torn tail, by all that the file can tell; State's head tells more.
+    // A flip in the last block looks like a torn tail. Only the chain head in `State` shows that
+    // records are missing.
     let (folder, records) = unsealed_history(140);
     let last = segment_files(&folder, "seg").pop().unwrap();
     flip_bit(&last, -20);
@@ -263,7 +265,7 @@ fn a_flipped_bit_is_never_silently_dropped() {
     assert_eq!((missing.1, thread.opened.torn_bytes > 0), (140, true));
     drop(thread);
 
-    // In a block of the growing segment that was synced: damage, and the history does not open.
+    // A flip in a synced block of the open segment is damage, and the history fails to open.
     let (folder, _) = unsealed_history(140);
     let last = segment_files(&folder, "seg").pop().unwrap();
     flip_bit(&last, 100);
@@ -272,7 +274,8 @@ fn a_flipped_bit_is_never_silently_dropped() {
         other => panic!("{:?}", other.map(|thread| thread.opened)),
     }
 
-    // In a sealed segment: it opens, the record answers with an error, the check names the file.
+    // With a flip in a sealed segment, the history opens. Reading the record fails, and `verify`
+    // reports the file.
     let (folder, records) = sealed_history(400);
     let first = segment_files(&folder, "seg").remove(0);
     flip_bit(&first, 100);
@@ -333,7 +336,7 @@ fn a_missing_or_corrupt_hot_index_is_rebuilt() {
     assert_all_found(&thread.history, &records);
     thread.stop().unwrap();
 
-    // Ahead of the chain: the segments were set back to an older copy.
+    // Put the index ahead of the chain, as if the segments had been restored from an older copy.
     for path in
         segment_files(&folder, "seg").into_iter().chain(segment_files(&folder, "idx")).skip(1)
     {
@@ -347,7 +350,7 @@ fn a_missing_or_corrupt_hot_index_is_rebuilt() {
     thread.stop().unwrap();
 }
 
-/// An index whose engine has given up.
+/// A hot index whose operations all fail.
 struct FailingHotIndex;
 
 impl HotIndex for FailingHotIndex {
@@ -377,7 +380,8 @@ impl HotIndex for FailingHotIndex {
 #[test]
 fn a_hot_index_that_fails_at_runtime_is_rebuilt() {
     let (folder, mut maker) = (ScratchFolder::new(), RecordGenerator::new());
-    // Nothing is sealed here: moving rows to an index file would find the broken one first.
+    // Use a large segment so that nothing is sealed. Sealing moves rows to an index file and would
+    // hit the failing index first.
     let start = HistoryOptions { segment_bytes: 1 << 20, ..test_options(&folder, None) };
     let (thread, mut records) = (HistoryThread::spawn(&start).unwrap(), maker.jobs(60));
     archive(&thread, &records);
@@ -432,7 +436,7 @@ fn a_replay_with_another_hash_stops_the_history() {
     let error = thread.handle.sync_to(31).unwrap_err();
     assert!(error.to_string().contains("record 30 is in the history with another hash"), "{error}");
     assert!(thread.handle.archive(records[29].clone()).is_err());
-    // Neither does a record that leaves one out.
+    // A record that skips an index also stops the history.
     let thread = spawn(&folder);
     let later = RecordGenerator::new().jobs(32).pop().unwrap();
     thread.handle.archive(later).unwrap();
@@ -455,11 +459,11 @@ fn the_history_is_aligned_with_the_chain_head_of_the_state() {
         assert_eq!(thread.history.verify(Default::default()).unwrap().problem_count, 0);
         thread.stop().unwrap();
     }
-    // Another history: State's head is not in it.
+    // A forked history does not contain the chain head of `State`.
     let wrong = Head { index: 10, hash: [7; 32] };
     let error = HistoryThread::spawn(&test_options(&folder, Some(wrong))).err();
     assert!(matches!(error, Some(HistoryError::Forked { index: 10 })), "{error:?}");
-    // State is ahead: a gap, behind which the history goes on.
+    // If `State` is ahead, the history records a gap and continues after it.
     let thread = HistoryThread::spawn(&test_options(&folder, Some(head(300)))).unwrap();
     assert_eq!(thread.opened.missing, Some((21, 300)));
     archive(&thread, &records[300..]);

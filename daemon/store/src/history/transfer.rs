@@ -1,25 +1,26 @@
 //! The format of the record batches that nodes send each other.
 //!
-//! A batch is a run of records without a gap, with the hash that the first of them follows. On the
-//! wire it is a version byte and one block, the same form that segments have: compressed, with a
-//! checksum, and able to carry a pruned record as its hash alone. Segments of two nodes hold the
-//! same records and not the same bytes, so what is sent is records, whatever the blocks of the
-//! sender. A batch is bounded before it is decompressed. Who receives one verifies it
-//! ([`super::backfill`]); the checksum only tells a broken transfer from a wrong peer.
+//! A batch is a contiguous run of records, with the hash that precedes the first one. On the wire
+//! it is a version byte and one block in the segment format, which is compressed, has a checksum,
+//! and can carry a pruned record as only its hash. Two nodes store the same records in different
+//! blocks, so a batch is built from records, regardless of the sender's block boundaries. A batch's
+//! size is checked before it is decompressed. The receiver verifies the records
+//! ([`super::backfill`]). The checksum only distinguishes a corrupted transfer from a peer with
+//! different records.
 
 use super::HistoryError;
 use super::block::{BlockHeader, HEADER_BYTES, RecordBlock, RecordBody, ZSTD_LEVEL};
 use super::query::History;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
-/// Bytes of records in one batch at most, but for its last record.
+/// Maximum bytes of records in one batch, not counting its last record.
 pub const BATCH_BYTES: usize = 1 << 20;
 
-/// Bytes of records that a batch is believed to hold: [`BATCH_BYTES`] and the largest record,
-/// which is a full configuration, with room.
+/// Maximum uncompressed size of a received batch: [`BATCH_BYTES`] plus the largest record, which is
+/// a full configuration, plus a margin.
 const BATCH_RAW_BYTES_MAX: u32 = 32 << 20;
 
-/// The form of a batch.
+/// The version of the batch format.
 const VERSION: u8 = 1;
 
 /// A run of records without a gap.
@@ -63,7 +64,7 @@ impl RecordBatch {
     /// The bytes for the wire.
     ///
     /// # Errors
-    /// zstd's, which it has only when memory is at its end.
+    /// Fails only if zstd runs out of memory.
     pub fn encode(&self) -> std::io::Result<Vec<u8>> {
         let mut compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)?;
         let block = self.0.encode(0, &mut compressor)?;
@@ -82,12 +83,12 @@ impl RecordBatch {
 }
 
 impl History {
-    /// The newest records of a range that ends at `to`, as they fit into a batch, encoded; `from`
-    /// is the oldest that is wanted. No bytes if the record `to` is not here: another node may
-    /// have it. For a peer that fills a gap.
+    /// Encodes the newest records of `from..=to` that fit into one batch, for a peer that backfills
+    /// a gap. Returns no bytes if record `to` is missing here, in which case another node may have
+    /// it.
     ///
     /// # Errors
-    /// Damage, or what the operating system said.
+    /// Fails on corruption or an I/O error.
     pub fn batch(&self, from: u64, to: u64) -> Result<Vec<u8>, HistoryError> {
         let from = from.max(self.shared.floor()).max(1);
         let (mut next, mut bytes, mut previous) = (to, 0, GENESIS);

@@ -1,8 +1,8 @@
 //! Checks the segments: every checksum, every index file, every link of the chain.
 //!
-//! It reads files only, so it serves the running daemon (up to what is written) and the offline
-//! check alike. It reports all damage that it finds, each with file and place, and goes on with
-//! the next segment; what it could not read is not counted as checked.
+//! Verification only reads files, so it serves both the running daemon (up to the last written
+//! record) and the offline check. It reports each corruption with file and offset, and continues
+//! with the next segment. Unreadable records do not count as verified.
 
 use super::block::{RecordBlock, StoredRecord};
 use super::recover;
@@ -15,10 +15,10 @@ use tiebeam_proto::chain::{self, Hash, Head};
 use tiebeam_proto::proof;
 use tiebeam_proto::report::chain;
 
-/// Problems that a report lists; it counts them all.
+/// Maximum number of problems that a report lists. Further problems are only counted.
 const PROBLEMS_MAX: usize = 100;
 
-/// Something that is not what was written.
+/// A corruption found by verification.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HistoryProblem {
     /// The file.
@@ -31,11 +31,11 @@ pub struct HistoryProblem {
 pub struct HistoryVerifyReport {
     /// Segments that were read.
     pub segments: u64,
-    /// Records whose hash was computed and is right.
+    /// Records whose recomputed hash is correct.
     pub records: u64,
-    /// Records of which only the hash is left.
+    /// Pruned records, of which only the hash remains.
     pub pruned: u64,
-    /// The newest of them; 0 if there is none.
+    /// The newest pruned record, or 0 if there is none.
     pub pruned_to: u64,
     /// The first record.
     pub from: u64,
@@ -43,20 +43,21 @@ pub struct HistoryVerifyReport {
     pub to: u64,
     /// The hash of the last record, in text form.
     pub head: String,
-    /// The record from which on every link is computed; 0 if there is no second chain.
+    /// The first record of the second chain, from which every link is recomputed. 0 if there is no
+    /// second chain.
     pub computed_from: u64,
-    /// Records in between that are not here, from and to.
+    /// Inclusive ranges of missing records.
     pub gaps: Vec<(u64, u64)>,
-    /// Bytes of a torn tail: never acknowledged, cut at the next start.
+    /// Bytes of a torn tail, which was never acknowledged and is truncated at the next start.
     pub torn_bytes: u64,
     pub problem_count: u64,
-    /// The first of them.
+    /// The first problems found, up to `PROBLEMS_MAX`.
     pub problems: Vec<HistoryProblem>,
 }
 
 impl HistoryVerifyReport {
-    /// Adds what is missing at the ends: the records from `floor` to `newest` are to be here.
-    /// Where there is damage, the ends are not known, and the damage is reported already.
+    /// Requires the records from `floor` to `newest`, and adds gaps for those missing at either
+    /// end. Adds none if corruption was reported, because the ends are then unknown.
     pub fn require_range(&mut self, floor: u64, newest: u64) {
         let floor = floor.max(1);
         self.gaps.retain(|(_, to)| *to >= floor);
@@ -75,7 +76,8 @@ impl HistoryVerifyReport {
         }
     }
 
-    /// Checks that nothing was pruned but what State lets go: records of reads below this index.
+    /// Reports a problem if a record at or above `reads_below` was pruned. State allows pruning
+    /// only below that index.
     pub fn check_pruning(&mut self, folder: &Path, reads_below: u64) {
         if self.pruned_to >= reads_below.max(1) {
             let what = format!(
@@ -96,20 +98,20 @@ impl HistoryVerifyReport {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SecondChainBounds {
-    /// Its first record; 0 if there is none.
+    /// The first record of the second chain, or 0 if there is no second chain.
     pub first: u64,
-    /// The link that this one follows.
+    /// The link that precedes the first record.
     pub begin: Hash,
     /// The record whose link State knows.
     pub last: u64,
-    /// That link.
+    /// The link of record `last`.
     pub head: Hash,
 }
 
-/// Checks the history in a folder; up to the record `upto`, if that is given.
+/// Verifies the history in `folder`, up to record `upto` if given.
 ///
 /// # Errors
-/// What the operating system said about the folder; everything else is in the report.
+/// Fails if the directory cannot be read. All other problems are listed in the report.
 pub fn verify_segments(
     folder: &Path,
     upto: Option<u64>,
@@ -117,8 +119,9 @@ pub fn verify_segments(
     verify_with_lock(folder, VerifyCursor::new(upto, SecondChainBounds::default()), || ())
 }
 
-/// As [`verify_segments`], and the record behind `begin` must follow it: where the history was cut,
-/// State knows the hash. The second chain must be the one that State has.
+/// Like [`verify_segments`], but also checks the history against State. The first record after
+/// `begin`, the point where the history was truncated, must link to that hash. The second chain
+/// must match `proven`.
 ///
 /// # Errors
 /// As [`verify_segments`].
@@ -136,24 +139,25 @@ pub fn verify_against_state(
 
 #[derive(Default)]
 pub(super) struct VerifyCursor {
-    /// The last record to look at.
+    /// The last record to verify.
     upto: Option<u64>,
     /// The head before the oldest stored record.
     begin: Option<Head>,
-    /// The last record that was seen; none behind damage.
+    /// The last record visited, or `None` after corruption.
     head: Option<Head>,
     proven: SecondChainBounds,
-    /// The link of the last record that was seen; none before the second chain, and behind a gap.
+    /// The second-chain link of the last record visited. `None` before the second chain starts and
+    /// after a gap.
     link: Option<Hash>,
 }
 
 impl VerifyCursor {
-    /// Through everything, or up to this record.
+    /// Creates a cursor that verifies all records, or those up to `upto`.
     pub(super) fn new(upto: Option<u64>, proven: SecondChainBounds) -> VerifyCursor {
         VerifyCursor { upto, proven, ..VerifyCursor::default() }
     }
 
-    /// Computes the link of a record in the second chain; says what is wrong with it.
+    /// Computes a record's link in the second chain. The error describes an inconsistency.
     fn check_second_chain(&mut self, stored: &StoredRecord<'_>) -> Result<(), &'static str> {
         let SecondChainBounds { first, begin, last, head } = self.proven;
         if first == 0 || stored.index < first {
@@ -176,8 +180,8 @@ impl VerifyCursor {
     }
 }
 
-/// As [`verify_segments`]; what `hold` gives is kept while one segment is read, so that its files
-/// stay what they are.
+/// Like [`verify_segments`], but holds the guard that `lock` returns while reading each segment, so
+/// that its files are not replaced.
 pub(super) fn verify_with_lock<T>(
     folder: &Path,
     mut walk: VerifyCursor,
@@ -191,7 +195,7 @@ pub(super) fn verify_with_lock<T>(
         }
         let path = segment_path(folder, *first);
         let _held = lock();
-        // Looked for before: a segment that grows may be sealed while it is read.
+        // Check this before the scan, because a growing segment may be sealed while it is read.
         let is_sealed = index_path(folder, *first).exists();
         match recover::scan(&path, *first, nth + 1 == firsts.len()) {
             Ok(scan) => {

@@ -1,10 +1,10 @@
-//! The history thread: the one writer of segments and hot index, and the handle to it.
+//! The history thread, which is the only writer of the segments and the hot index, and its handle.
 //!
-//! It drains what was archived into blocks, appends each, puts its rows into the hot index, and
-//! only then lets go of the records in memory; so a reader finds a record at every moment. It
-//! syncs when someone waits for it, and each second. When a segment is full a second thread seals
-//! it, and this one removes the rows that its index file replaces, a few blocks at a time. What it
-//! cannot write ends it: from then on everything that would need it is refused, with the reason.
+//! The thread drains queued records into blocks, appends each block, indexes it, and only then
+//! removes its records from the queue. A reader can therefore always find a record. The thread
+//! syncs on request and every second. A second thread seals full segments, after which this thread
+//! removes their rows from the hot index, a few blocks at a time. A write failure stops the thread,
+//! and later requests fail with that reason.
 
 use super::append::{HistoryOpenReport, RecordToAppend, SegmentWriter};
 use super::backfill::Backfill;
@@ -27,20 +27,21 @@ use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_proto::report::chain;
 
-/// The segments are synced this often without being asked, so that the log prefix may be dropped.
+/// Interval for syncing the segments without a request, so that the raft log can be compacted.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// The hot index is synced this often: it only saves work at the next start.
+/// Interval for syncing the hot index. The sync only saves work at the next start.
 const INDEX_SYNC_EVERY: Duration = Duration::from_secs(10);
 
 /// The interval for retrying a failed rebuild of the index.
 const INDEX_RETRY_DELAY: Duration =
     if cfg!(test) { Duration::from_millis(20) } else { Duration::from_secs(10) };
 
-/// Pause before a write to a full disk is tried again.
+/// Delay before retrying a write to a full disk.
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Blocks whose rows are removed in one go: about 10 ms of work, with records waiting.
+/// Blocks whose index rows are removed per step. A step takes about 10 ms, during which records
+/// wait.
 const RETIRE_BLOCKS: usize = 8;
 
 /// The history's counters since the start, and its current positions.
@@ -58,51 +59,52 @@ pub struct HistoryMetrics {
     pub stored_bytes: AtomicU64,
     /// Blocks appended.
     pub blocks: AtomicU64,
-    /// Records that were delivered again and are here already.
+    /// Redelivered records that were already stored.
     pub repeated: AtomicU64,
     /// Syncs of segments.
     pub syncs: AtomicU64,
     /// Segments sealed.
     pub sealed: AtomicU64,
-    /// Segments out of which records of reads were taken.
+    /// Segments from which read records were pruned.
     pub pruned: AtomicU64,
-    /// Records that came from a peer into a gap.
+    /// Records backfilled from a peer.
     pub filled: AtomicU64,
     /// The records that were fetched for a gap and are in no segment yet. Readers do not see them.
     pub collected: AtomicU64,
-    /// Batches from a peer that were not what belongs there.
+    /// Batches from a peer that did not match the gap.
     pub mismatches: AtomicU64,
     /// Segments removed because they lay below the floor.
     pub dropped: AtomicU64,
-    /// Times that the hot index was made again.
+    /// Rebuilds of the hot index.
     pub index_rebuilds: AtomicU64,
-    /// Whether the hot index is out of use: there was no room for it, say. Then the newest records
-    /// are not found by job, revision or filter until it is made again; nothing is lost.
+    /// Whether the hot index is disabled, for example because the disk is full. Until it is
+    /// rebuilt, the newest records cannot be found by job, revision or filter. No data is lost.
     pub index_out_of_use: AtomicBool,
 }
 
 /// A running history.
 pub struct HistoryThread {
-    /// Hands records over; cheap to clone.
+    /// The write handle, which is cheap to clone.
     pub handle: HistoryHandle,
-    /// Reads; cheap to clone.
+    /// The read handle, which is cheap to clone.
     pub history: History,
     pub opened: HistoryOpenReport,
     join: JoinHandle<()>,
 }
 
-/// Hands records to the history thread.
+/// Sends records and commands to the history thread.
 #[derive(Clone)]
 pub struct HistoryHandle {
     pub(super) shared: Arc<HistoryShared>,
 }
 
 impl HistoryThread {
-    /// Opens the history on the calling thread, then starts the writer. Blocks while it repairs.
+    /// Opens the history on the calling thread, then starts the writer. Blocks during crash
+    /// recovery.
     ///
     /// # Errors
-    /// [`HistoryError::Damaged`] for damage that is no torn tail, [`HistoryError::Forked`] if
-    /// State's head is not in this history, or what the operating system said.
+    /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
+    /// State's head is not in this history, or an I/O error.
     pub fn spawn(options: &HistoryOptions) -> Result<HistoryThread, HistoryError> {
         let (segments, mut opened) = SegmentWriter::open(
             &options.folder,
@@ -149,10 +151,10 @@ impl HistoryThread {
         Ok(HistoryThread { handle, history: History::new(shared), opened, join })
     }
 
-    /// Writes and syncs what was handed over, then ends the thread.
+    /// Writes and syncs all queued records, then stops the thread.
     ///
     /// # Errors
-    /// [`HistoryError::Stopped`] with the reason, if it had to end before.
+    /// [`HistoryError::Stopped`] with the reason, if the thread failed earlier.
     pub fn stop(self) -> Result<(), HistoryError> {
         let last = self.handle.shared.newest().unwrap_or(0);
         self.handle.shared.queue.stop();
@@ -167,8 +169,8 @@ impl HistoryThread {
 }
 
 impl HistoryHandle {
-    /// Takes a record over; from now on readers see it. Waits while more than 8,192 records or
-    /// 32 MiB are unwritten.
+    /// Queues a record, which readers see immediately. Blocks while more than 8,192 records or 32
+    /// MiB are unwritten.
     ///
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread has ended.
@@ -177,8 +179,8 @@ impl HistoryHandle {
         self.shared.queue.archive(record, fields)
     }
 
-    /// As [`HistoryHandle::archive`], for the record of a job that is at hand: its canonical form
-    /// need not be read for what it is found by.
+    /// Like [`HistoryHandle::archive`], but takes the index fields from the typed `job` instead of
+    /// parsing the canonical JSON.
     ///
     /// # Errors
     /// [`HistoryError::Stopped`] if the thread has ended.
@@ -186,11 +188,11 @@ impl HistoryHandle {
         self.shared.queue.archive(record, IndexFields::from_job(job))
     }
 
-    /// Waits until everything up to this record is durable, and gives up to where that is true.
-    /// Waits for a record that was not handed over yet, too.
+    /// Blocks until all records up to `index` are durable, and returns the last durable index. Also
+    /// waits if record `index` is not queued yet.
     ///
     /// # Errors
-    /// [`HistoryError::Stopped`] if the thread ends before.
+    /// [`HistoryError::Stopped`] if the thread stops first.
     pub fn sync_to(&self, index: u64) -> Result<u64, HistoryError> {
         let (sender, receiver) = mpsc::sync_channel(1);
         self.on_synced(index, Box::new(move |result| drop(sender.send(result))));
@@ -198,10 +200,12 @@ impl HistoryHandle {
         receiver.recv().unwrap_or_else(|_| ended())
     }
 
-    /// State has jumped to a snapshot with this chain head: what is not here up to it is missing
-    /// from now on, and the next record is the one behind it. Waits until everything that was
-    /// handed over is durable. To be called when the snapshot is durable, by whoever archives: the
-    /// snapshot is what tells of the gap after a restart, see [`HistoryOptions::behind`].
+    /// Continues the history after `head`, the chain head of a snapshot that State installed.
+    /// Records up to `head` that are not stored become a gap. Blocks until all queued records are
+    /// durable.
+    ///
+    /// Call this from the thread that archives, after the snapshot is durable. After a restart,
+    /// only the snapshot reveals the gap. See `HistoryOptions::for_recovery`.
     ///
     /// # Errors
     /// [`HistoryError::Forked`] if the record at the head is here with another hash, or
@@ -226,7 +230,7 @@ impl HistoryHandle {
         }
     }
 
-    /// Tells State's floor: from now on readers see nothing below this record. It never goes down.
+    /// Sets State's floor, below which readers see no records. The floor never decreases.
     pub fn set_floor(&self, index: u64) {
         self.shared.floor.fetch_max(index, Relaxed);
     }
@@ -239,10 +243,10 @@ impl HistoryHandle {
         let _ = self.shared.queue.push_command(WriterCommand::DropBelow(index));
     }
 
-    /// Keeps a watermark of this node under a name. It may be lost with the hot index; then
-    /// [`History::write_watermarks`] gives none.
+    /// Stores a named watermark of this node. The watermark is lost if the hot index is rebuilt,
+    /// and `History::watermark` then returns `None`.
     pub fn set_watermark(&self, name: &str, value: u64) {
-        // A watermark that is lost costs work at the next start, nothing else.
+        // Ignore errors, because a lost watermark only causes extra work at the next start.
         let _ = self.shared.queue.push_command(WriterCommand::SetWatermark(name.to_owned(), value));
     }
 
@@ -250,7 +254,7 @@ impl HistoryHandle {
         &self.shared.metrics
     }
 
-    /// Records that were handed over and are not written yet, and their bytes.
+    /// The number and total size of queued records that are not written yet.
     pub fn lag(&self) -> (usize, usize) {
         self.shared.queue.size()
     }
@@ -259,7 +263,7 @@ impl HistoryHandle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SegmentTask {
     Seal,
-    /// Of reads below this record.
+    /// Prunes read records below this index.
     Prune(u64),
 }
 
@@ -271,20 +275,21 @@ struct HistoryWriter {
     segments: SegmentWriter,
     index_folder: PathBuf,
     waiters: Vec<Waiter>,
-    /// The thread that seals or prunes a segment: one at a time.
+    /// The thread that seals or prunes a segment. At most one runs at a time.
     sealing: Option<JoinHandle<(SegmentTask, Result<(), HistoryError>)>>,
-    /// Failed work, with its segment's first record. It blocks no other segment, and is retried at
-    /// the next full segment or the next pruning.
+    /// Failed tasks, each with its segment's first record. A failed task blocks no other segment,
+    /// and is retried at the next full segment or the next pruning.
     tried: Vec<(SegmentTask, u64)>,
-    /// Reads below this record are out of this many segments, or could not be taken out.
+    /// The prune index and segment count at which nothing was left to prune. Avoids rescanning
+    /// while both are unchanged.
     prune_checked: (u64, usize),
     stop_sealing: Arc<AtomicBool>,
     synced_at: Instant,
     index_synced_at: Instant,
     index_dirty: bool,
-    /// When an index that is out of use was last tried to be made again.
+    /// The time of the last failed attempt to rebuild the hot index, while it is disabled.
     index_failed_at: Option<Instant>,
-    /// Segments that end below this record are to go; 0 when there is nothing to look for.
+    /// Segments that end below this record must be dropped. 0 if no drop is pending.
     drop_below: u64,
 }
 
@@ -375,7 +380,8 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Goes on behind this head. The outer error ends the thread, the inner one is the caller's.
+    /// Continues the history after `head`. The outer error stops the thread, and the inner one goes
+    /// to the caller.
     fn skip_to(&mut self, head: Head) -> Result<Result<u64, HistoryError>, HistoryError> {
         self.sync()?;
         let skipped = match self.segments.skip_to(head) {
@@ -411,8 +417,9 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// A write that found no room may be repeated, unlike a sync. Meanwhile the node releases its
-    /// reserve and refuses new jobs, and readers find the records in memory.
+    /// Appends a block, retrying while the disk is full. Unlike a failed sync, such a write is safe
+    /// to repeat. Meanwhile the node releases its disk reserve and rejects new jobs, and readers
+    /// find the records in the queue.
     fn append_with_retry(
         &mut self,
         entries: &[RecordToAppend],
@@ -431,9 +438,9 @@ impl HistoryWriter {
         }
     }
 
-    /// Does something with the hot index; if that fails, makes the index again and goes on. An
-    /// index that cannot be made again is out of use for a while: it holds no truth, and the node
-    /// is worth more than it.
+    /// Runs `operation` on the hot index, and rebuilds the index if the operation fails. If the
+    /// rebuild fails too, the index is disabled for a while. It holds only derived data, so its
+    /// failure must not stop the node.
     fn with_hot_index<T: Default>(
         &mut self,
         operation: impl FnOnce(&mut Indexer) -> Result<T, IndexError>,
@@ -449,7 +456,8 @@ impl HistoryWriter {
             Err(error) => error,
         };
         tracing::warn!(reason = %chain(&error), "the hot index is made again");
-        // Closed first, for sled locks its folder; removed, for it is not to be trusted.
+        // Close the index first, because sled locks its directory. Then delete the files, which may
+        // be corrupt.
         if let Some(broken) = slot.take() {
             discard(broken.index);
         }
@@ -488,8 +496,8 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Starts the sealing of a full segment, or else the pruning of a sealed one, and looks after
-    /// what runs.
+    /// Joins a finished background task and starts the next one. Sealing a full segment takes
+    /// priority over pruning a sealed one.
     fn poll_sealing(&mut self) {
         if let Some(sealing) = self.sealing.take_if(|sealing| sealing.is_finished()) {
             self.end_sealing(sealing.join());
@@ -517,7 +525,7 @@ impl HistoryWriter {
                     prune::prune(&shared.segment_set, &segment, digests_from, &stop)
                 }
             };
-            // The writer may have ended; then there is nobody to look.
+            // Ignore the error, because the writer may already have stopped.
             let _ = shared.queue.push_command(WriterCommand::Wake);
             (work, result)
         });
@@ -563,7 +571,7 @@ impl HistoryWriter {
         found
     }
 
-    /// Removes segments below the floor, but not while one is read to be sealed.
+    /// Removes segments below the floor, unless the sealing thread is running.
     fn drop_segments(&mut self) -> Result<(), HistoryError> {
         if self.drop_below > 0 && self.sealing.is_none() {
             let dropped = self.segments.drop_below(self.drop_below)?;
@@ -573,7 +581,8 @@ impl HistoryWriter {
         Ok(())
     }
 
-    /// Removes rows that are not needed any more; gives whether there are more.
+    /// Removes obsolete rows from the hot index and syncs it periodically. Returns whether more
+    /// rows remain to be removed.
     fn maintain_index(&mut self) -> Result<bool, HistoryError> {
         let boundary = self.segments.unsealed_from();
         let due = {
@@ -623,7 +632,7 @@ struct WriterCommands {
 }
 
 impl WriterCommands {
-    /// Everybody who waits for an answer.
+    /// All callbacks that wait for a result, including those of skips.
     fn waiters(self) -> impl Iterator<Item = Waiter> {
         let skips = self.skips.into_iter().map(|(head, then)| (head.index, then));
         self.waiters.into_iter().chain(skips)
@@ -645,7 +654,7 @@ fn group_commands(commands: Vec<WriterCommand>) -> WriterCommands {
 }
 
 impl HistoryShared {
-    /// The newest record that was handed over or written.
+    /// The index of the newest queued or written record.
     pub(super) fn newest(&self) -> Option<u64> {
         // Read the memory first, because a record counts as written before it leaves the memory.
         let waiting = self.queue.newest();

@@ -10,15 +10,15 @@ use tiebeam_proto::jobfile::bounds::{Bounds, NAME};
 /// The bounds of one folder.
 pub(super) struct BoundsFile {
     path: PathBuf,
-    /// The bounds in force, or about to be.
+    /// The current bounds, which may not be written yet.
     pub(super) current: Bounds,
     /// The bounds on disk; `None` while there is no file.
     written: Option<Bounds>,
 }
 
 impl BoundsFile {
-    /// The bounds of a folder whose files are written anew behind the record `known`. Without a
-    /// file nobody knows which older job files went by rule.
+    /// Loads the bounds of a directory in which the files after record `known` will be rewritten.
+    /// Without `bounds.json`, it is unknown which older job files were deleted legitimately.
     pub(super) fn open(folder: &Path, known: u64) -> BoundsFile {
         let path = folder.join(NAME);
         let written: Option<Bounds> =
@@ -31,12 +31,12 @@ impl BoundsFile {
         BoundsFile { path, current: now, written }
     }
 
-    /// Notes that the files up to this record may be missing.
+    /// Raises the lower bound, so that files up to record `index` may be missing.
     pub(super) fn expire_through(&mut self, index: u64) {
         self.current.files_from = self.current.files_from.max(index + 1);
     }
 
-    /// Notes that these job files are about to go.
+    /// Raises the lower bound past these job files before they are deleted.
     pub(super) fn expire_files(&mut self, files: &[PathBuf]) -> io::Result<()> {
         let index_of = |path: &PathBuf| {
             let text = std::fs::read_to_string(path).ok()?;
@@ -46,13 +46,13 @@ impl BoundsFile {
         self.write_if_present()
     }
 
-    /// Writes the file if there is one.
+    /// Writes `bounds.json` only if it already exists.
     pub(super) fn write_if_present(&mut self) -> io::Result<()> {
         if self.written.is_some() { self.write() } else { Ok(()) }
     }
 
-    /// Writes the file. `files_to` moves with every job and is set back at a start, so that bound
-    /// alone needs no sync.
+    /// Writes `bounds.json`. A change of only `files_to` is not synced, because that bound advances
+    /// with every job and is reset at startup.
     pub(super) fn write(&mut self) -> io::Result<()> {
         if self.written == Some(self.current) {
             return Ok(());

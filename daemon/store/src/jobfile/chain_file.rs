@@ -1,10 +1,10 @@
-//! The days' `chain.jsonl`: one line for every record, in the order of the chain.
+//! The daily `chain.jsonl` files, which have one line per record in chain order.
 //!
-//! A record's line lies in the folder of the UTC day on which it was archived, by the record's own
-//! time. Lines are appended and never changed. Lines above the watermark may have been torn by a
-//! loss of power: at the start they are believed as far as each follows from the one before it and
-//! the history has the last one; the rest is cut and written again. So no record has two lines and
-//! none is missing, and where only the process ended nothing is written twice.
+//! A record's line is in the directory of the UTC day on which it was archived, according to the
+//! record's own time. Lines are append-only. A power loss may tear the lines above the watermark.
+//! At startup they are accepted as long as each links to the previous one and the history has the
+//! last one. The rest is truncated and rewritten. Every record therefore has exactly one line, and
+//! nothing is rewritten after a mere process exit.
 
 use super::folder::{create_private_dir, day_dirs, day_path};
 use super::proof_chain::ProofFile;
@@ -18,25 +18,26 @@ use tiebeam_proto::proof;
 use tiebeam_proto::record::ChainLink;
 use tiebeam_proto::time::Time;
 
-/// Longest line that is believed: two hashes, a number, a job's id.
+/// Maximum length of a valid line, which holds two hashes, an index and a job id.
 pub(super) const LINE_BYTES_MAX: usize = 1024;
 
-/// The lines of all days.
+/// Appends to the `chain.jsonl` files of all days.
 pub(super) struct ChainFile {
     folder: PathBuf,
     /// The newest record that has its line.
     pub(super) upto: u64,
-    /// When the record ended whose line was appended last; a pruned one has no time of its own.
+    /// The end time of the last appended record. It dates pruned records, which have no time of
+    /// their own.
     ended: i64,
-    /// The lines of the second chain, beside them.
+    /// The `proof.jsonl` files of the second chain, in the same directories.
     pub(super) proofs: ProofFile,
 }
 
 impl ChainFile {
-    /// Finds out how far the lines go, given the day folders in their order and the watermark, and
-    /// cuts what lies above. Above the watermark, or the newest line if there is none, lines are
-    /// believed up to the record `newest` if they link, and the last one has the hash that
-    /// `in_history` gives for its record. Without lines all are due again.
+    /// Finds the last valid line and truncates everything after it. `days` are the day directories
+    /// in order. Lines above the watermark `mark`, which defaults to the newest line, are accepted
+    /// up to record `newest` if they link and the last one has the hash that `in_history` returns.
+    /// If there are no lines, all must be written again.
     pub(super) fn open(
         folder: &Path,
         days: &[PathBuf],
@@ -62,8 +63,8 @@ impl ChainFile {
         Ok(ChainFile { folder: folder.to_owned(), upto, ended: 0, proofs })
     }
 
-    /// Cuts the lines of records that have none in the second chain, which begins with the record
-    /// `first`: both are written again.
+    /// Truncates the lines of records that lack a line in the second chain, which starts at record
+    /// `first`. Both lines are then written again.
     pub(super) fn rewind_to_proof(&mut self, first: u64) -> io::Result<()> {
         let Some(complete_to) = self.proofs.missing_after(self.upto, first) else { return Ok(()) };
         let days = day_dirs(&self.folder)?;
@@ -74,8 +75,8 @@ impl ChainFile {
         Ok(())
     }
 
-    /// Appends the lines of records that follow, oldest first. The second chain begins with the
-    /// record that `proof` names, behind that link.
+    /// Appends the lines of the next records, oldest first. `proof` is the first record of the
+    /// second chain and the link that precedes it.
     pub(super) fn append(
         &mut self,
         records: &[ChainedRecord],
@@ -118,7 +119,7 @@ fn append_to(day: &Path, name: &str, text: &str) -> io::Result<()> {
     })
 }
 
-/// The record of a line, of whichever of the two files.
+/// The record index in a line of `chain.jsonl` or `proof.jsonl`.
 fn line_index(line: &[u8]) -> Option<u64> {
     #[derive(serde::Deserialize)]
     struct Numbered {
@@ -127,15 +128,16 @@ fn line_index(line: &[u8]) -> Option<u64> {
     serde_json::from_slice::<Numbered>(line).ok().map(|line| line.index)
 }
 
-/// Cuts the lines of records above `upto`.
+/// Truncates the lines of records above `upto`.
 pub(super) fn truncate_above(file: &File, upto: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
     let end = line_end_offset(file, length, upto)?;
     if end < length { file.set_len(end) } else { Ok(()) }
 }
 
-/// The days that can go because the records up to `cut` were given up: what is left is one chain,
-/// also where a clock went back and a later record stands on an earlier day.
+/// The day directories that can be deleted once the records up to `cut` are dropped. The remaining
+/// lines form one unbroken chain, even if a clock went back and put a later record on an earlier
+/// day.
 pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for day in day_dirs(folder)? {
@@ -154,7 +156,7 @@ pub(super) fn expired_days(folder: &Path, cut: u64) -> io::Result<Vec<PathBuf>> 
     Ok(found.into_iter().map(|(day, _)| day).collect())
 }
 
-/// The records of a file's first and last line; `None` without lines.
+/// The record indexes of a file's first and last line, or `None` if it has no lines.
 fn index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let (last, mut line) = (truncate_torn_line(&file)?, Vec::new());
@@ -162,8 +164,7 @@ fn index_range(path: &Path) -> io::Result<Option<(u64, u64)>> {
     Ok(ChainLine::parse(line.trim_ascii_end()).map(|first| (first.index, last)))
 }
 
-/// The last of the lines above `mark`, up to `newest`, that follow one from the other: its record
-/// and hash.
+/// The index and hash of the last line in the unbroken chain above `mark`, up to `newest`.
 fn last_linked_line(files: &[File], mark: u64, newest: u64) -> io::Result<Option<(u64, String)>> {
     let mut last: Option<(u64, String)> = None;
     for file in files {
@@ -187,7 +188,7 @@ fn last_linked_line(files: &[File], mark: u64, newest: u64) -> io::Result<Option
     Ok(last)
 }
 
-/// The line of a record; of a pruned read the job is not known any more.
+/// Formats a record's line. The line of a pruned read record has no job id.
 fn format_line(link: &ChainLink, fields: &IndexFields) -> String {
     let line = ChainLine {
         index: link.index,
@@ -199,7 +200,8 @@ fn format_line(link: &ChainLink, fields: &IndexFields) -> String {
     line.to_line()
 }
 
-/// Cuts a line without an end; gives the record of the last line, 0 if there is none.
+/// Truncates an unterminated last line. Returns the record index of the last complete line, or 0 if
+/// there is none.
 pub(super) fn truncate_torn_line(file: &File) -> io::Result<u64> {
     let length = file.metadata()?.len();
     let from = length.saturating_sub(2 * LINE_BYTES_MAX as u64);
@@ -237,7 +239,7 @@ fn line_end_offset(file: &File, length: u64, upto: u64) -> io::Result<u64> {
     Ok(low)
 }
 
-/// The place behind the first newline at or after `from`, if there is one before `end`.
+/// The offset after the first newline in `from..end`, if there is one.
 fn after_newline(file: &File, from: u64, end: u64) -> io::Result<Option<u64>> {
     let mut at = from;
     let mut buffer = [0; LINE_BYTES_MAX];

@@ -1,8 +1,8 @@
-//! The files of jobs in the folders of their days: written whole, counted, and kept within bounds.
+//! Writes job files into daily directories, counts them, and enforces the retention limits.
 //!
-//! A file appears under its name complete or not at all. What exceeds a bound goes, oldest day
-//! first and in it the oldest job first. No wall clock deletes anything: the bound in days counts
-//! days that have job files, so a clock that jumped costs one of them.
+//! Files are written atomically. When a limit is exceeded, files are deleted starting with the
+//! oldest job of the oldest day. Deletion never depends on the wall clock. The day limit counts
+//! days that have job files, so a clock jump costs only one of them.
 
 use crate::history::JobId;
 use std::collections::BTreeMap;
@@ -12,14 +12,15 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::LINES_NAME;
 
-/// The limits on job files. The first one that is reached counts.
+/// Retention limits for job files. The first limit that is reached applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobFileLimits {
-    /// Files: about 20 seconds of the highest rate, or a year of an ordinary cluster.
+    /// Maximum number of files. The default covers about 20 seconds at peak rate, or a year of a
+    /// typical cluster.
     pub files: usize,
-    /// Bytes of all of them.
+    /// Maximum total size of the files.
     pub bytes: u64,
-    /// Days that have job files.
+    /// Maximum number of days that have job files.
     pub days: usize,
 }
 
@@ -34,7 +35,7 @@ pub(super) fn day_path(folder: &Path, (year, month, day): (u32, u32, u32)) -> Pa
     folder.join(format!("{year:04}/{month:02}/{day:02}"))
 }
 
-/// Makes a folder that only its owner may enter.
+/// Creates a directory that only its owner can access.
 pub(super) fn create_private_dir(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
@@ -67,7 +68,8 @@ pub(super) fn day_dirs(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Removes the folder of a day. Its lines go last: a stop in between leaves no file without one.
+/// Removes a day's directory. `chain.jsonl` is deleted last, so that a crash leaves no job file
+/// without its line.
 pub(super) fn remove_day(day: &Path) -> io::Result<()> {
     for entry in fs::read_dir(day)? {
         let entry = entry?;
@@ -84,7 +86,7 @@ struct FileUsage {
     bytes: u64,
 }
 
-/// The job files that there are.
+/// The directory of job files, with the number and size of the files per day.
 pub(super) struct JobFileDir {
     path: PathBuf,
     limits: JobFileLimits,
@@ -93,7 +95,7 @@ pub(super) struct JobFileDir {
 }
 
 impl JobFileDir {
-    /// Counts what is there, and removes files that a crash left half written.
+    /// Counts the existing job files, and removes temporary files left by a crash.
     pub(super) fn open(path: &Path, limits: JobFileLimits) -> io::Result<JobFileDir> {
         create_private_dir(path)?;
         let mut folder = JobFileDir {
@@ -136,7 +138,7 @@ impl JobFileDir {
         day_path(&self.path, day).join(format!("{id}.yaml"))
     }
 
-    /// Writes a job's file whole, in place of an older one.
+    /// Writes a job's file atomically, replacing any older version.
     pub(super) fn write(&mut self, path: &Path, text: &str) -> io::Result<()> {
         let day = path.parent().unwrap_or(&self.path).to_owned();
         if !self.days.contains_key(&day) {
@@ -157,7 +159,7 @@ impl JobFileDir {
         Ok(())
     }
 
-    /// Removes the file of a job that was submitted on this day; whether there was one.
+    /// Removes the file of a job that was submitted on `day`. Returns whether the file existed.
     pub(super) fn remove(&mut self, id: JobId, day: (u32, u32, u32)) -> io::Result<bool> {
         let path = self.job_path(id, day);
         let bytes = match fs::symlink_metadata(&path) {
@@ -170,15 +172,15 @@ impl JobFileDir {
         Ok(true)
     }
 
-    /// Whether a bound is exceeded by so much that removing is worth a look at a folder.
+    /// Whether a limit is exceeded by enough to justify listing a directory for pruning.
     pub(super) fn should_prune(&self) -> bool {
         self.total.files > self.limits.files + self.limits.files / 100
             || self.total.bytes > self.limits.bytes + self.limits.bytes / 100
             || self.days.len() > self.limits.days
     }
 
-    /// Removes the oldest files until the bounds hold; gives how many. `announce` hears of files
-    /// before they go.
+    /// Removes the oldest files until all limits are met, and returns their number. Calls
+    /// `before_remove` with the files before deleting them.
     pub(super) fn prune(
         &mut self,
         mut before_remove: impl FnMut(&[PathBuf]) -> io::Result<()>,
@@ -187,7 +189,7 @@ impl JobFileDir {
         while let Some(day) = self.days.keys().next().cloned().filter(|_| self.exceeds_limits()) {
             let (files, counted) = (list_job_files(&day)?, (self.days.clone(), self.total));
             if files.is_empty() {
-                // Somebody else removed them.
+                // The files were removed externally.
                 let gone = self.days.get(&day).copied().unwrap_or_default();
                 self.adjust_usage(&day, -(gone.files as isize), -(gone.bytes as i64));
             }

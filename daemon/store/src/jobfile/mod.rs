@@ -1,10 +1,10 @@
-//! Job files: records as YAML, for people.
+//! Job files: records as human-readable YAML.
 //!
-//! It owns two things. Rendering: the text of any archived job, from the history, whether or not
-//! there is a file ([`of_job`]). And the projection: a thread of low priority that keeps files of
-//! the newest jobs and a day's `chain.jsonl` under `<data>/jobs/`. Neither is truth: what is
-//! deleted here is rendered again, what is edited here is found by the check. Nobody who waits
-//! for a job waits for a file.
+//! This module has two parts. Rendering produces the text of any archived job from the history,
+//! whether or not a file exists (`render_job`). The projection is a low-priority thread that
+//! maintains the files of the newest jobs and the daily `chain.jsonl` under `<data>/jobs/`. Both
+//! are derived data. A deleted file can be rendered again, and verification detects an edited one.
+//! A client that waits for a job never waits for its file.
 
 mod bounds;
 mod chain_file;

@@ -1,21 +1,22 @@
-//! The projection: a thread that keeps job files and lines of the chain behind the history.
+//! The thread that follows the history and writes job files and chain lines.
 //!
-//! It asks the history what is new, appends the lines of all of it in order, and writes the files
-//! newest first, so that a person who looks for what just happened finds it. What it still has to
-//! do is a few ranges of numbers, however far behind it is; what falls out of the bounds before it
-//! was written is skipped and counted. Nothing is synced file by file: now and then the whole file
-//! system is, and then a watermark moves; what lies above it at a start is written again.
+//! The thread polls the history for new records and appends their lines in order. It writes job
+//! files newest first, so that the most recent jobs appear first. The backlog is a few index
+//! ranges, however large the lag is. Records that exceed the limits before they are written are
+//! skipped and counted. Files are not synced individually. The thread periodically syncs the file
+//! system and then advances a watermark. Everything above the watermark is rewritten at startup.
 //!
-//! It runs at nice 10, and takes at most a twentieth of a core while jobs wait. It holds no truth,
-//! so an error costs a warning and a count, never the node.
+//! The thread runs at nice 10 and uses at most 5% of a core while jobs wait. It writes only derived
+//! data, so an error is logged and counted but never stops the node.
 //!
-//! It has no holes: where the history has a gap it waits, and goes on when the gap is filled. So
-//! the lines are one unbroken chain at every moment, and every file has its line. If the cluster
-//! cuts what it waits for, what lies before that is cut as well, and it begins anew at the floor.
-//! Only a damaged record has no line: `tiebeam verify` is to find that out.
+//! At a gap in the history, the thread waits until the gap is filled. The lines therefore always
+//! form one unbroken chain, and every file has its line. If the cluster drops the awaited records,
+//! all earlier output is deleted too, and the thread restarts at the floor. Only a corrupt record
+//! has no line, which `tiebeam verify` should detect.
 //!
-//! When records of reads are pruned their files go, too; their lines stay. Records leave the
-//! history only after that: the line of one that is gone could not name its job any more.
+//! When read records are pruned, their files are deleted but their lines remain. The records are
+//! removed from the history only afterwards, because the line of a removed record could not name
+//! its job.
 
 use super::bounds::BoundsFile;
 use super::chain_file::{ChainFile, expired_days};
@@ -39,26 +40,26 @@ use tiebeam_proto::time::Time;
 /// Niceness of the thread.
 const NICE: i32 = 10;
 
-/// While jobs wait it rests this many times as long as it worked: a twentieth of a core. With
-/// a fifth, three nodes on one machine lost a third of what the cluster could do.
+/// While jobs wait, the thread sleeps this many times as long as it worked, which limits it to 5%
+/// of a core. At 20%, three nodes on one machine lost a third of their throughput.
 const SLEEP_FACTOR: u32 = 19;
 
 /// The interval for polling new records while idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The pause after an error.
 const ERROR_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Files that are written between two looks at the clock: about 5 ms.
+/// Files written per round, which takes about 5 ms.
 const FILES_PER_ROUND: usize = 64;
 
-/// Attempts at one file before it is left out.
+/// Attempts to write a file before it is skipped.
 const WRITE_ATTEMPTS: u32 = 3;
 
-/// Ranges that it remembers; one more appears only when records arrive while older ones wait.
+/// Maximum number of ranges in the backlog. A range is added only when records arrive while older
+/// ones wait.
 const RANGES_MAX: usize = 1024;
 
-/// The file system is synced this often while no job waits, and this often at most otherwise.
+/// Intervals for syncing the file system while no job waits, and while jobs wait.
 const SYNC_EVERY_QUIET: Duration = Duration::from_secs(10);
 const SYNC_EVERY_BUSY: Duration = Duration::from_secs(60);
 
@@ -78,7 +79,7 @@ pub struct ProjectionOptions {
 
 #[derive(Debug, Default)]
 pub struct JobFileMetrics {
-    /// The newest record that it has seen.
+    /// The newest record that the thread has seen.
     pub seen: AtomicU64,
     /// Records whose file is still to be written.
     pub lag: AtomicU64,
@@ -86,17 +87,17 @@ pub struct JobFileMetrics {
     pub lines_lag: AtomicU64,
     /// Files written.
     pub written: AtomicU64,
-    /// Records that were over a bound before their file was written.
+    /// Records that exceeded a limit before their file was written.
     pub skipped: AtomicU64,
-    /// Files removed because they were over a bound, or their records were pruned.
+    /// Files removed because a limit was exceeded or their records were pruned.
     pub pruned: AtomicU64,
-    /// Files and lines that could not be written at an attempt.
+    /// Failed attempts to write files or lines.
     pub failed: AtomicU64,
     /// The record up to which files are durable or skipped.
     pub durable: AtomicU64,
 }
 
-/// A running projection.
+/// A handle to the thread that writes job files.
 pub struct JobFileProjection {
     pub metrics: Arc<JobFileMetrics>,
     stop_signal: Arc<ProjectionStop>,
@@ -110,7 +111,7 @@ struct ProjectionStop {
 }
 
 impl ProjectionStop {
-    /// Waits, and gives whether the thread is to end.
+    /// Waits up to `time`, and returns whether a stop was requested.
     fn wait(&self, time: Duration) -> bool {
         let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.changed.wait_timeout_while(requested, time, |asked| !*asked);
@@ -119,7 +120,7 @@ impl ProjectionStop {
 }
 
 impl JobFileProjection {
-    /// Starts the thread; it looks at the folder first.
+    /// Starts the thread, which begins by scanning the directory.
     ///
     /// # Errors
     /// If no thread can be started.
@@ -133,11 +134,11 @@ impl JobFileProjection {
         Ok(JobFileProjection { metrics, stop_signal, join })
     }
 
-    /// Ends the thread after the files that it is at. What is left is done after the next start.
+    /// Stops the thread after its current round. The remaining work is done after the next start.
     pub fn stop(self) {
         *self.stop_signal.requested.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.stop_signal.changed.notify_all();
-        // A panic there was printed there, and costs nothing here.
+        // A panic of the thread has already been printed and is harmless here.
         let _ = self.join.join();
     }
 }
@@ -149,8 +150,8 @@ struct JobFileBacklog {
 }
 
 impl JobFileBacklog {
-    /// Adds records from `from` to `to`, which are newer than all others; gives how many old
-    /// ones fall out because more than `most` would wait.
+    /// Adds the records from `from` to `to`, which must be newer than all others. Drops the oldest
+    /// records beyond `limit` and returns their number.
     fn add(&mut self, from: u64, to: u64, limit: u64) -> u64 {
         match self.ranges.back_mut() {
             Some(newest) if newest.1 + 1 == from => newest.1 = to,
@@ -178,7 +179,7 @@ impl JobFileBacklog {
         self.ranges.iter().map(|(from, to)| to + 1 - from).sum()
     }
 
-    /// The newest record that is due.
+    /// Removes and returns the newest record in the backlog.
     fn pop_newest(&mut self) -> Option<u64> {
         let newest = self.ranges.back_mut()?;
         let index = newest.1;
@@ -190,7 +191,7 @@ impl JobFileBacklog {
         Some(index)
     }
 
-    /// The record below which nothing is due, if nothing above `known` is known.
+    /// The index up to which no record is in the backlog. Returns `known` if the backlog is empty.
     fn done_through(&self, known: u64) -> u64 {
         self.ranges.front().map_or(known, |(from, _)| from - 1)
     }
@@ -203,16 +204,16 @@ struct JobFileWorker<'a> {
     bounds: BoundsFile,
     lines: ChainFile,
     backlog: JobFileBacklog,
-    /// The newest record that was looked at.
+    /// The newest record that has been added to the backlog.
     known: u64,
     /// Up to this record, files of pruned reads are removed.
     reads_removed_to: u64,
-    /// Up to this record, days that were cut are removed.
+    /// The day directories of dropped records have been removed up to this record.
     dropped_to: u64,
     /// Whether the check for missing lines of the second chain has run. It runs once, because a
     /// corrupt record leaves a permanent hole.
     is_proof_checked: bool,
-    /// Attempts at the file that failed last.
+    /// The number of consecutive failed attempts to write the current file.
     attempts: u32,
     synced_at: Instant,
     dirty: bool,
@@ -266,11 +267,11 @@ impl<'a> JobFileWorker<'a> {
             Ok(opened) => opened,
             Err(error) => return Err((Box::new(options), error)),
         };
-        // The floor may not be known yet, so a gap at the bottom is awaited.
+        // The floor may not be known yet, so wait for a gap below the oldest record to be filled.
         let oldest = options.history.oldest().unwrap_or(1);
         let gaps = options.history.gaps(options.history.floor());
         let before = gaps.first().map_or(oldest, |(from, _)| oldest.min(*from)) - 1;
-        // A folder that was emptied is filled again, whatever the watermark says.
+        // Refill an emptied directory regardless of the watermark.
         let known = if empty { before } else { files_mark.unwrap_or(before).max(before) };
         let known = known.min(options.history.newest());
         lines.upto = lines.upto.max(before);
@@ -291,12 +292,12 @@ impl<'a> JobFileWorker<'a> {
             is_proof_checked: false,
             attempts: 0,
             synced_at: Instant::now(),
-            // Without marks there are none on disk either.
+            // Start dirty if a watermark is missing, so that the next sync writes it.
             dirty: lines_mark.is_none() || reads_mark.is_none(),
         })
     }
 
-    /// Does a part of the work; gives how long to rest.
+    /// Performs one round of work and returns how long to sleep.
     fn run_round(&mut self) -> Duration {
         let begun = Instant::now();
         if let Err(error) = self.remove_dropped_days() {
@@ -387,7 +388,8 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Bounds begin with the second chain: until then a version that knows none may run here again.
+    /// Writes `bounds.json` once the second chain has started. Until then, the node may be
+    /// downgraded to a version that does not maintain bounds.
     fn write_bounds(&mut self) -> io::Result<()> {
         let first_proven = self.options.history.second_chain_start().0;
         if first_proven == 0 {
@@ -423,8 +425,9 @@ impl<'a> JobFileWorker<'a> {
         self.lines.append(&links, proof)
     }
 
-    /// Links of records from `next` to `to`, and up to where there are no others: it goes one by
-    /// one past what is damaged.
+    /// Returns the links of the records from `next` to `to`, and the end of the range that was
+    /// read. After hitting corruption it reads only record `next`, and skips that record if it is
+    /// corrupt.
     fn read_links(&self, next: u64, to: u64) -> io::Result<(Vec<ChainedRecord>, u64)> {
         let history = &self.options.history;
         let (links, to) = match history.links(next, to) {
@@ -440,12 +443,12 @@ impl<'a> JobFileWorker<'a> {
         }
     }
 
-    /// The newest record of which the file goes if it is a read.
+    /// The index up to which the files of read jobs must be removed.
     fn pruned_to(&self) -> u64 {
         self.options.history.reads_below().saturating_sub(1).min(self.known)
     }
 
-    /// Removes files of reads that were pruned; some of them at a time.
+    /// Removes the next batch of files of pruned read jobs.
     fn remove_pruned(&mut self) -> io::Result<()> {
         let to = self.pruned_to();
         if self.reads_removed_to >= to {
@@ -464,7 +467,8 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Writes some of the files that are due, when every record has its line: no file is without.
+    /// Writes the next batch of files from the backlog. Waits until all lines are written, so that
+    /// no file lacks its line.
     fn write_files(&mut self) -> io::Result<()> {
         if self.lines.upto < self.known {
             return Ok(());
@@ -495,12 +499,12 @@ impl<'a> JobFileWorker<'a> {
         let history = self.options.history.clone();
         let record = match history.record(index) {
             Ok(Some(record)) => record,
-            // A damaged record has no file; the check names it.
+            // A corrupt record gets no file. Verification reports it.
             Ok(None) | Err(HistoryError::Damaged { .. }) => return Ok(()),
             Err(error) => return Err(io_error(error)),
         };
         let parsed = render::parse_record(&record.canonical);
-        // A record may be nested too deep to be parsed whole.
+        // A record may be nested too deeply to parse as a `Value`.
         let fields = if parsed.is_null() {
             IndexFields::from_json(&record.canonical)
         } else {
@@ -528,7 +532,7 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Writes a job's file again because something became known, if it has one.
+    /// Rewrites a job's file after an addendum, if the file exists.
     fn rewrite_job(&mut self, history: &History, id: JobId) -> io::Result<()> {
         let Some(record) = history.job(&id.to_string()).map_err(io_error)? else {
             return Ok(());
@@ -540,7 +544,7 @@ impl<'a> JobFileWorker<'a> {
         Ok(())
     }
 
-    /// Makes what was written durable, now and then, and moves the watermarks.
+    /// Periodically syncs the written files and advances the watermarks.
     fn sync(&mut self) -> io::Result<()> {
         let quiet = self.options.jobs_waiting.load(Relaxed) == 0;
         let every = if quiet { SYNC_EVERY_QUIET } else { SYNC_EVERY_BUSY };
@@ -663,8 +667,8 @@ mod tests {
         thread.stop().unwrap();
     }
 
-    /// Ascribes the change of a job to somebody else, with the right hashes, and deletes the file
-    /// of the next job, which could tell.
+    /// Attributes a job to another user with valid hashes, and deletes the next job's file, which
+    /// would reveal the forgery.
     fn forge(folder: &Path, number: u64) {
         let day = folder.join("2026/11/20");
         let path = day.join(format!("11.{number}.yaml"));
@@ -748,7 +752,7 @@ mod tests {
         thread.stop().unwrap();
 
         let thread = open(&scratch);
-        // A projection makes one round before it looks whether it is to stop.
+        // The projection runs one round before it checks for a stop request.
         spawn(&scratch, &thread, limits(1000)).stop();
         let report = verify_folder(&projection_folder(&thread)).unwrap();
         assert_eq!((report.lines, report.problem_count), (10, 0), "{report:?}");
@@ -769,7 +773,7 @@ mod tests {
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
         thread.handle.set_reads_below(201);
-        // Two of three up to 200.
+        // Two thirds of the first 200 jobs are reads.
         eventually("the files of reads are pruned", || {
             projection.metrics.pruned.load(Relaxed) >= 134
         });
@@ -783,7 +787,7 @@ mod tests {
         assert!(!has_file(200) && has_file(198) && has_file(202));
         thread.stop().unwrap();
 
-        // What is left of a pruned record makes a line, too, without its job.
+        // A pruned record still gets a line, without its job id.
         let line = |day: &Path| {
             let text = std::fs::read_to_string(day.join("chain.jsonl")).unwrap();
             text.lines().nth(99).unwrap().to_owned()
@@ -843,7 +847,7 @@ mod tests {
         assert!(day.join("11.1.yaml").exists(), "nobody knows any more that it is a read");
         assert!(day.join("11.198.yaml").exists() && !day.join("11.199.yaml").exists());
 
-        // All is written anew, but for what is damaged.
+        // All files are rewritten, except those of corrupt records.
         std::fs::remove_dir_all(&folder).unwrap();
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
@@ -854,7 +858,8 @@ mod tests {
         thread.stop().unwrap();
     }
 
-    /// A history of 50 jobs whose files and lines are written: their folder, and that of their day.
+    /// Creates a history of 50 jobs with their files and lines. Returns it with the jobs directory
+    /// and the day's directory.
     fn project_fifty_jobs(scratch: &Scratch) -> (HistoryThread, PathBuf, PathBuf) {
         let thread = open(scratch);
         let records = RecordGenerator::new().jobs(50);
@@ -878,7 +883,7 @@ mod tests {
             std::fs::write(&path, &lines[..lines.len() - 30]).unwrap();
             std::fs::write(day.join("11.40.yaml"), "").unwrap();
             std::fs::write(day.join(".11.41.tmp"), "half").unwrap();
-            // A history that does not have them: nothing above the mark is believed.
+            // Lines above the watermark are rejected if the history lacks their records.
             let opened = |newest, this: fn(u64) -> Option<String>| {
                 let days = std::slice::from_ref(&day);
                 chain_file::ChainFile::open(&folder, days, mark, newest, this).unwrap().upto
@@ -900,8 +905,8 @@ mod tests {
         thread.stop().unwrap();
     }
 
-    /// Only what a loss of power took is written again: a line that does not follow, and all
-    /// behind it. So there is no moment at which files are there and their lines are not.
+    /// After a power loss, only the first line that does not link and the later ones are rewritten.
+    /// Job files therefore never exist without their lines.
     #[test]
     fn valid_lines_above_the_watermark_remain() {
         let scratch = Scratch::new();
@@ -916,7 +921,7 @@ mod tests {
         };
         assert_eq!(opened(50), 50);
         assert_eq!(verify_folder(&folder).unwrap().problem_count, 0);
-        // The history lost its newest records: their lines go.
+        // The history lost its newest records, so their lines are truncated.
         assert_eq!(opened(45), 45);
         // A block in the middle never reached the disk.
         let path = day.join("chain.jsonl");
@@ -940,7 +945,7 @@ mod tests {
             let hash = tiebeam_proto::chain::from_text(&records[at - 1].link.this).unwrap();
             tiebeam_proto::chain::Head { index: at as u64, hash }
         };
-        // It was there up to 50, then joined again twice, and stops in between.
+        // The node has the records up to 50, then rejoins twice with a restart in between.
         let folder = scratches[1].path().join("jobs");
         let verified = || {
             let report = verify_folder(&folder).unwrap();
@@ -1032,7 +1037,7 @@ mod tests {
         assert_eq!((report.from, report.to, report.files), (101, 300, 200), "{report:?}");
         assert_eq!(report.problem_count, 0, "{report:?}");
 
-        // A clock went back: without the second day the chain would have a hole.
+        // Simulate a clock that went back. Removing the second day would then break the chain.
         let text =
             |day: &str| std::fs::read_to_string(folder.join(day).join("chain.jsonl")).unwrap();
         let (second, third) = (text("2026/11/21"), text("2026/11/22"));

@@ -1,9 +1,9 @@
-//! The days' `proof.jsonl`: one line for every record of the second chain.
+//! The daily `proof.jsonl` files, which have one line per record of the second chain.
 //!
-//! A record's line lies beside its line in `chain.jsonl`, and is written before that one. So a stop
-//! in between leaves a line too much, which goes at the next start, and never one too few. A loss
-//! of power may take lines: [`ProofFile::missing_after`] says from where on both files are to be written
-//! again.
+//! A record's line is written to the same directory as its line in `chain.jsonl`, and before it. A
+//! crash in between leaves an extra line, which is truncated at the next start, but never a missing
+//! one. A power loss may drop lines. `ProofFile::missing_after` then returns the record after which
+//! both files must be rewritten.
 
 use super::chain_file::{LINE_BYTES_MAX, truncate_above, truncate_torn_line};
 use crate::history::ChainedRecord;
@@ -21,7 +21,7 @@ pub(super) struct ProofFile {
 }
 
 impl ProofFile {
-    /// Finds out how far the lines go, and cuts those of records above `upto`.
+    /// Truncates the lines of records above `upto` and finds the last remaining line.
     pub(super) fn open(days: &[PathBuf], upto: u64) -> io::Result<ProofFile> {
         let mut last = None;
         for path in days.iter().map(|day| day.join(LINES_NAME)).filter(|path| path.exists()) {
@@ -38,15 +38,15 @@ impl ProofFile {
         self.last.is_some()
     }
 
-    /// The record behind which lines are missing although `upto` records have theirs in
-    /// `chain.jsonl`; the second chain begins with the record `first`.
+    /// The record after which lines are missing, given that `chain.jsonl` is complete up to `upto`
+    /// and the second chain starts at record `first`. Returns `None` if no line is missing.
     pub(super) fn missing_after(&self, upto: u64, first: u64) -> Option<u64> {
         let complete_to = self.last.map_or(0, |(last, _)| last).max(first.saturating_sub(1));
         (first > 0 && complete_to < upto).then_some(complete_to)
     }
 
-    /// The lines of these records, as far as they are in the second chain, which begins with the
-    /// record `first` behind the link `begin`.
+    /// Formats the lines of the given records that belong to the second chain. That chain starts at
+    /// record `first`, after the link `begin`.
     pub(super) fn format_lines<'a>(
         &mut self,
         records: impl Iterator<Item = &'a ChainedRecord>,
@@ -61,7 +61,7 @@ impl ProofFile {
                 _ => (index == first).then_some(begin),
             };
             let digest = record.canonical.as_deref().map(proof::digest).or(record.digest);
-            // Behind a damaged record there is no link to go on with.
+            // The chain cannot continue after a corrupt record, because its link is unknown.
             let Some((previous, digest)) = previous.zip(digest) else { continue };
             let line = ProofLine { digest: to_text(&digest), index, previous: to_text(&previous) };
             text.push_str(&line.to_line());

@@ -1,8 +1,8 @@
 //! Renders a job file from a record.
 //!
-//! The layout is `tiebeam_proto::jobfile`'s, which the client shares; this adds what the history
-//! knows: the record's place and its addenda. The same records give the same bytes on every node.
-//! Request side: it returns errors, it never panics.
+//! `tiebeam_proto::jobfile` defines the layout, which the client shares. This module adds the
+//! record's chain link and its addenda from the history. The same records yield the same bytes on
+//! every node. This code serves requests, so it returns errors and never panics.
 
 use crate::history::{History, HistoryError};
 use serde_json::Value;
@@ -12,13 +12,13 @@ use tiebeam_proto::record::{Archived, ChainLink};
 /// The text of an archived job with its addenda; `None` if the history has no such job.
 ///
 /// # Errors
-/// What the history says.
+/// Fails if the history cannot be read.
 pub fn render_job(history: &History, id: &str) -> Result<Option<String>, HistoryError> {
     let record = history.job(id)?;
     record.map(|record| Ok(render_record(&record, &history.addenda(id)?))).transpose()
 }
 
-/// The text of a record with its place in the chain and what became known later.
+/// Renders a record with its chain link and its addenda.
 pub fn render_record(record: &Archived, addenda: &[Archived]) -> String {
     render_parsed(&parse_record(&record.canonical), &record.link, addenda)
 }
@@ -29,7 +29,7 @@ pub(super) fn render_parsed(record: &Value, link: &ChainLink, addenda: &[Archive
     jobfile::render(record, &addenda, Some(link))
 }
 
-/// The text of a job that is not archived yet: without `chain`.
+/// Renders a job that is not archived yet, and therefore has no `chain` key.
 pub fn render_unarchived(record: &Value) -> String {
     jobfile::render(record, &[], None)
 }

@@ -1,4 +1,4 @@
-//! Planting: one secret of its own for every place where a client can put one.
+//! Plants a unique canary secret in every input that a client controls.
 
 use super::REASON;
 use serde_json::{Value, json};
@@ -9,21 +9,20 @@ use tiebeamd::local::identity::Identity;
 use tiebeamd::local::keys::NodeKeys;
 use tiebeamd::local::secret::Secret;
 
-/// What was planted, and what came back.
+/// The planted secrets and the responses to the requests that carried them.
 pub(super) struct PlantedSecrets {
-    /// Where it was planted, and the text to look for.
+    /// Pairs of the input's description and the string to search for.
     pub(super) secrets: Vec<(&'static str, String)>,
-    /// Answers in which no secret belongs: all but those that give one out.
+    /// Responses that must contain no secret. Excludes responses that issue a secret.
     pub(super) answers: Vec<(String, Vec<u8>)>,
 }
 
-/// A text that is nowhere else.
+/// Returns a unique string.
 fn canary(place: &str) -> String {
     format!("canary-{place}-{:x}", super::super::principals::now_us())
 }
 
 impl PlantedSecrets {
-    /// Plants everything.
     pub(super) fn plant(node: &TestNode) -> PlantedSecrets {
         let mut planted = PlantedSecrets { secrets: Vec::new(), answers: Vec::new() };
         planted.secrets.push(("the password of admin", node.password.clone()));
@@ -49,7 +48,7 @@ impl PlantedSecrets {
         self.answers.push((name.to_owned(), reply.body.clone()));
     }
 
-    /// A call of `admin` whose answer must not repeat anything.
+    /// Calls a method as `admin` and records the response, which must not echo any secret.
     fn call(&mut self, node: &TestNode, name: &str, method: &str, params: Value) -> Value {
         let body = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params});
         let reply =
@@ -79,7 +78,7 @@ impl PlantedSecrets {
         let changed =
             self.job(node, "user_passwd", json!({"username": "canary_user", "password": password}));
         assert_eq!(changed["result"]["result_code"], 0, "{changed}");
-        // One made here is given out once, to its caller, and to nobody by a record.
+        // A generated one-time secret is returned once to the caller and never appears in a record.
         let params = json!({"username": "canary_later", "userid": 3003, "group": "exausers"});
         let made = node.output("user_create", params);
         let one_time = made["one_time_secret"].as_str().expect("a secret").to_owned();
@@ -95,7 +94,7 @@ impl PlantedSecrets {
         }
     }
 
-    /// Values where none or another belongs.
+    /// Plants secrets in unknown parameters, values of the wrong type and malformed requests.
     fn plant_in_invalid_input(&mut self, node: &TestNode) {
         let value = self.new_secret("unknown parameter");
         self.job(node, "node_list", json!({"password": value}));
@@ -128,9 +127,9 @@ impl PlantedSecrets {
         let value = self.new_secret("malformed xml");
         let body = format!("<methodCall><methodName>x</methodName><{value}></methodCall>");
         let reply = node.connect().request("POST", "/", &node.admin(), &[], body.as_bytes());
-        // The error may name the element; it is the caller's own, and is kept nowhere.
+        // The error may echo the element's name to the caller, but the name is not stored.
         reply.expect("an answer");
-        // The names of what is not there come back to who asked, shortened, and go nowhere else.
+        // Unknown names are echoed, shortened, to the caller and must appear nowhere else.
         for (place, method, params) in [
             ("job name", "job_exec", json!([self.new_secret("job name")])),
             ("job id", "job_info", json!([self.new_secret("job id")])),
@@ -171,8 +170,8 @@ impl PlantedSecrets {
         let path = self.new_secret("a path");
         let reply = node.get(&Login::None, &format!("/{path}"));
         self.record_reply("path", &reply);
-        // A login where only its form is known: people paste passwords into the name.
-        // (A name that could be a user's is kept; one that could not is not.)
+        // People paste passwords into the user name field. So the name of a failed login is
+        // recorded only if it is a syntactically valid user name.
         let (user, password) =
             (self.new_secret("A pasted one"), self.new_secret("a wrong password"));
         let reply =

@@ -1,4 +1,4 @@
-//! Searching: for a text in every form in which it could have been kept.
+//! Searches for a string in every encoding in which it could have been stored.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -8,37 +8,37 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tiebeam_tests::TestNode;
 
-/// The first bytes of everything that zstd has compressed.
+/// The magic number of a zstd frame.
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// Bytes that a compressed block may unfold to.
+/// Size limit of a decompressed frame.
 const FRAME_BYTES_MAX: usize = 64 << 20;
 
-/// What is searched: named bytes.
+/// Named byte buffers to search for secrets.
 #[derive(Default)]
 pub(crate) struct Haystack(Vec<(String, Vec<u8>)>);
 
-/// The forms of a text: itself, hex, and base64 at each of the three places it can begin.
+/// Returns the encodings of a string: raw, hex, and base64 at each of its three alignments.
 fn encodings(text: &str) -> Vec<Vec<u8>> {
     let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
     let mut forms = vec![text.as_bytes().to_vec(), hex.into_bytes()];
     for shift in 0..3 {
         let padded = [vec![0; shift], text.as_bytes().to_vec()].concat();
         let encoded = STANDARD_NO_PAD.encode(padded);
-        // What stands at its ends depends on its neighbours.
+        // Trim both ends, because their encoding depends on the adjacent bytes.
         let middle = &encoded.as_bytes()[4..encoded.len() - 4];
         forms.push(middle.to_vec());
     }
     forms
 }
 
-/// Every compressed block in a file, unfolded.
+/// Decompresses and concatenates all zstd frames in a file.
 fn decompress_frames(bytes: &[u8]) -> Vec<u8> {
     let starts = bytes.windows(4).enumerate().filter(|(_, window)| *window == ZSTD_MAGIC);
     let blocks = starts.filter_map(|(at, _)| {
         let mut out = Vec::new();
         let block = zstd::stream::read::Decoder::with_buffer(&bytes[at..]).ok()?.single_frame();
         let mut block = std::io::Read::take(block, FRAME_BYTES_MAX as u64);
-        // A block that is cut off gives what it has.
+        // Ignore the error, so that a truncated frame yields its partial output.
         let _ = std::io::Read::read_to_end(&mut block, &mut out);
         Some(out)
     });
@@ -55,7 +55,7 @@ impl Haystack {
         self.add("the daemon's log", std::fs::read(node.log_file()).expect("its log"));
     }
 
-    /// Every file below a folder, and what is compressed in it.
+    /// Adds every file below a directory, both raw and decompressed.
     pub(crate) fn add_folder(&mut self, folder: &Path) {
         for entry in std::fs::read_dir(folder).expect("a folder") {
             let entry = entry.expect("an entry");
@@ -77,7 +77,7 @@ impl Haystack {
         self.0.iter().any(|(_, bytes)| !needles.find(bytes).is_empty())
     }
 
-    /// Fails if one of these is anywhere, in any form.
+    /// Panics if any of the secrets occurs in any encoding.
     #[track_caller]
     pub(crate) fn assert_absent(&self, secrets: &[(&'static str, String)]) {
         let needles = Needles::new(secrets);
@@ -93,11 +93,10 @@ impl Haystack {
     }
 }
 
-/// Bytes by which a place that may hold a secret is recognised.
+/// Length of the prefix by which candidate matches are found.
 const PREFIX_LEN: usize = 8;
 
-/// All forms of all secrets, by their first bytes, so that a file is read once and not once for
-/// each of them.
+/// All encodings of all secrets, indexed by prefix so that each file is scanned only once.
 struct Needles<'a> {
     by_head: HashMap<[u8; PREFIX_LEN], Vec<(&'a str, Vec<u8>)>>,
     first: [bool; 256],
@@ -109,7 +108,7 @@ impl<'a> Needles<'a> {
         for (place, text) in secrets {
             assert!(text.len() >= PREFIX_LEN, "{place} is too short to be looked for");
             for form in encodings(text) {
-                // Less than that of a short text in base64 says nothing.
+                // Skip the base64 form of a short secret if it is too short for a meaningful match.
                 let Some(head) = form.first_chunk::<PREFIX_LEN>().copied() else { continue };
                 needles.first[usize::from(head[0])] = true;
                 needles.by_head.entry(head).or_default().push((place, form));
@@ -118,7 +117,7 @@ impl<'a> Needles<'a> {
         needles
     }
 
-    /// Whose secrets are in these bytes, and where.
+    /// Returns the description and offset of each secret found in `bytes`.
     fn find(&self, bytes: &[u8]) -> Vec<(&'a str, usize)> {
         let mut found = Vec::new();
         for (at, window) in bytes.windows(PREFIX_LEN).enumerate() {
@@ -156,7 +155,7 @@ pub(in super::super) fn audit_records(folder: &Path) -> Vec<Value> {
     records.into_values().collect()
 }
 
-/// What the system shows of a process.
+/// The arguments and environment of a process, from `/proc`.
 pub(crate) struct Process {
     pub(crate) arguments: String,
     pub(crate) environment: String,
@@ -167,13 +166,14 @@ fn read_proc_file(pid: u32, file: &str) -> String {
     String::from_utf8_lossy(&bytes).replace('\0', " ")
 }
 
-/// A process and all below it.
+/// Returns `pid` and all of its descendants.
 fn process_tree(pid: u32) -> Vec<u32> {
     let mut all = vec![pid];
     for entry in std::fs::read_dir("/proc").expect("/proc").flatten() {
         let Ok(child) = entry.file_name().to_string_lossy().parse::<u32>() else { continue };
         let stat = read_proc_file(child, "stat");
-        // The name in brackets may hold blanks; the parent is the second word behind it.
+        // The name in parentheses may contain spaces. The parent's pid is the second field after
+        // it.
         let parent = stat.rsplit(") ").next().and_then(|rest| rest.split(' ').nth(1));
         if parent == Some(&pid.to_string()) {
             all.extend(process_tree(child));

@@ -1,4 +1,4 @@
-//! A flood takes a bounded amount of memory, and gives it back.
+//! A request flood uses a bounded amount of memory, which is released afterwards.
 
 use super::super::principals::new_network;
 use super::{assert_healthy, endpoint, nested_json, start_node};
@@ -11,16 +11,16 @@ use tiebeam_testkit::StopOnDrop;
 use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::{Login, TestNode, Wire};
 
-/// Kibibytes by which the resident memory may grow while it lasts; where the disk is slow, all of
-/// the flood is in memory at once …
+/// Allowed growth of resident memory during the flood. With a slow disk, all of the flood's data is
+/// in memory at once.
 const DURING_KIB: u64 = 256 << 10;
-/// … and afterwards: State and the log both keep the 16 MB of configuration that the flood set.
+/// Allowed growth after the flood. State and the log each keep the 16 MB of configuration it set.
 const AFTER_KIB: u64 = 48 << 10;
-/// How long the node may take to give memory back.
+/// Time limit for the node to release its memory.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Connections that do nothing.
+/// Number of idle connections.
 const IDLE: usize = 300;
-/// Handshakes that are begun and left; a source has 16 turns.
+/// Number of abandoned TLS handshakes. Each source may have 16 handshakes in progress.
 const HANDSHAKES: usize = 64;
 
 /// The resident memory of a process in KiB.
@@ -30,7 +30,7 @@ fn resident_kib(pid: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse().expect("a number")
 }
 
-/// Bodies of a mebibyte, each another kind of burden.
+/// Sends bodies of up to 1 MiB that each stress the node in a different way.
 fn flood(endpoint: &RawEndpoint, login: &Login, number: usize) {
     let value = "x".repeat(1_000_000);
     let set = json!({"params": {"path": format!("app/flood/{number}"), "value": value}});
@@ -85,7 +85,7 @@ fn request_flood_uses_bounded_memory_and_releases_it() {
                 tcp
             })
             .collect();
-        // Another source has its own turns.
+        // The handshake limit is per source, so another source can still connect.
         let mut other = endpoint.with_source(new_network()).open().expect("a turn");
         assert!(other.call(&login, "user_state", json!([])).is_ok());
         drop(begun);

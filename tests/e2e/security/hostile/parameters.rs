@@ -1,5 +1,5 @@
-//! Poison in every parameter of every job, made from the declarations: a new job is covered the
-//! day it is declared.
+//! Sends injection payloads in every parameter of every job. The cases are generated from the job
+//! declarations, so new jobs are covered automatically.
 
 use super::super::protocols::{Outcome, ProtocolForm, RpcTestSession};
 use super::{PAYLOADS, assert_healthy, endpoint, start_node};
@@ -8,7 +8,7 @@ use tiebeam_core::declaration::ParamType;
 use tiebeam_jobs::JOBS;
 use tiebeam_proto::Kind;
 
-/// The shapes in which a poisoned text can stand in a parameter of this type.
+/// Returns the JSON values that can carry a payload in a parameter of this type.
 fn payload_values(kind: ParamType, text: &str) -> Vec<Value> {
     match kind {
         ParamType::Lines | ParamType::List => vec![json!([text]), json!(text), json!([[text]])],
@@ -19,8 +19,8 @@ fn payload_values(kind: ParamType, text: &str) -> Vec<Value> {
     }
 }
 
-/// An answer that a client can work with: a result with a known code, or an error that is neither
-/// "internal" nor empty; one line of text without control characters.
+/// Whether the response is usable: a result with a known code, or an error other than "internal".
+/// Its message must be one non-empty line without control characters.
 fn is_well_formed(outcome: &Outcome) -> bool {
     let is_line = |text: &str| !text.is_empty() && !text.chars().any(char::is_control);
     match outcome {
@@ -36,7 +36,7 @@ fn is_well_formed(outcome: &Outcome) -> bool {
 }
 
 fn kwargs(kind: Kind, params: &Map<String, Value>) -> Value {
-    // What only reads waits for nobody; what acts finds nothing that it may start.
+    // Read jobs do not block, and act jobs find nothing that they are allowed to start.
     let volatile = kind == Kind::Read;
     json!({"params": params, "wait_s": 0.2, "deadline_s": 2, "dry_run": false,
            "reason": if volatile { Value::Null } else { json!("poison") }})
@@ -128,7 +128,7 @@ fn injection_in_ids_options_and_filters_gets_a_well_formed_response() {
             assert!(clear, "{form:?} {method:?} {params}: {outcome:?}");
         }
     }
-    // Numbers where they hurt.
+    // Negative, huge and fractional numbers must not cause an internal error.
     for number in [json!(-1), json!(1e308), json!(u64::MAX), json!(i64::MIN), json!(0.5)] {
         for (method, params) in [
             ("job_wait", json!(["11.1", number])),

@@ -1,5 +1,5 @@
-//! Clients that take their time. All of them at once, so that the test takes as long as the
-//! longest limit: 30 s for a body.
+//! Slow clients. All cases run concurrently, so the test takes only as long as the longest timeout,
+//! 30 s for a body.
 
 use super::{assert_healthy, endpoint, start_node};
 use base64::Engine;
@@ -8,15 +8,15 @@ use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 use tiebeam_tests::raw_connection::RawEndpoint;
 
-/// Longer than every limit that is waited for, by far.
+/// Test timeout, far longer than any server timeout under test.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Limits of the wire: nobody is closed much earlier.
+/// The server's timeouts for headers and bodies. No connection may close much earlier.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much earlier than its limit a clock may read.
+/// Tolerance for a timeout that appears to fire early.
 const TOLERANCE: Duration = Duration::from_millis(500);
 
-/// A head that never ends, some of it at once or byte by byte.
+/// Sends request headers that never end, either stalling or trickling byte by byte.
 fn slow_head(endpoint: &RawEndpoint, by_byte: bool) {
     let began = Instant::now();
     let mut wire = endpoint.open().expect("a connection");
@@ -32,7 +32,7 @@ fn slow_head(endpoint: &RawEndpoint, by_byte: bool) {
     assert!(began.elapsed() >= HEAD_TIMEOUT - TOLERANCE && began.elapsed() < PATIENCE);
 }
 
-/// A body that never ends: answered, or closed.
+/// Sends a body that never ends, and expects an error response or a closed connection.
 fn slow_body(endpoint: &RawEndpoint, password: &str, with_login: bool) {
     let began = Instant::now();
     let mut wire = endpoint.open().expect("a connection");
@@ -52,7 +52,7 @@ fn slow_body(endpoint: &RawEndpoint, password: &str, with_login: bool) {
     assert!(!with_login || began.elapsed() >= BODY_TIMEOUT - TOLERANCE);
 }
 
-/// A handshake that never ends, or never begins.
+/// Stalls before or during the TLS handshake, and expects the server to close the connection.
 fn slow_handshake(endpoint: &RawEndpoint, first: &[u8]) {
     let began = Instant::now();
     let mut tcp = endpoint.tcp().expect("a connection");

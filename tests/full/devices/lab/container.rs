@@ -1,4 +1,4 @@
-//! A machine that boots: systemd in a container, whose power `ipmi_sim` switches.
+//! A bootable test machine: a systemd container whose power is controlled by `ipmi_sim`.
 //!
 //! Each boot has its own boot id. The container borrows the host's `/usr` for `sshd` and `slurmd`,
 //! and starts nothing else, so a boot is cheap.
@@ -22,15 +22,15 @@ use tiebeam_tests::run;
 
 /// The exit status of `systemd-nspawn` when the system inside asks for a reboot.
 const REBOOT: i32 = 133;
-/// Starts a container whose uptime begins at zero: Slurm knows a reboot by that.
+/// Starts a container with its uptime reset to zero, because Slurm detects reboots by the uptime.
 const START: &str = r#"read up rest </proc/uptime
 exec unshare --time --boottime=-${up%.*} systemd-nspawn "$@" 2>&1"#;
 const TICK: Duration = Duration::from_millis(50);
-/// Where systemd may keep track of processes, with version 2 of control groups or with both.
+/// Possible mount points of systemd's cgroup hierarchy, in unified (v2) or hybrid mode.
 const HIERARCHIES: [&str; 3] =
     ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"];
 
-/// The machine `n0001`, `n0002`, …. It loses its power when it is dropped.
+/// A container machine named `n0001`, `n0002`, …. Dropping it cuts its power.
 pub struct Container {
     /// Its BMC.
     pub bmc: IpmiSim,
@@ -63,7 +63,7 @@ impl Container {
         Container { bmc, power_thread: Some((plug, thread)), tree }
     }
 
-    /// The id of each boot so far, as the machine itself has noted it.
+    /// Returns the id of each boot so far, as logged inside the machine.
     pub fn boot_ids(&self) -> Vec<String> {
         read(&self.tree.root().join("boots")).lines().map(str::to_owned).collect()
     }
@@ -78,7 +78,7 @@ impl Drop for Container {
     }
 }
 
-/// Writes the units of a machine.
+/// Writes a machine's systemd units.
 #[track_caller]
 fn install_units(lab: &Lab, tree: &MachineRootFs, machine: u32) {
     tree.chroot(&["useradd", "--system", "sshd"]);
@@ -111,11 +111,11 @@ fn install_units(lab: &Lab, tree: &MachineRootFs, machine: u32) {
     unit("lab.target", "Wants=ssh.service slurmd.service");
 }
 
-/// The hardware of a machine. It runs on the devices' side.
+/// Simulates a machine's hardware by starting and killing its container in the devices' namespace.
 struct ContainerHardware {
     machine: u32,
     nspawn: Command,
-    /// Containers that shared control groups would stop each other's services.
+    /// The machine's own cgroups. Containers that share cgroups would stop each other's services.
     groups: Vec<PathBuf>,
     system: Option<Child>,
 }
@@ -145,7 +145,7 @@ impl ContainerHardware {
         ContainerHardware { machine, nspawn, groups, system: None }
     }
 
-    /// Does what the BMC and the system ask for, until the plug is pulled.
+    /// Executes the BMC's power requests and the guest's reboots until the channel closes.
     fn run_power_loop(mut self, power_file: &Path, socket: &Receiver<()>) {
         let mut done = 0;
         while socket.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
@@ -175,7 +175,8 @@ impl ContainerHardware {
         self.system = Some(self.nspawn.spawn().expect("a shell can be started"));
     }
 
-    /// Kills PID 1, and with it all inside. The container would outlive a killed `systemd-nspawn`.
+    /// Kills the container's PID 1 and thus all its processes. Killing `systemd-nspawn` would leave
+    /// the container running.
     fn cut_power(&mut self) {
         let Some(mut system) = self.system.take() else { return };
         let begun = Instant::now();

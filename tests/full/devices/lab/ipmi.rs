@@ -1,4 +1,5 @@
-//! OpenIPMI's `ipmi_sim`: a BMC whose machine is a file with the history of its power.
+//! A BMC simulated by OpenIPMI's `ipmi_sim`. A log file of power requests stands in for the
+//! machine.
 
 use super::process::Process;
 use super::{Lab, PASSWORD, USER, bmc};
@@ -7,7 +8,7 @@ use tiebeam_tests::node::read;
 use tiebeam_tests::program::command;
 use tiebeam_tests::run;
 
-/// Whether the simulator and its client are installed.
+/// Command that checks whether the simulator and its client are installed.
 pub const PROBE: &[&str] = &["sh", "-c", "command -v ipmi_sim && ipmitool -V"];
 
 /// One controller without sensors.
@@ -16,7 +17,8 @@ mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02 persist_sdr
 mc_enable 0x20
 ";
 
-/// The simulator passes the file of the power, and `get power`, `set power 0` or `set reset`.
+/// Chassis control script. Its arguments are the power file and `get power`, `set power 0` or `set
+/// reset`.
 const CHASSIS: &str = r#"case "$2 $3" in
 "get power") echo "power:$(grep -v reset "$1" | tail -n 1)" ;;
 "set power") echo "$4" >>"$1" ;;
@@ -24,9 +26,9 @@ const CHASSIS: &str = r#"case "$2 $3" in
 *) exit 1 ;;
 esac"#;
 
-/// A BMC on port 623, which knows cipher suite 3 and not 17.
+/// A simulated BMC on port 623 that supports cipher suite 3 but not 17.
 pub struct IpmiSim {
-    /// The first power, and a line for each request: `1`, `0` or `reset`.
+    /// Log with the initial power state, then one line per request: `1`, `0` or `reset`.
     pub(super) power_file: PathBuf,
     _process: Process,
 }
@@ -55,7 +57,7 @@ impl IpmiSim {
         IpmiSim { power_file: power_file.into(), _process: process }
     }
 
-    /// Every request to set the power so far: true for on.
+    /// Returns the power requests so far, with `true` for on.
     pub fn power_requests(&self) -> Vec<bool> {
         self.requests().iter().filter(|line| *line != "reset").map(|line| line == "1").collect()
     }

@@ -1,8 +1,8 @@
-//! A machine room in network namespaces: the members on one side, the devices on the other.
+//! A simulated machine room with two network namespaces, one for members and one for devices.
 //!
-//! Machine `n` has the address [`host`]`(n)` and its BMC [`bmc`]`(n)`. Every such address answers
-//! an echo and has all ports closed, until a component listens there or the address is silenced.
-//! Neither side has a route to anywhere else.
+//! Machine `n` has the address [`host`]`(n)` and its BMC [`bmc`]`(n)`. Each such address answers
+//! pings and has all ports closed, until a component listens there or the address is silenced.
+//! Neither namespace has a route to the outside.
 
 pub mod container;
 pub mod ipmi;
@@ -26,15 +26,15 @@ use tiebeam_tests::node::allocate_address_and_dir;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, need, run};
 
-/// The group of these tests in the list of what did not run.
+/// The name under which these tests are reported as skipped.
 pub const GROUP: &str = "devices";
 /// The user of every BMC.
 pub const USER: &str = "ops";
 /// That user's password, which members have as the credential `bmc-a`.
 pub const PASSWORD: &str = "canary-bmc-4711";
-/// All addresses of machines and BMCs.
+/// The subnet of all machines and BMCs.
 const DEVICE_SUBNET: &str = "10.78.0.0/16";
-/// The packet filter of the devices' side. [`Reach::rules`] fills its sets.
+/// The nftables rules of the devices' namespace. [`Reach::rules`] fills their sets.
 const FILTER: &str = "add table ip room
 add chain ip room way { type filter hook input priority 0; }
 add set ip room silent { type ipv4_addr; }
@@ -42,14 +42,14 @@ add set ip room closed { type ipv4_addr; }
 add rule ip room way ip daddr @silent drop
 add rule ip room way ip daddr @closed tcp dport 22 reject with tcp reset";
 
-/// How much of a machine answers.
+/// A machine's network reachability.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// Nothing.
+    /// All packets are dropped.
     Silent,
-    /// The kernel, but not yet ssh.
+    /// The machine answers pings, but the ssh port is closed.
     Closed,
-    /// Whatever listens.
+    /// No packets are filtered.
     Open,
 }
 
@@ -74,28 +74,30 @@ pub fn bmc(machine: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(10, 78, 100, 0).to_bits() + machine)
 }
 
-/// The fields of a device whose BMC is of this kind.
+/// Returns the fields of a device with a BMC of this kind.
 pub fn device_fields(machine: u32, kind: &str) -> Value {
     json!({"address": host(machine),
            "bmc": {"kind": kind, "address": bmc(machine), "credential": "bmc-a"}})
 }
 
-/// Stores a credential of [`USER`] that is good for IPMI, too.
+/// Stores a credential for [`USER`] that is also enabled for IPMI.
 #[track_caller]
 pub fn store_credential(node: &TestNode, name: &str, secret: &str) {
     let params = json!({"name": name, "user": USER, "secret": secret, "ipmi": true});
     node.output("credential_set", params);
 }
 
-/// The room of one test. The calling thread is on the members' side while it exists.
+/// One test's simulated machine room. While it exists, the calling thread is in the members'
+/// network namespace.
 pub struct Lab {
-    /// For the files of the components.
+    /// Directory for the files of the simulated components.
     pub folder: PathBuf,
     net: TestNetwork,
 }
 
 impl Lab {
-    /// An empty room; `None` if the machine permits none, or one of the probes fails.
+    /// Creates an empty lab. Returns `None` if namespaces are unavailable or a prerequisite check
+    /// fails.
     #[track_caller]
     pub fn open(probes: &[&[&str]]) -> Option<Lab> {
         if !probes.iter().all(|probe| need(GROUP, probe)) {
@@ -109,7 +111,7 @@ impl Lab {
         Some(lab)
     }
 
-    /// Does something on the devices' side.
+    /// Runs `act` in the devices' network namespace.
     fn in_device_netns<T>(&self, act: impl FnOnce() -> T) -> T {
         self.net.in_namespace(0, act)
     }
@@ -126,7 +128,7 @@ impl Lab {
         self.configure("nft", &[&format!("add rule ip room way ip daddr {{ {list} }} drop")]);
     }
 
-    /// Sets how much of a machine answers, until the next call.
+    /// Sets a machine's reachability.
     #[track_caller]
     pub fn set_reachability(&self, machine: u32, reach: Reach) {
         self.configure("nft", &[&reach.rules(machine)]);
@@ -141,7 +143,7 @@ impl Lab {
         })
     }
 
-    /// Writes a file below the lab's folder, and gives its path.
+    /// Writes a file in the lab's directory and returns its path.
     #[track_caller]
     pub fn write(&self, name: &str, text: &str) -> String {
         let path = self.folder.join(name);
@@ -150,7 +152,7 @@ impl Lab {
         path.display().to_string()
     }
 
-    /// Writes a shell script below the lab's folder, and gives its path.
+    /// Writes an executable shell script in the lab's directory and returns its path.
     #[track_caller]
     pub fn write_script(&self, name: &str, text: &str) -> String {
         let path = self.write(name, &format!("#!/bin/sh\n{text}\n"));
@@ -158,7 +160,7 @@ impl Lab {
         path
     }
 
-    /// Puts a script before a program that notes the arguments of each call by a member.
+    /// Installs a wrapper for `program` that logs the arguments of each call by a member.
     #[track_caller]
     pub fn record(&self, program: &str) {
         let real = run(&mut command("sh", &["-c", "command -v \"$0\"", program]), "").ok();
@@ -174,7 +176,7 @@ impl Lab {
         calls.split_terminator('\0').map(str::to_owned).collect()
     }
 
-    /// The options of a member that finds the lab's Slurm and its recording scripts.
+    /// Returns node options that make a member use the lab's Slurm and its wrapper scripts.
     pub fn options(&self) -> Options {
         let (folder, path) = (self.folder.display(), std::env::var("PATH").expect("a PATH"));
         let environment = vec![
@@ -184,7 +186,7 @@ impl Lab {
         Options { environment, ..Options::default() }.set("exec.enabled", "false")
     }
 
-    /// A cluster of one member that has the credential `bmc-a`.
+    /// Starts a single-node cluster with the credential `bmc-a`.
     #[track_caller]
     pub fn start_node(&self) -> TestNode {
         let node = TestNode::start(self.options());
@@ -192,10 +194,10 @@ impl Lab {
         node
     }
 
-    /// A cluster that has the credential `bmc-a`.
+    /// Starts a cluster with the credential `bmc-a`.
     #[track_caller]
     pub fn start_cluster(&self, count: usize) -> TestCluster {
-        // The load of other tests must not make an election.
+        // Use a long election timeout, so that load from other tests does not trigger an election.
         let cluster = TestCluster::start(count, &self.options().set("raft.election_ticks", "60"));
         store_credential(&cluster.nodes[cluster.master()], "bmc-a", PASSWORD);
         cluster

@@ -1,4 +1,4 @@
-//! Power distribution units: Net-SNMP's daemon, with a script behind APC's outlet table.
+//! Simulated power distribution units: `snmpd` with a script that implements APC's outlet table.
 
 use super::process::Process;
 use super::{Lab, host};
@@ -8,14 +8,15 @@ use tiebeam_tests::TestNode;
 use tiebeam_tests::node::read;
 use tiebeam_tests::program::command;
 
-/// Whether the daemon is installed.
+/// Command that checks whether `snmpd` is installed.
 pub const PROBE: &[&str] = &["sh", "-c", "command -v snmpd"];
 /// The write community of every unit.
 pub const COMMUNITY: &str = "canary-pdu-0815";
 const CONTROL: &str = ".1.3.6.1.4.1.318.1.1.4.4.2.1.3";
 
-/// Gets the log and the unit's name, then `-g OID` or `-s OID integer VALUE`. On is 1, off is 2.
-/// A file beside the log makes an outlet acknowledge and stay as it is.
+/// Outlet script. Its arguments are the log file, the unit's name, and `-g OID` or `-s OID integer
+/// VALUE`, where 1 is on and 2 is off. If a marker file exists next to the log, the outlet
+/// acknowledges an off request but stays on.
 const OUTLETS: &str = r#"outlet=$2:${4##*.}
 case $3$6 in
 -g) last=$(grep "^$outlet " "$1" | tail -n 1)
@@ -25,7 +26,7 @@ case $3$6 in
 -s2) [ -e "$1-stuck-$outlet" ] || echo "$outlet off" >>"$1" ;;
 esac"#;
 
-/// The devices `pdu7` and `pdu8`. They share one log, which shows the order of their switches.
+/// The PDUs `pdu7` and `pdu8`. They share one log, which records the order of their outlet changes.
 pub struct Pdus {
     log_file: PathBuf,
     _daemons: [Process; 2],
@@ -55,13 +56,13 @@ impl Pdus {
         Pdus { log_file: log_file.into(), _daemons: daemons }
     }
 
-    /// From now on an outlet such as `pdu7:12` acknowledges an off and stays on.
+    /// Makes an outlet such as `pdu7:12` acknowledge off requests but stay on.
     pub fn jam_outlet(&self, outlet: &str) {
         let file = format!("{}-stuck-{outlet}", self.log_file.display());
         std::fs::write(file, "").expect("a file in the lab");
     }
 
-    /// The switches of both units' outlets of this number, in their order: `pdu7:12 off`.
+    /// Returns the changes of this outlet number on both units, in order, such as `pdu7:12 off`.
     pub fn switches(&self, number: u32) -> Vec<String> {
         let mark = format!(":{number} ");
         read(&self.log_file).lines().filter(|line| line.contains(&mark)).map(Into::into).collect()

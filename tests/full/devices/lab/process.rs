@@ -1,4 +1,4 @@
-//! A component's process, which ends with the test.
+//! Child processes of lab components, which are killed when the test ends.
 
 use super::Lab;
 use nix::sys::signal::{Signal, kill};
@@ -37,12 +37,12 @@ impl Process {
         self
     }
 
-    /// What the program has printed so far.
+    /// Returns the program's output so far.
     pub fn output(&self) -> String {
         read(&self.log_file)
     }
 
-    /// Stops the program where it is. Its ports go on accepting.
+    /// Pauses the program with SIGSTOP. The kernel still accepts connections on its ports.
     pub fn freeze(&self) {
         let pid = Pid::from_raw(self.child.id().cast_signed());
         kill(pid, Signal::SIGSTOP).expect("it is our child");

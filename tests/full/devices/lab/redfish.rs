@@ -1,6 +1,7 @@
-//! The lab's own Redfish BMC, for what the emulators cannot do: count, dawdle and misbehave.
+//! A mock Redfish BMC that, unlike the emulators, can count requests, delay responses and inject
+//! faults.
 //!
-//! This is its HTTPS; the answers come from its [`Firmware`].
+//! This module is the HTTPS server. `RedfishState` produces the responses.
 
 use super::redfish_state::{RedfishFault, RedfishState};
 use super::{Lab, bmc};
@@ -25,11 +26,12 @@ use tokio::runtime::Runtime;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 
-/// The size of a flood.
+/// Bytes of padding in an oversized response.
 pub const FLOOD_BYTES: usize = 100_000_000;
 static SPACES: [u8; 10_000] = [b' '; 10_000];
 
-/// Serves the BMCs of all labs: a socket stays in the network in which it was bound.
+/// Runtime shared by the BMCs of all labs. This works because a socket stays in the network
+/// namespace in which it was bound.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 
 type Shared = Arc<Mutex<RedfishState>>;
@@ -45,7 +47,7 @@ pub struct MockRedfishBmc {
 }
 
 impl MockRedfishBmc {
-    /// Starts the BMC of a machine with a new key, which it has signed itself.
+    /// Starts a machine's BMC with a new key and a self-signed certificate.
     #[track_caller]
     pub fn start(lab: &Lab, machine: u32) -> MockRedfishBmc {
         let key = KeyPair::generate().expect("a key");
@@ -75,7 +77,7 @@ impl MockRedfishBmc {
         MockRedfishBmc { firmware, accepting }
     }
 
-    /// Waits until a path was read so many more times.
+    /// Waits for `more` further requests to `path`.
     #[track_caller]
     pub fn wait_for_reads(&self, path: &str, more: usize) {
         let reads = || self.state().requests.iter().filter(|(_, read)| read == path).count();
@@ -83,13 +85,13 @@ impl MockRedfishBmc {
         eventually(&format!("{path} is read"), || (reads() >= before + more).then_some(()));
     }
 
-    /// Waits until so many resets have come.
+    /// Waits until the BMC has received `count` resets in total.
     #[track_caller]
     pub fn wait_for_resets(&self, count: usize) {
         eventually("the reset arrives", || (self.state().resets.len() >= count).then_some(()));
     }
 
-    /// The BMC's state. It answers nobody while this is held.
+    /// Locks the BMC's state. All responses block while the guard is held.
     pub fn state(&self) -> MutexGuard<'_, RedfishState> {
         lock(&self.firmware)
     }
@@ -135,7 +137,7 @@ async fn handle_request(
     }))
 }
 
-/// A body that announces no length, so that the reader has to count.
+/// An oversized body without a Content-Length, so that the client must enforce its own limit.
 struct FloodBody {
     firmware: Shared,
     sent_bytes: usize,

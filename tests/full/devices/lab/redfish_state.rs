@@ -1,4 +1,4 @@
-//! What the lab's own Redfish BMC answers, and what it remembers of its callers.
+//! The mock Redfish BMC's resources, request handling and request log.
 
 use super::{PASSWORD, USER};
 use base64::Engine;
@@ -18,10 +18,10 @@ const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
 /// Not the usual path, so that only a client that reads the action's target finds it.
 const RESET: &str = "/redfish/v1/Systems/1/Oem/Switch";
 
-/// What is wrong with the answers to a caller who has logged in.
+/// A fault injected into the responses to authenticated requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RedfishFault {
-    /// Each answer is right, behind 100 MB of spaces.
+    /// Each response is valid but preceded by 100 MB of spaces.
     Flood,
     /// Each answer redirects to a new path.
     EndlessRedirects,
@@ -38,29 +38,29 @@ pub enum RedfishFault {
 pub struct RedfishState {
     /// The body for each path.
     pub tree: Value,
-    /// How long each answer takes.
+    /// Delay before each response.
     pub delay: Duration,
-    /// What is wrong with the BMC.
+    /// The injected fault, if any.
     pub fault: Option<RedfishFault>,
-    /// HTTP Basic is neither offered nor taken.
+    /// Requires a Redfish session. HTTP Basic is neither offered nor accepted.
     pub wants_session: bool,
-    /// So many of the next resets are acknowledged and change nothing.
+    /// Number of upcoming resets to acknowledge without changing the power state.
     pub ignores_resets: usize,
-    /// The status of an error that answers each reset, although the reset works.
+    /// HTTP error status to return for each reset, although the reset takes effect.
     pub reset_error: Option<u16>,
     /// While this is set, a reset gets no answer.
     pub holds_resets: bool,
-    /// While this is set, a look at [`UPDATE`] gets no answer.
+    /// While this is set, a request for [`UPDATE`] gets no response.
     pub holds_update: bool,
     /// Method and path of every request.
     pub requests: Vec<(Method, String)>,
-    /// Every password that came, right or wrong.
+    /// Every password received, right or wrong.
     pub passwords: Vec<String>,
     /// The type of every reset.
     pub resets: Vec<String>,
     /// The paths of the open sessions, which are their tokens, too.
     pub sessions: BTreeSet<String>,
-    /// How many bytes of a flood the network has taken.
+    /// Bytes of padding sent so far.
     pub flooded_bytes: usize,
 }
 
@@ -77,7 +77,7 @@ fn error(status: u16, message: &str) -> Response<String> {
 }
 
 impl RedfishState {
-    /// The firmware of a healthy machine whose power is on.
+    /// Returns the state of a healthy, powered-on machine.
     pub fn new(machine: u32) -> RedfishState {
         let link = |path: &str| json!({"@odata.id": path});
         let tree = json!({
@@ -100,7 +100,7 @@ impl RedfishState {
         self.tree[SYSTEM]["Actions"] = json!({"#ComputerSystem.Reset": action});
     }
 
-    /// Shows a task that writes firmware, in a state such as `Running`.
+    /// Adds a firmware update task in a state such as `Running`.
     pub fn set_update_state(&mut self, state: &str) {
         let (service, tasks) = ("/redfish/v1/TaskService", "/redfish/v1/TaskService/Tasks");
         self.tree[ROOT]["Tasks"] = json!({"@odata.id": service});
@@ -109,7 +109,7 @@ impl RedfishState {
         self.tree[UPDATE] = json!({"Name": "BIOS update", "TaskState": state});
     }
 
-    /// Notes a request and answers it.
+    /// Logs a request and returns its response.
     pub fn respond(&mut self, head: &Parts, body: &Value) -> Response<String> {
         let path = head.uri.path().trim_end_matches('/');
         self.requests.push((head.method.clone(), path.to_owned()));
@@ -139,7 +139,7 @@ impl RedfishState {
         }
     }
 
-    /// Whether the answer to a request has to wait.
+    /// Whether the response to this request must be held back.
     pub fn should_stall(&self, head: &Parts) -> bool {
         match head.method {
             Method::POST => self.holds_resets,

@@ -1,7 +1,7 @@
 //! Slurm with munge: a controller, and a `slurmd` for each machine that is alive.
 //!
-//! All of them run on the members' side, where the machines differ by their ports. Only a
-//! container runs its own `slurmd`.
+//! All of them run in the members' network namespace, with one port per machine. Container machines
+//! are the exception and run their own `slurmd`.
 
 use super::process::Process;
 use super::{Lab, host};
@@ -12,7 +12,7 @@ use tiebeam_tests::node::read;
 use tiebeam_tests::program::command;
 use tiebeam_tests::run;
 
-/// Whether Slurm and munge are installed.
+/// Command that checks whether Slurm and munge are installed.
 pub const PROBE: &[&str] = &[
     "sh",
     "-c",
@@ -20,7 +20,7 @@ pub const PROBE: &[&str] = &[
 ];
 /// Slurm's configuration, below the lab's folder.
 pub const CONFIGURATION: &str = "slurm/slurm.conf";
-/// The members' side, as both sides reach it.
+/// The controller's address in the members' namespace, reachable from both namespaces.
 const CONTROLLER: &str = "10.77.0.200";
 const CONTROLLER_PORT: u16 = 6817;
 
@@ -65,13 +65,13 @@ fn start_munge(lab: &Lab, folder: &str) -> Process {
 }
 
 impl Slurm {
-    /// Starts a scheduler for so many machines; returns when those that are alive are idle.
+    /// Starts Slurm for `machines` nodes and waits until those in `alive` are idle.
     #[track_caller]
     pub fn start(lab: &Lab, machines: u32, alive: &[&str]) -> Slurm {
         Slurm::start_at(lab, machines, alive, |_| Ipv4Addr::LOCALHOST)
     }
 
-    /// Starts a scheduler for so many containers, which are booted afterwards.
+    /// Starts Slurm for `machines` containers, which the caller boots afterwards.
     #[track_caller]
     pub fn for_containers(lab: &Lab, machines: u32) -> Slurm {
         Slurm::start_at(lab, machines, &[], host)
@@ -81,7 +81,7 @@ impl Slurm {
     fn start_at(lab: &Lab, machines: u32, alive: &[&str], address: fn(u32) -> Ipv4Addr) -> Slurm {
         let folder = lab.folder.join("slurm").display().to_string();
         let configuration = lab.write(CONFIGURATION, &configuration(&folder, machines, address));
-        // With version 2 of control groups, `slurmd` would ask systemd for one.
+        // Force cgroup v1, because with v2 `slurmd` would ask systemd for a cgroup.
         lab.write("slurm/cgroup.conf", "CgroupPlugin=cgroup/v1\n");
         let mut others = vec![start_munge(lab, &folder)];
         let mut slurmctld = program(&configuration, "slurmctld", &["-D", "-c"]);
@@ -96,7 +96,7 @@ impl Slurm {
         slurm
     }
 
-    /// What `sinfo` says of a machine: its state, once for each partition.
+    /// Returns a machine's state from `sinfo`, once for each partition.
     #[track_caller]
     pub fn states(&self, name: &str) -> Vec<String> {
         let mut sinfo = program(&self.configuration, "sinfo", &["-hN", "-o", "%T", "-n", name]);
@@ -117,7 +117,7 @@ impl Slurm {
         run(scontrol.arg(format!("reason={reason}")), "").ok();
     }
 
-    /// The reason of a machine, or `none`.
+    /// Returns a machine's drain or down reason, or `none`.
     #[track_caller]
     pub fn reason(&self, name: &str) -> String {
         let mut sinfo = program(&self.configuration, "sinfo", &["-h", "-o", "%E", "-n", name]);
@@ -143,7 +143,7 @@ impl Slurm {
         run(&mut squeue, "").ok().lines().map(str::to_owned).collect()
     }
 
-    /// From now on the controller accepts and says nothing.
+    /// Pauses the controller, so that it accepts connections but never responds.
     pub fn freeze(&self) {
         self.controller.freeze();
     }

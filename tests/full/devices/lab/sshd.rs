@@ -9,12 +9,12 @@ use tiebeam_tests::node::read;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{TestNode, run};
 
-/// Whether OpenSSH is installed.
+/// Command that checks whether OpenSSH is installed.
 pub const PROBE: &[&str] = &["sh", "-c", "test -x /usr/sbin/sshd && ssh -V"];
-/// The name of the key that every daemon lets in.
+/// The name of the client key that every daemon accepts.
 pub const KEY: &str = "ssh-a";
 
-/// The file of the private key of this name, which is made at the first call.
+/// Returns the path of the named private key, generating the key on first use.
 #[track_caller]
 fn key_file(lab: &Lab, name: &str) -> PathBuf {
     let file = lab.folder.join(name);
@@ -24,7 +24,7 @@ fn key_file(lab: &Lab, name: &str) -> PathBuf {
     file
 }
 
-/// Stores the private key of this name as a credential, and gives its text.
+/// Stores the named private key as a credential and returns the key.
 #[track_caller]
 pub fn store_key(lab: &Lab, node: &TestNode, name: &str) -> String {
     let key = read(&key_file(lab, name));
@@ -32,12 +32,12 @@ pub fn store_key(lab: &Lab, node: &TestNode, name: &str) -> String {
     key
 }
 
-/// The field `ssh` of a device that is entered with [`KEY`].
+/// Returns the `ssh` field for a device that accepts [`KEY`].
 pub fn login() -> Value {
     json!({"user": "root", "credential": KEY})
 }
 
-/// Writes the settings of a daemon with a new host key, and gives their path.
+/// Writes an sshd configuration with a new host key and returns its path.
 #[track_caller]
 pub(super) fn settings_file(lab: &Lab, address: Ipv4Addr, lines: &str) -> String {
     let name = format!("sshd-{address}");
@@ -56,7 +56,7 @@ pub(super) fn settings_file(lab: &Lab, address: Ipv4Addr, lines: &str) -> String
 pub struct Sshd(Process);
 
 impl Sshd {
-    /// Starts a daemon with a new host key. The unspecified address stands for all machines.
+    /// Starts a daemon with a new host key. With the unspecified address, it serves all machines.
     #[track_caller]
     pub fn start(lab: &Lab, address: Ipv4Addr) -> Sshd {
         Sshd::start_with(lab, address, "")
@@ -65,17 +65,19 @@ impl Sshd {
     /// As [`Sshd::start`], with one more line of settings.
     #[track_caller]
     pub fn start_with(lab: &Lab, address: Ipv4Addr, line: &str) -> Sshd {
-        // The daemon insists on this empty folder, which its unit would make.
+        // `sshd` requires this empty directory, which its systemd unit normally creates.
         std::fs::create_dir_all("/run/sshd").expect("root may make it");
         let name = format!("sshd-{address}");
-        // Logins end up on the host of the tests. Its users and the Slurm jobs of other tests must
-        // not make a device busy, and no mistake in a test may reboot it.
+        // Stub these programs, because ssh sessions run on the test host. The host's users and
+        // other tests' Slurm jobs must not make a device busy, and a faulty test must not reboot
+        // the host.
         if !lab.folder.join("stubs").exists() {
             for program in ["ps", "systemctl", "who"] {
                 lab.write_script(&format!("stubs/{program}"), "");
             }
         }
-        // With another HOME the shell reads no start-up file of whoever runs the tests.
+        // Override HOME, so that the shell does not read the start-up files of the user running the
+        // tests.
         let home = lab.folder.display();
         let lines = format!("SetEnv HOME={home} PATH={home}/stubs:/usr/bin:/bin\n{line}");
         let settings = settings_file(lab, address, &lines);
@@ -84,12 +86,12 @@ impl Sshd {
         Sshd(process.wait_until_ready(|process| process.output().contains("Server listening")))
     }
 
-    /// How many logins have worked.
+    /// Returns the number of successful logins.
     pub fn login_count(&self) -> usize {
         self.0.output().matches("Accepted publickey").count()
     }
 
-    /// From now on the daemon accepts and says nothing.
+    /// Pauses the daemon, so that it accepts connections but never responds.
     pub fn freeze(&self) {
         self.0.freeze();
     }

@@ -1,6 +1,7 @@
 //! A machine that takes each step of a reboot only when the test says so.
 //!
-//! It has a real `sshd` and the lab's Redfish BMC. Its boot id is a file, and its reboot a script.
+//! The machine has a real `sshd` and a mock Redfish BMC. A file holds its boot id, and a script
+//! replaces its reboot command.
 
 use super::redfish::MockRedfishBmc;
 use super::sshd::{self, Sshd};
@@ -10,11 +11,11 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::TestNode;
 use tiebeam_tests::node::read;
 
-/// The registered and trusted device `m1`, `m2`, ….
+/// A registered and trusted device named `m1`, `m2`, …, whose reboot the test controls.
 pub struct SteppedMachine<'a> {
     /// The name of the device.
     pub name: String,
-    /// Its BMC, whose requests do nothing to the machine.
+    /// The machine's BMC. Requests to it do not affect the machine.
     pub bmc: MockRedfishBmc,
     machine: u32,
     lab: &'a Lab,
@@ -22,7 +23,7 @@ pub struct SteppedMachine<'a> {
 }
 
 impl<'a> SteppedMachine<'a> {
-    /// Starts machines 1 to `N`. They are up, and have all the time that a test can take.
+    /// Starts machines 1 to `N`. They are up, and their timeouts are longer than any test.
     #[track_caller]
     pub fn start<const N: usize>(lab: &'a Lab, node: &TestNode) -> [SteppedMachine<'a>; N] {
         sshd::store_key(lab, node, sshd::KEY);
@@ -49,23 +50,24 @@ impl<'a> SteppedMachine<'a> {
         puppet
     }
 
-    /// Writes a file in the machine's folder, and gives its path.
+    /// Writes a file in the machine's directory and returns its path.
     pub fn write(&self, file: &str, text: &str) -> String {
         self.lab.write(&format!("{}/{file}", self.name), text)
     }
 
-    /// Sets what a request by ssh runs in the machine's folder, and gives the script's path.
+    /// Sets the script that a reboot request by ssh runs in the machine's directory. Returns its
+    /// path.
     pub fn set_reboot_script(&self, script: &str) -> String {
         self.write("reboot", &format!("cd \"${{0%/*}}\" || exit\necho >>requests\n{script}\n"))
     }
 
-    /// A request by ssh gets no answer until the machine has booted, or the test is over.
+    /// Makes reboot requests by ssh block until the machine has booted or the test has ended.
     pub fn hold_requests(&self) {
         let alive = format!("[ -d /proc/{} ]", std::process::id());
         self.set_reboot_script(&format!("while grep -q first boot && {alive}; do sleep 0.2; done"));
     }
 
-    /// How many requests to reboot have come by ssh.
+    /// Returns the number of reboot requests received by ssh.
     pub fn requests(&self) -> usize {
         read(&self.lab.folder.join(&self.name).join("requests")).lines().count()
     }
@@ -78,12 +80,12 @@ impl<'a> SteppedMachine<'a> {
         });
     }
 
-    /// Sets how much of the machine answers.
+    /// Sets the machine's reachability.
     pub fn set_reachability(&self, reach: Reach) {
         self.lab.set_reachability(self.machine, reach);
     }
 
-    /// The machine is up, with another boot id than at first.
+    /// Finishes the reboot by changing the boot id and making the machine reachable.
     pub fn finish_boot(&self) {
         self.write("boot", "second");
         self.set_reachability(Reach::Open);

@@ -1,4 +1,4 @@
-//! OpenStack's Redfish emulator, sushy-tools. Its power follows a request after 1 to 11 seconds.
+//! OpenStack's Redfish emulator, sushy-tools. A power request takes effect after 1 to 11 seconds.
 
 use super::process::Process;
 use super::{GROUP, Lab, USER, bmc};
@@ -7,7 +7,8 @@ use std::net::TcpStream;
 use tiebeam_tests::need;
 use tiebeam_tests::program::{command, profile_folder};
 
-/// The lab's password by bcrypt, at the lowest cost: the emulator hashes at every request.
+/// bcrypt hash of the lab's password. The cost is minimal because the emulator verifies it on every
+/// request.
 const PASSWORD_HASH: &str = "$2b$04$p0XFwZM8lH.Yibbcdp/71Ow2nIzKHiZG3GdrSEiu1flDk6rKd/9jW";
 
 /// The id and UUID of a machine's system.
@@ -19,8 +20,8 @@ pub fn system(machine: u32) -> String {
 pub struct Sushy(Process);
 
 impl Sushy {
-    /// Starts one BMC for these machines, each `On` or `Off`, at the address of the first one's.
-    /// `None` if the emulator cannot be installed.
+    /// Starts one BMC for all these machines, each `On` or `Off`, at the first machine's BMC
+    /// address. Returns `None` if the emulator cannot be installed.
     #[track_caller]
     pub fn start(lab: &Lab, machines: &[(u32, &str)]) -> Option<Sushy> {
         let packages = profile_folder().with_file_name("sushy-tools").display().to_string();
@@ -54,7 +55,7 @@ impl Sushy {
         Some(Sushy(process.wait_until_ready(|_| TcpStream::connect((address, 443)).is_ok())))
     }
 
-    /// How many requests to change the power of this machine have come.
+    /// Returns the number of power requests received for this machine.
     pub fn resets(&self, machine: u32) -> usize {
         let request = format!("POST /redfish/v1/Systems/{}/Actions", system(machine));
         self.0.output().matches(&request).count()

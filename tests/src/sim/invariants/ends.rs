@@ -1,4 +1,4 @@
-//! Invariants of everything: at times while a run goes on, and at its end on every node.
+//! Global invariants, checked periodically during a run and on every node at its end.
 
 use super::super::apply::apply_entry;
 use super::super::history::{self, HashedRecord};
@@ -16,7 +16,7 @@ use tiebeam_replica::env::mem::MemDisk;
 /// All secrets of the simulation begin like this.
 const SECRET: &[u8] = b"canary";
 
-/// What can be looked at while the nodes run.
+/// Checks the invariants that can be checked while the nodes run.
 pub(in super::super) fn check_running<'a>(
     ledger: &mut Ledger,
     disks: impl Iterator<Item = &'a MemDisk>,
@@ -27,7 +27,7 @@ pub(in super::super) fn check_running<'a>(
     chain_is_intact(ledger)
 }
 
-/// Everything of one node, at the end: it is healed, has applied all, and its history is synced.
+/// Final check of one node, which must be healed, fully applied and have its history synced.
 pub(in super::super) fn check_node_at_end(
     ledger: &mut Ledger,
     disk: &MemDisk,
@@ -43,7 +43,7 @@ pub(in super::super) fn check_node_at_end(
     })
 }
 
-/// Everything of the run, at the end. All nodes were found equal.
+/// Final check of the run, after all nodes were found equal.
 pub(in super::super) fn check_run_at_end(ledger: &mut Ledger, state: &State) -> CheckResult {
     check_running(ledger, std::iter::empty())?;
     for (path, history) in &mut ledger.registers {
@@ -59,7 +59,7 @@ pub(in super::super) fn check_run_at_end(ledger: &mut Ledger, state: &State) -> 
     require(unfinished.is_none(), (7, "jobs_end_in_time"), || format!("{unfinished:?}"))
 }
 
-/// 1: what a caller was told of a change is in the history: same job, same revision, same hash.
+/// Invariant 1: every acknowledged change is in the history with the same job, revision and hash.
 pub(super) fn acknowledged_changes_survive(
     ledger: &Ledger,
     records: &[JobRecord],
@@ -83,8 +83,8 @@ pub(super) fn acknowledged_changes_survive(
     Ok(())
 }
 
-/// 2: what callers saw of a register has an order that explains it: looked at whenever a call on it
-/// ends and none is under way.
+/// Invariant 2: the calls on a register are linearizable. Checked whenever a call on it ends and no
+/// other is in flight.
 pub(in super::super) fn registers_are_linearizable(
     ledger: &mut Ledger,
     path: &'static str,
@@ -98,15 +98,15 @@ fn require_linearizable(path: &str, judged: Result<(), String>) -> CheckResult {
     judged.or_else(|why| require(false, name, || format!("{path}: {why}")))
 }
 
-/// 6: a job that did not end well changed nothing, and one is in doubt only with evidence: it
-/// ran commands, and the end of one was not known.
+/// Invariant 6: an unsuccessful job changed nothing. A job may be indeterminate only if it ran
+/// commands and the result of one was unknown.
 pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (6, "effects_happen_once");
     for record in records {
         let doubt = record.outcome == Some(Outcome::Indeterminate);
         // The last command may have ended between the decision and its entry.
         let evidence = record.commands.iter().any(|command| command.name != "config_change");
-        // Only a story brings other code.
+        // Only scripted scenarios change a job's code.
         let text = record.result.result_desc.as_deref().unwrap_or_default();
         let same = !ledger.watched || !text.contains("code changed");
         require((!doubt || evidence) && same, name, || {
@@ -133,8 +133,8 @@ pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) ->
     Ok(())
 }
 
-/// 10: a job that was told to be cancelled ended so and did nothing; one that was told to stop has
-/// an end; and none is cancelled that nobody asked for.
+/// Invariant 10: a job reported as `cancelled` ended so and ran nothing, a job reported as
+/// `stopping` has an outcome, and no job is cancelled without a request.
 pub(super) fn cancels_match_outcomes(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (10, "cancels_are_definite");
     let sequence = |record: &JobRecord| tiebeam_core::job::parse_job_id(&record.job).map(|id| id.1);
@@ -161,7 +161,7 @@ pub(super) fn cancels_match_outcomes(ledger: &Ledger, records: &[JobRecord]) -> 
     Ok(())
 }
 
-/// 11: the records that apply made follow each other. Looks at what is new since the last look.
+/// Invariant 11: applied records form a chain. Checks only the records added since the last call.
 fn chain_is_intact(ledger: &mut Ledger) -> CheckResult {
     for record in &ledger.records[ledger.verified.index as usize..] {
         let follows = ledger.verified.extend(&record.canonical) == record.link;
@@ -186,7 +186,7 @@ fn records_are_archived_once(
     require(same, name, || "the history is not what apply archived".to_owned())
 }
 
-/// 11: every job that somebody was told of is in the history once.
+/// Invariant 11: every job whose id was issued is in the history exactly once.
 fn every_job_has_one_record(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (11, "records_are_archived_once");
     let ids: BTreeSet<&str> = records.iter().map(|record| &*record.job).collect();
@@ -204,7 +204,7 @@ fn secrets_are_nowhere(ledger: &Ledger, disk: &MemDisk) -> CheckResult {
     no_secret(disk.find(|bytes| memmem::find(bytes, SECRET).is_some()))
 }
 
-/// 16, in what was written since the last look.
+/// Invariant 16, for data written since the last check.
 fn no_secret_in_new_writes(ledger: &Ledger, disk: &MemDisk) -> CheckResult {
     if ledger.secrets.is_empty() {
         return Ok(());
@@ -216,7 +216,7 @@ fn no_secret(found: Option<String>) -> CheckResult {
     require(found.is_none(), (16, "secrets_are_nowhere"), || format!("a secret is in {found:?}"))
 }
 
-/// 18: all entries from the first one lead to the same State, byte for byte.
+/// Invariant 18: replaying the full log yields the same State, byte for byte.
 fn replay_matches_state(ledger: &Ledger, state: &State) -> CheckResult {
     let mut again = ledger.genesis.clone();
     for entry in &ledger.entries {

@@ -1,5 +1,5 @@
-//! Invariants of single entries: looked at when an entry is applied for the first time, on
-//! whichever node is first, and again on every other node and replay.
+//! Per-entry invariants, checked when an entry is first applied on any node, and again on every
+//! other node and replay.
 
 use super::super::clients::REGISTERS;
 use super::super::ledger::{Ledger, StateFingerprint};
@@ -49,8 +49,7 @@ impl Applied<'_> {
     }
 }
 
-/// Looks at one applied entry: one that is new, or one that another node, or a former life of this
-/// one, has applied already.
+/// Checks an applied entry. It may be new, or already applied by another node or before a restart.
 pub(in super::super) fn after_entry(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let place = Ledger::position(applied.entry.index);
     if place < ledger.entries.len() {
@@ -103,7 +102,7 @@ fn record_writes(ledger: &mut Ledger, applied: &Applied) {
     }
 }
 
-/// 3: a revision is the one before and one, and has one hash for ever.
+/// Invariant 3: revisions increase by one, and a revision's hash never changes.
 fn revisions_increase_and_keep_their_hash(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let (before, after) = (applied.before, applied.after);
     let name = (3, "revisions_increase_and_keep_their_hash");
@@ -153,14 +152,15 @@ fn effects_happen_once(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     })
 }
 
-/// 10: what a caller was told of a cancel is what became of the job.
+/// Invariant 10: the response to a cancel matches what happened to the job.
 fn cancels_are_definite(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let name = (10, "cancels_are_definite");
     if let (Some(Body::Cancel(cancel)), ApplyResult::Cancel(result)) =
         (applied.proposal.map(|proposal| &proposal.body), applied.answer)
     {
         if cancel.late {
-            // Nobody asked for it: the job waited beyond its deadline, or has begun meanwhile.
+            // No user requested this cancel. The job waited past its deadline, or has started
+            // since.
             return require(*result == "too_late", name, || {
                 format!("job {} was {result}", cancel.job)
             });
@@ -202,7 +202,7 @@ fn records_follow_each_other(ledger: &mut Ledger, applied: &Applied) -> CheckRes
     Ok(())
 }
 
-/// 14: a job that took effect was its user's to do, in the State before it.
+/// Invariant 14: a job that took effect was authorized for its user in the preceding State.
 fn nobody_does_what_they_may_not(applied: &Applied) -> CheckResult {
     let Some(submission) = applied.submission() else { return Ok(()) };
     let ApplyResult::Job { record: Some(record), id } = applied.answer else { return Ok(()) };
@@ -232,7 +232,8 @@ fn nodes_are_the_same(ledger: &Ledger, applied: &Applied) -> CheckResult {
     Ok(())
 }
 
-/// 23, 24: what is proposed is proposed by a member; members change one at a time, and one votes.
+/// Invariants 23 and 24: only members propose, membership changes by one member at a time, and at
+/// least one voter remains.
 fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> CheckResult {
     let (before, after) = (applied.before, applied.after);
     if let Some(proposal) = applied.proposal {
@@ -258,7 +259,8 @@ fn members_change_one_by_one(ledger: &mut Ledger, applied: &Applied) -> CheckRes
     Ok(())
 }
 
-/// 8: no job waits for a command on a node that is no member: it ended, if without a known end.
+/// Invariant 8: no job waits for a command on a removed node. Such a command has ended, possibly
+/// with an unknown result.
 fn no_job_waits_for_removed_node(applied: &Applied) -> CheckResult {
     let after = applied.after;
     for job in after.running.iter().filter_map(|sequence| after.jobs.get(sequence)) {
@@ -271,7 +273,7 @@ fn no_job_waits_for_removed_node(applied: &Applied) -> CheckResult {
     Ok(())
 }
 
-/// 22: a rollback gives nobody a login or a password back.
+/// Invariant 22: a rollback never re-enables a user or restores a password.
 fn rollbacks_bring_no_login_back(applied: &Applied) -> CheckResult {
     let name = (22, "rollbacks_bring_no_login_back");
     if applied.submission().is_none_or(|submission| &*submission.name != "config_rollback") {

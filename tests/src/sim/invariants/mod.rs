@@ -1,9 +1,9 @@
 //! The invariants, each a function with a name. A number is for scripts and
 //! reports, and never gets another meaning.
 //!
-//! `entries` looks at every entry that is applied, `nodes` at what single nodes do, `ends` at
-//! everything. They read the observer's notes and the simulated disks; they change nothing but the
-//! notes. Where a number is held elsewhere than here, or only in part here:
+//! `entries` checks every applied entry, `nodes` the behaviour of single nodes, and `ends` the
+//! whole run. They read the ledger and the simulated disks, and modify only the ledger. These
+//! invariants are checked partly or entirely elsewhere:
 //!
 //! | number | held here by | and by |
 //! |---|---|---|
@@ -37,7 +37,7 @@ pub struct Violation {
     pub number: u32,
     /// Its name.
     pub invariant: &'static str,
-    /// What was seen.
+    /// Details of the violation.
     pub detail: String,
 }
 
@@ -60,7 +60,7 @@ fn require(
 /// A job's id, how it ended, its revision and its warnings.
 type JobEnd = (String, Option<Outcome>, Option<u64>, Vec<String>);
 
-/// What a run came to, without the times that are displayed.
+/// The result of a run, without wall-clock times.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RunFingerprint {
     revisions: Vec<[u8; 32]>,
@@ -84,7 +84,7 @@ impl RunFingerprint {
     }
 }
 
-/// 19: the same run with and without jumps of the wall clock came to the same.
+/// Invariant 19: a run has the same result with and without wall-clock jumps.
 pub(super) fn wall_clocks_change_nothing(
     with: &RunFingerprint,
     without: &RunFingerprint,

@@ -1,4 +1,4 @@
-//! Invariants of what single nodes do: lead, answer, start commands, come back.
+//! Per-node invariants: leading, answering, starting commands and restarting.
 
 use super::super::agent::CommandId;
 use super::super::ledger::{Ledger, StateFingerprint};
@@ -12,11 +12,11 @@ use tiebeam_proto::record::JobRecord;
 use tiebeam_replica::membership::Membership;
 use tiebeam_replica::node::Halt;
 
-/// Entries that a learner may lack when its seat as a voter takes effect: what came since its
-/// operator looked.
+/// Maximum lag of a learner when its promotion takes effect. Allows for entries appended since the
+/// operator checked.
 const PROMOTION_LAG_MAX: u64 = 500;
 
-/// 1, at the start of a node that is alone: the log reaches at least as far as somebody was told.
+/// Invariant 1, when a single node starts: its log contains every acknowledged entry.
 pub(in super::super) fn acknowledged_entries_are_there(ledger: &Ledger, last: u64) -> CheckResult {
     let acknowledged = ledger.acknowledged_index;
     require(last >= acknowledged, (1, "acknowledged_changes_survive"), || {
@@ -24,8 +24,8 @@ pub(in super::super) fn acknowledged_entries_are_there(ledger: &Ledger, last: u6
     })
 }
 
-/// 1, at the start of any node: the log still has what the node had promised to keep. Every answer
-/// rests on a majority of such promises.
+/// Invariant 1, when any node starts: its log still has every entry that it reported as durable.
+/// Each response relies on a majority of such reports.
 pub(in super::super) fn durable_entries_survive(promised: u64, last: u64) -> CheckResult {
     require(last >= promised, (1, "acknowledged_changes_survive"), || {
         format!("entry {promised} was durable on this node, its log ends at {last}")
@@ -63,7 +63,7 @@ pub(in super::super) fn jobs_end_in_time<'a>(
     Ok(())
 }
 
-/// 7: after everything was healed, there is a master and every node has what it has.
+/// Invariant 7: after healing, there is one master and all nodes have caught up with it.
 pub(in super::super) fn the_cluster_comes_back(
     machines: &[&Machine],
     waited_us: u64,
@@ -82,9 +82,11 @@ pub(in super::super) fn the_cluster_comes_back(
     })
 }
 
-/// 8: a command starts once, under an intent that the log holds, and not after its fence. 10: the
-/// order for it was given by a daemon that knew of no cancel: `ordered_at` is how far it had
-/// applied. The shim begins whatever the daemon hears afterwards; it is stopped then.
+/// Invariant 8: a command starts once, under a logged intent, and never after its fence.
+///
+/// Invariant 10: the daemon that launched it had not applied a cancel. `ordered_at` is its applied
+/// index at the launch. A later cancel does not prevent the shim from starting, but stops it
+/// afterwards.
 pub(in super::super) fn commands_start_once(
     ledger: &mut Ledger,
     name: &CommandId,
@@ -132,7 +134,7 @@ pub(in super::super) fn a_failed_disk_is_silent(may: bool, index: u64) -> CheckR
     })
 }
 
-/// 13: a node that starts from a damaged folder starts with a State that was there.
+/// Invariant 13: a node that starts from a damaged directory has a State that really existed.
 pub(in super::super) fn damage_is_detected(
     ledger: &Ledger,
     state: &State,
@@ -146,7 +148,7 @@ pub(in super::super) fn damage_is_detected(
     )
 }
 
-/// 13: a node that starts from a damaged folder knows everything that it knew.
+/// Invariant 13: a node that starts from a damaged directory has lost no acknowledged entry.
 pub(in super::super) fn damage_hides_nothing(
     ledger: &Ledger,
     state: &State,
@@ -190,7 +192,7 @@ pub(in super::super) fn no_assertion_fails(text: String) -> Violation {
     Violation { number: 17, invariant: "no_assertion_fails", detail: text }
 }
 
-/// 18: a State that came as a leader's snapshot is the one that its entries lead to.
+/// Invariant 18: an installed snapshot equals the State that its entries produce.
 pub(in super::super) fn installed_states_are_known(ledger: &Ledger, state: &State) -> CheckResult {
     require(
         ledger.fingerprint(state.applied) == Some(StateFingerprint::new(state)),
@@ -204,15 +206,15 @@ pub(in super::super) fn who_leads_has_the_history(process: &Process) -> CheckRes
     history_is_complete(process.identity.node, process.archive.gap().map(|gap| gap.last))
 }
 
-/// 20: the same, of a node and the newest record that it lacks.
+/// Invariant 20 for one node. `lacks` is the newest record that is missing from its history.
 pub(super) fn history_is_complete(node: u32, lacks: Option<u64>) -> CheckResult {
     require(lacks.is_none(), (20, "who_leads_has_the_history"), || {
         format!("node {node} leads and lacks record {lacks:?}")
     })
 }
 
-/// 20: what no log has any more is in the histories of a majority: the records of a prefix that a
-/// node drops, as far down as its own history is whole.
+/// Invariant 20: the records of a compacted log prefix are in the histories of a majority, back to
+/// the start of the compacting node's contiguous history.
 pub(in super::super) fn what_is_dropped_is_in_histories(
     ledger: &Ledger,
     own: u64,
@@ -247,7 +249,7 @@ pub(in super::super) fn requests_are_answered(open: usize, waited_us: u64) -> Ch
     })
 }
 
-/// 23: who was removed answers no read that was sent after the removal was known.
+/// Invariant 23: a removed node answers no read that was sent after its removal was known.
 pub(in super::super) fn removed_node_is_silent(
     sent_us: u64,
     removed_us: Option<u64>,
@@ -275,8 +277,8 @@ pub(in super::super) fn membership_matches_state(state: &State, group: &Membersh
     })
 }
 
-/// 24: a voter's seat is given to a node that has nearly everything: `held` is what is durable on
-/// it, if it has a disk.
+/// Invariant 24: only a nearly caught-up node is promoted to voter. `held` is its last durable
+/// index, or `None` if it has no disk.
 pub(in super::super) fn new_voter_is_caught_up(
     raft_id: u64,
     index: u64,
@@ -288,14 +290,14 @@ pub(in super::super) fn new_voter_is_caught_up(
     })
 }
 
-/// 25: a master whose disk does not answer leaves its place to a voter whose disk does.
+/// Invariant 25: a master with a hung disk hands over to a voter with a working one.
 pub(in super::super) fn a_master_whose_disk_hangs_goes(since_us: u64, most_us: u64) -> CheckResult {
     require(since_us <= most_us, (25, "a_master_whose_disk_hangs_goes"), || {
         format!("it has led for {since_us} µs without a disk")
     })
 }
 
-/// 26: each member hears soon that an entry is committed, and not with the next heartbeat.
+/// Invariant 26: every member learns of a commit promptly, without waiting for the next heartbeat.
 pub(in super::super) fn commits_are_told_to_all(since_us: u64, most_us: u64) -> CheckResult {
     require(since_us <= most_us, (26, "commits_are_told_to_all"), || {
         format!("a member that is well has not heard of a commit for {since_us} µs")

@@ -1,4 +1,4 @@
-//! Each invariant has a planted State or history that violates it, and one beside it that does not.
+//! Tests each invariant against a State or history that violates it and one that does not.
 
 use super::super::ledger::{Acknowledged, Ledger, StateFingerprint};
 use super::super::linearizability::{AppliedWrite, ObservedCall, RegisterOp, RegisterResult};
@@ -75,7 +75,7 @@ impl Step {
     }
 }
 
-/// A ledger with one change in it, and the State behind it.
+/// Returns a ledger with one change, and the State after that change.
 fn seeded_ledger() -> (Ledger, State) {
     let first = step(&state(), change(&state(), "config_set", 1));
     let mut ledger = Ledger::new(state());

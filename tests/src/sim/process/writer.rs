@@ -1,4 +1,4 @@
-//! The log writer's turn: groups and leaders' snapshots become durable, in their order.
+//! The log writer: makes write groups and leaders' snapshots durable, in order.
 
 use super::{Batch, Halt, Process, WriterTask, chain_head};
 use crate::sim::injected_bugs::InjectedBug;
@@ -9,7 +9,7 @@ use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{Input, WriteBatch};
 
 impl Process {
-    /// The log writer's turn: everything that waits. Returns the newest group written.
+    /// Writes all queued work. Returns the newest group written.
     pub(in super::super) fn write(&mut self) -> Result<Option<u64>, Halt> {
         self.crash_point("persist.before")?;
         let mut newest = None;
@@ -43,7 +43,7 @@ impl Process {
         Ok(newest)
     }
 
-    /// The node learns what is written; apply takes a snapshot over only after that.
+    /// Reports a written group to the replica. Only then is an installed snapshot passed to apply.
     pub(in super::super) fn persisted(&mut self, group: u64) {
         self.receive(Input::Persisted { group });
         if self.installed_group.is_some_and(|installed| installed <= group) {
@@ -72,7 +72,7 @@ impl Process {
         Ok(())
     }
 
-    /// Makes a leader's snapshot durable: the history leaps, then the snapshot gets its name.
+    /// Makes a leader's snapshot durable: starts a new history extent, then saves the snapshot.
     fn install(&mut self, meta: SnapshotMeta, body: Vec<u8>) -> Result<Batch, Halt> {
         self.crash_point("install.before")?;
         let state = state_bytes::decode(&body).map_err(|error| Halt::Exits(error.to_string()))?;

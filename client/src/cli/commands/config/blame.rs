@@ -25,7 +25,8 @@ impl Blame {
     }
 }
 
-/// A list of `{path, revision, job, user, time}`, or the same by path.
+/// Renders a table from a list of `{path, revision, job, user, time}`, or from a map of such
+/// entries by path.
 pub fn render(blame: &Value, screen: &Screen) -> String {
     let rows: Vec<Vec<_>> = match blame {
         _ if screen.json => return screen.render_value(blame),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 /// A change that awaits confirmation.
 pub(super) struct PendingChange<'a> {
-    /// The job that does it.
+    /// The job that makes the change.
     pub job: &'a str,
     /// The path that changes.
     pub path: &'a str,
@@ -24,13 +24,13 @@ pub(super) struct PendingChange<'a> {
     pub reason: Option<String>,
     /// Skips the confirmation.
     pub yes: bool,
-    /// The [`last_change`] at the time when the person read the old value, if that was earlier.
+    /// The [`last_change`] at the time the user read the old value, if that was in an earlier step.
     pub base_revision: Option<Value>,
 }
 
 impl PendingChange<'_> {
-    /// Shows the diff, asks, and makes the change unless something else has changed there since.
-    /// `params` makes the job's parameters with what `expect_revision` is to be.
+    /// Shows the diff, asks for confirmation, and applies the change unless the path has changed
+    /// meanwhile. `params` builds the job's parameters from the value for `expect_revision`.
     pub(super) fn confirm_and_run(
         self,
         session: &mut Session,
@@ -60,8 +60,8 @@ impl PendingChange<'_> {
     }
 }
 
-/// Shows the diff of a job that knows no `expect_revision`, asks the question if there is one, and
-/// runs the job.
+/// Runs a job that has no `expect_revision` parameter. If `question` is set, shows the diff and
+/// asks for confirmation first.
 pub(super) fn confirm_and_apply(
     session: &mut Session,
     job: &str,
@@ -105,8 +105,8 @@ fn apply_change(
     Ok(Exit::Ok)
 }
 
-/// The revision of the last change at or below a path. It is read before the diff, so that a change
-/// in between is a conflict. Null if it is older than the log reaches.
+/// The revision of the last change at or below a path, or null if the log does not reach back that
+/// far. Call it before computing the diff, so that a change in between causes a conflict.
 pub(super) fn last_change(session: &mut Session, path: &str) -> Result<Value, Failure> {
     let params = params([("path", json!(path)), ("limit", json!(1))]);
     let log = run_job(session, "config_log", params, &StartOptions::default())?;

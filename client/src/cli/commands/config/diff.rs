@@ -34,7 +34,8 @@ impl Diff {
     }
 }
 
-/// The revision before the newest one. Numbers may have gaps, so the log is asked.
+/// The revision before the newest one. It is read from the log, because revision numbers may have
+/// gaps.
 fn previous_revision(session: &mut Session) -> Result<Value, Failure> {
     let log =
         run_job(session, "config_log", params([("limit", json!(2))]), &StartOptions::default())?;

@@ -55,7 +55,7 @@ impl Edit {
         };
         let result = change.confirm_and_run(session, |expected| {
             let mut params = params([("path", json!(self.path)), ("expect_revision", expected)]);
-            // Null is a value here, so it must not be left out like an option.
+            // Set `value` directly, because null is a valid value and `params` drops nulls.
             params["value"] = value.clone();
             params
         });
@@ -67,7 +67,7 @@ impl Edit {
     }
 }
 
-/// Writes a new file that nobody else can read.
+/// Writes `text` to a new temporary file that only the owner can read.
 fn write_temp_file(text: &str) -> Result<PathBuf, Failure> {
     let name = format!("tiebeam-{}.yaml", uuid::Uuid::now_v7().simple());
     let path = std::env::temp_dir().join(name);
@@ -83,7 +83,7 @@ fn write_temp_file(text: &str) -> Result<PathBuf, Failure> {
 fn run_editor(path: &Path) -> Result<String, Failure> {
     let named = ["VISUAL", "EDITOR"].iter().find_map(|name| std::env::var(name).ok());
     let editor = named.filter(|text| !text.trim().is_empty()).unwrap_or_else(|| "vi".to_owned());
-    // With its arguments, as in `code --wait`.
+    // The editor setting may include arguments, as in `code --wait`.
     let mut words = editor.split_whitespace();
     let program = words.next().unwrap_or("vi");
     let status = Command::new(program).args(words).arg(path).status();
@@ -102,6 +102,6 @@ fn run_editor(path: &Path) -> Result<String, Failure> {
 }
 
 fn remove(path: &Path) {
-    // A leftover is harmless in the temporary directory.
+    // Ignore errors, because a leftover file in the temporary directory is harmless.
     let _ = std::fs::remove_file(path);
 }

@@ -43,7 +43,7 @@ impl Import {
         if !left_out.is_empty() {
             session.note(&format!("not imported: {}", left_out.join(", ")));
         }
-        // Said only if it matters: an older master does not know this parameter.
+        // Send `nulls` only when needed, because an older master does not know this parameter.
         let nulls = if contains_null(&value) { json!("keep") } else { Value::Null };
         let change = PendingChange {
             job: "config_merge",
@@ -118,7 +118,7 @@ mod tests {
         }
     }
 
-    /// What was published, and not touched, changes nothing.
+    /// Importing an unedited published file must change nothing.
     #[test]
     fn published_strings_stay_strings() {
         let texts = [

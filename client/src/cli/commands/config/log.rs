@@ -41,7 +41,7 @@ impl Log {
     }
 }
 
-/// A list of `{revision, time, user, job, reason, summary}`.
+/// Renders a list of `{revision, time, user, job, reason, summary}` as a table.
 pub fn render(log: &Value, screen: &Screen) -> String {
     let Some(list) = log.as_array().filter(|_| !screen.json) else {
         return screen.render_value(log);

@@ -65,7 +65,7 @@ impl Execute for Config {
     }
 }
 
-/// Runs a job; every outcome but ok is an error, warnings go to standard error.
+/// Runs a job and prints its warnings on standard error. Any outcome other than ok is an error.
 fn run_job(
     session: &mut Session,
     job: &str,
@@ -77,8 +77,8 @@ fn run_job(
     Ok(result)
 }
 
-/// Plans a change again right before it is made, and fails if it is not what was shown any more.
-/// What somebody else changes between this look and the call itself is not noticed.
+/// Repeats the dry run just before a change is applied, and fails if the diff differs from the one
+/// shown. A concurrent change between this check and the real call is not detected.
 fn recheck_plan(
     session: &mut Session,
     job: &str,
@@ -103,7 +103,7 @@ fn conflict_error(text: &str, hint: &str) -> Failure {
     Failure::Call(Error::Rpc(error.hint(hint)))
 }
 
-/// A diff without what it shows of secrets that it puts in: that is another text in each plan.
+/// Strips the digests of newly written secrets from a diff, because they differ in every plan.
 fn without_new_secrets(diff: &Value) -> Value {
     fn clear(value: &mut Value) {
         if let Value::Object(members) = value {
@@ -117,7 +117,7 @@ fn without_new_secrets(diff: &Value) -> Value {
     diff
 }
 
-/// An object of those members that have a value.
+/// Builds a JSON object from the members that are not null.
 fn params<const N: usize>(members: [(&str, Value); N]) -> Value {
     let given = members.into_iter().filter(|(_, value)| !value.is_null());
     Value::Object(given.map(|(key, value)| (key.to_owned(), value)).collect::<Map<_, _>>())

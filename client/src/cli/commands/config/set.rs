@@ -47,7 +47,7 @@ impl Set {
         let value = parameters.remove("value").map(|given| given.into_value("VALUE"));
         let mut params =
             params([("path", json!(self.path)), ("expect_revision", json!(self.expect_revision))]);
-        // Null is a value here, so it must not be left out like an option.
+        // Set `value` directly, because null is a valid value and `params` drops nulls.
         params["value"] = value.transpose()?.unwrap_or_default();
         let options =
             StartOptions { reason: self.reason, dry_run: self.dry_run, ..StartOptions::default() };
@@ -66,7 +66,7 @@ pub fn render(result: &ResultObject, screen: &Screen) -> String {
     let diff = result.result_output.as_ref().or(planned).unwrap_or(&Value::Null);
     match diff {
         Value::Null if !screen.json => String::new(),
-        // Some jobs return the diff beside other things.
+        // Some jobs return the diff as one field of their output.
         diff if screen.json => screen.render_value(diff),
         diff if diff["diff"].is_array() => diff::render(&diff["diff"], screen),
         diff => diff::render(diff, screen),

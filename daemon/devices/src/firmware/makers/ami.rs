@@ -1,4 +1,5 @@
-//! AMI's MegaRAC, as in Gigabyte's servers. It follows HPE's Firmware Action Service.
+//! The profile for AMI's MegaRAC, as found in Gigabyte's servers. It is based on HPE's Firmware
+//! Action Service.
 
 use super::{RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
@@ -27,7 +28,8 @@ impl VendorProfile for Ami {
             word if word.contains("ing") => TaskPhase::Running,
             _ => TaskPhase::Failed,
         };
-        // AMI publishes no list of its words for a failure.
+        // AMI does not document its failure statuses, so an unknown status is only a presumed
+        // failure.
         Some(BmcTask {
             is_unclear: phase == TaskPhase::Failed,
             ..BmcTask::from_service(service, phase, status)

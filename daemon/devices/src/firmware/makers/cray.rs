@@ -1,5 +1,5 @@
-//! The controllers of HPE Cray EX. Their requests are plain Redfish; their images are described for
-//! HPE's Firmware Action Service, which names them in its own way.
+//! The profile for HPE Cray EX controllers. They use plain Redfish. Their image metadata is written
+//! for HPE's Firmware Action Service, which has its own names for maker and model.
 
 use super::{RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
@@ -18,7 +18,7 @@ impl VendorProfile for Cray {
         "HPE Cray EX"
     }
 
-    /// The service calls the maker "cray", and takes the model from the enclosure.
+    /// The Firmware Action Service calls the maker "cray", and takes the model from the enclosure.
     fn describe_system(&self, resources: RedfishResources<'_>, system: &mut BmcSystem) {
         let model = sanitized_string(&resources.enclosure["Model"]);
         system.alias = Some(MachineIdentity {

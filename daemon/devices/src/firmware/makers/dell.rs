@@ -1,4 +1,5 @@
-//! Dell's iDRAC 8, 9 and 10, as Dell's iDRAC-Redfish-Scripting and its Ansible modules use them.
+//! The profile for Dell's iDRAC 8, 9 and 10, based on Dell's iDRAC-Redfish-Scripting and Ansible
+//! modules.
 
 use super::{ImageTransfer, RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
@@ -32,7 +33,7 @@ pub fn recognise(resources: RedfishResources<'_>) -> Option<&'static dyn VendorP
     })
 }
 
-/// Kind and rest of an item's id, such as `Installed-159-1.8.2__BIOS.Setup.1-1`.
+/// Splits an item's id, such as `Installed-159-1.8.2__BIOS.Setup.1-1`, into its kind and the rest.
 fn split_id(id: &str) -> (&str, &str) {
     id.split_once('-').unwrap_or(("", id))
 }
@@ -53,7 +54,8 @@ impl VendorProfile for Idrac {
         system.models_share_ids = true;
     }
 
-    /// `Current-` repeats what runs, and `Previous-` and `Available-` do not run.
+    /// Skips `Previous-` and `Available-` items, which are not running, and `Current-` items that
+    /// duplicate an `Installed-` one.
     fn should_read_item(&self, id: &str, all: &[&str]) -> bool {
         match split_id(id) {
             ("Previous" | "Available", _) => false,
@@ -74,7 +76,7 @@ impl VendorProfile for Idrac {
         item.is_repeated = kind == "Current";
         item.target = match rest.split_once("__") {
             Some((_, place)) => place.to_owned(),
-            // Some names go on with the version: "Dell OS Driver Pack, 21.03.10, A00".
+            // Some names include the version: "Dell OS Driver Pack, 21.03.10, A00".
             None => match item.name.split_once(',') {
                 Some((name, details)) if details.contains(&item.version) => name.to_owned(),
                 _ if item.name.is_empty() => item.id.clone(),
@@ -90,7 +92,7 @@ impl VendorProfile for Idrac {
         )
     }
 
-    /// A package names its targets itself.
+    /// No target is sent, because a Dell package specifies its own targets.
     fn target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
         Ok(if transfer.is_upload { json!({"Targets": [], "Oem": {}}) } else { json!({}) })
     }
@@ -103,7 +105,8 @@ impl VendorProfile for Idrac {
         &[Component::Psu]
     }
 
-    /// Most failures have the status Warning, so only Dell's own state tells them from a success.
+    /// Most failed tasks have the status Warning, so only Dell's `JobState` distinguishes them from
+    /// successful ones.
     fn parse_task(&self, path: &str, resource: &Value) -> Option<BmcTask> {
         let mut task = BmcTask::from_resource(path, resource)?;
         let own = &resource["Oem"]["Dell"];

@@ -1,4 +1,4 @@
-//! HPE's iLO 5 and later, as HPE's ilorest and its API reference describe them.
+//! The profile for HPE's iLO 5 and later, based on HPE's ilorest and its API reference.
 
 use super::{ImageTransfer, RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 struct Ilo;
 
-/// The controllers of HPE Cray EX have the same manufacturer, and no extension.
+/// Recognises iLO by its OEM extension. HPE Cray EX controllers have the same manufacturer but lack
+/// the extension.
 pub fn recognise(resources: RedfishResources<'_>) -> Option<&'static dyn VendorProfile> {
     resources.has_extension("Hpe").then_some(&Ilo)
 }
@@ -34,7 +35,7 @@ impl VendorProfile for Ilo {
         item.class = sanitized_string(&own["DeviceClass"]);
     }
 
-    /// A package names its targets itself.
+    /// No target is sent, because an HPE package specifies its own targets.
     fn target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
         Ok(if transfer.is_upload { json!({"Targets": []}) } else { json!({}) })
     }

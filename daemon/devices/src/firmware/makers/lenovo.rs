@@ -1,4 +1,5 @@
-//! Lenovo's XClarity Controller, as its REST API guide and python-redfish-lenovo use it.
+//! The profile for Lenovo's XClarity Controller, based on its REST API guide and
+//! python-redfish-lenovo.
 
 use super::{ImageTransfer, RedfishResources, VendorProfile};
 use serde_json::{Value, json};

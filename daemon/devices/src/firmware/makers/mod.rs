@@ -1,7 +1,8 @@
-//! Profiles of makers: the places where a maker's BMC differs from plain Redfish.
+//! Vendor profiles, which describe where a vendor's BMC deviates from standard Redfish.
 //!
-//! The probe and the jobs ask a [`VendorProfile`], and have no case for a maker themselves. A profile
-//! only reads resources that the probe has fetched. Each file names the sources that it follows.
+//! The probe and the jobs contain no vendor-specific code, and call a [`VendorProfile`] instead. A
+//! profile only reads resources that the probe has fetched. Each file lists the sources that it is
+//! based on.
 
 mod ami;
 mod cray;
@@ -20,7 +21,8 @@ use crate::check_result::sanitized_string;
 use crate::probe_protocol::BmcSystem;
 use serde_json::{Value, json};
 
-/// The resources by which a BMC is recognised. One that was not read is null.
+/// The Redfish resources from which a BMC's vendor is detected. A resource that was not read is
+/// null.
 #[derive(Clone, Copy)]
 pub struct RedfishResources<'a> {
     /// The service root.
@@ -36,7 +38,7 @@ pub struct RedfishResources<'a> {
 }
 
 impl RedfishResources<'_> {
-    /// Whether the root or the update service has this maker's name, or its extension.
+    /// Whether the service root names this vendor, or a resource has the vendor's OEM extension.
     fn is_made_by(&self, maker: &str) -> bool {
         let is_vendor = self.root["Vendor"].as_str().is_some_and(|v| v.eq_ignore_ascii_case(maker));
         is_vendor || self.has_extension(maker)
@@ -57,18 +59,18 @@ impl RedfishResources<'_> {
     }
 }
 
-/// A request that gives a BMC an image.
+/// The inputs for building the request that transfers an image to a BMC.
 #[derive(Clone, Copy)]
 pub struct ImageTransfer<'a> {
-    /// The BMC.
+    /// The BMC's resources.
     pub resources: RedfishResources<'a>,
     /// The path of the item that the image is for.
     pub item_path: &'a str,
-    /// That item.
+    /// That item's Redfish resource.
     pub item: &'a Value,
     /// The values that `SimpleUpdate` lists for `Targets`.
     pub allowed_targets: &'a [String],
-    /// Whether the file comes with the request.
+    /// Whether the file is uploaded in the request, rather than fetched by the BMC.
     pub is_upload: bool,
 }
 
@@ -78,41 +80,41 @@ impl ImageTransfer<'_> {
     }
 }
 
-/// One maker's ways. Each default is what Redfish itself says.
+/// The vendor-specific behavior of a BMC. The default methods implement standard Redfish.
 pub trait VendorProfile: Sync {
     /// The name that the manual uses.
     fn name(&self) -> &'static str;
 
-    /// Adds what the maker's extensions say of the machine.
+    /// Adds the details from the vendor's OEM extensions to `system`.
     fn describe_system(&self, _resources: RedfishResources<'_>, _system: &mut BmcSystem) {}
 
-    /// The step of the self-test that the machine is in, if the maker has its own field for that.
+    /// The machine's current POST step, if the vendor reports it in an OEM field.
     fn self_test_step(&self, _system: &Value) -> Option<String> {
         None
     }
 
-    /// Whether an item is worth a request, by its id and those of all items.
+    /// Whether the inventory item `id` should be fetched, given the ids of all items.
     fn should_read_item(&self, _id: &str, _all: &[&str]) -> bool {
         true
     }
 
-    /// Adds what the maker's extensions say of an item.
+    /// Adds the details from the vendor's OEM extensions to `item`.
     fn describe_item(&self, _resource: &Value, _item: &mut FirmwareItem) {}
 
-    /// The items that are listed although they do not run, by their paths.
+    /// The paths of inventory items that are listed but not running.
     fn inactive_items(&self, _manager: &Value, _items: &[(String, Value)]) -> Vec<String> {
         Vec::new()
     }
 
-    /// The reason for which the BMC takes no image, if the standard fields do not show that.
+    /// The reason why the BMC cannot accept an image, if the standard fields do not show it.
     fn update_obstacle(&self, _protocols: &[String]) -> Option<&'static str> {
         None
     }
 
-    /// The parameters that say what an image is for.
+    /// The parameters of the update request that select its target.
     ///
     /// # Errors
-    /// The BMC cannot be told to write this item.
+    /// The item cannot be specified as a target on this BMC.
     fn target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
         let is_known = |path: &String| path.contains("/Managers/") || path.ends_with("/Bios");
         let related = transfer.related_item().filter(|path| transfer.is_upload && is_known(path));
@@ -124,17 +126,18 @@ pub trait VendorProfile: Sync {
         false
     }
 
-    /// Components that the BMC writes only during a restart, although their default is none.
+    /// Components that this BMC flashes only during a host restart, although they need no restart
+    /// by default.
     fn staged_components(&self) -> &'static [Component] {
         &[]
     }
 
-    /// Reads a task or a job.
+    /// Parses a Redfish task or job.
     fn parse_task(&self, path: &str, resource: &Value) -> Option<BmcTask> {
         BmcTask::from_resource(path, resource)
     }
 
-    /// The update that the update service itself shows.
+    /// The update status that the update service itself reports, as a task.
     fn service_task(&self, _service: &Value) -> Option<BmcTask> {
         None
     }
@@ -154,7 +157,8 @@ pub trait VendorProfile: Sync {
     }
 }
 
-/// An iDRAC or an OpenBMC under another brand is not recognised, so this reads their items, too.
+/// The fallback profile. It also handles iDRAC and OpenBMC inventory items, because rebranded BMCs
+/// of these kinds are not recognised.
 struct PlainRedfish;
 
 impl VendorProfile for PlainRedfish {
@@ -175,9 +179,9 @@ impl VendorProfile for PlainRedfish {
     }
 }
 
-/// The profile of a BMC.
+/// Detects a BMC's vendor and returns its profile.
 pub fn detect_profile(resources: RedfishResources<'_>) -> &'static dyn VendorProfile {
-    // AMI's firmware also runs under other makers' names, so it comes before those.
+    // Other vendors also ship AMI's firmware, so AMI is tested before them.
     let tests = [
         dell::recognise,
         hpe::recognise,

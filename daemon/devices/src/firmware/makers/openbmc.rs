@@ -1,4 +1,4 @@
-//! OpenBMC, as bmcweb's `update_service.hpp` has it.
+//! The profile for OpenBMC, based on bmcweb's `update_service.hpp`.
 
 use super::{ImageTransfer, RedfishResources, VendorProfile};
 use crate::firmware::inventory::resource_id;
@@ -24,7 +24,7 @@ impl VendorProfile for OpenBmc {
         "OpenBMC"
     }
 
-    /// An uploaded or a former image stands beside the one that runs, under the same words.
+    /// Uploaded and previous images are listed with the same description as the running one.
     fn inactive_items(&self, manager: &Value, items: &[(String, Value)]) -> Vec<String> {
         let Some(active) = manager["Links"]["ActiveSoftwareImage"]["@odata.id"].as_str() else {
             return Vec::new();
@@ -36,7 +36,8 @@ impl VendorProfile for OpenBmc {
         spare.map(|(path, _)| path.clone()).collect()
     }
 
-    /// Every build takes the manager for its own image. All else must be an item.
+    /// All builds accept the manager as the target for a BMC image. Any other target must be an
+    /// inventory item.
     fn target_parameters(&self, transfer: ImageTransfer<'_>) -> Result<Value, String> {
         let manager = transfer.related_item().filter(|path| path.contains("/Managers/"));
         let manager = manager.filter(|_| transfer.is_upload);

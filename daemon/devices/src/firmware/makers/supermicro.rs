@@ -1,11 +1,12 @@
-//! Supermicro's X12 and later, as its Redfish guide, bmclib and NVIDIA's libredfish use them.
+//! The profile for Supermicro's X12 and later, based on its Redfish guide, bmclib and NVIDIA's
+//! libredfish.
 
 use super::{ImageTransfer, RedfishResources, VendorProfile};
 use crate::check_result::sanitized_string;
 use crate::firmware::inventory::{FirmwareItem, resource_id};
 use serde_json::{Value, json};
 
-/// Items that the BMC lists, and fills by itself.
+/// The id prefixes of firmware copies that the BMC lists but maintains by itself.
 const COPY_PREFIXES: [&str; 3] = ["Backup_", "Golden_", "Staging_"];
 
 struct Supermicro;

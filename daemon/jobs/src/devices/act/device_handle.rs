@@ -19,19 +19,21 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
 
-/// Seconds for which a member that could act is waited for: a new master has heard nobody yet.
+/// Seconds to wait for a node that can reach the device. A new master has not heard from any node
+/// yet.
 const CONTACT_WAIT_S: u64 = 3;
-/// Lines of a command's output that a message has.
+/// Number of trailing output lines that a message includes.
 const MESSAGE_LINES: usize = 8;
-/// The key of the end that a job has decided on, and that no later run may reconsider.
+/// The memoization key of a job's decision to give up. Later runs of the job must keep that
+/// outcome.
 pub(crate) const GAVE_UP_KEY: &str = "gave-up";
 
-/// A request to the device.
+/// The policy for a request to the device.
 pub(crate) const DEVICE_POLICY: RequestPolicy =
     RequestPolicy { expires: true, counts: true, restores: false };
-/// A request to something else: the scheduler, a ticket system.
+/// The policy for a request to another system, such as a workload scheduler or a ticket system.
 pub(crate) const EXTERNAL_POLICY: RequestPolicy = RequestPolicy { counts: false, ..DEVICE_POLICY };
-/// A request that takes back what the job has begun.
+/// The policy for a request that reverts an earlier step of the job.
 pub(crate) const RESTORE_POLICY: RequestPolicy =
     RequestPolicy { restores: true, ..EXTERNAL_POLICY };
 
@@ -40,17 +42,17 @@ pub(crate) const RESTORE_POLICY: RequestPolicy =
 pub(crate) enum Delivery {
     /// Certainly nothing was sent.
     NotSent,
-    /// The step did all that it should.
+    /// The request was carried out completely.
     Complete,
     /// Something may have been sent, and nothing more will be.
     Partial,
-    /// The command may still run; only one that does not expire ends so.
+    /// The command may still run. Only a request without an expiry can end in this state.
     InDoubt,
 }
 
 pub(crate) struct RequestResult {
     pub sent: Delivery,
-    /// For messages.
+    /// A one-line summary for messages.
     pub message: String,
     pub output: String,
 }
@@ -82,7 +84,7 @@ impl RequestResult {
     }
 }
 
-/// A failure whose `result` is the word of a cell.
+/// Converts a failed check into a job error whose output is the name of the fault.
 pub(crate) fn check_failure_error(failure: &CheckFailure) -> JobError {
     let text = format!("nothing more is sent: {failure}");
     JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
@@ -92,7 +94,8 @@ pub(crate) fn check_failure_error(failure: &CheckFailure) -> JobError {
 pub(crate) struct DeviceHandle<'a> {
     /// The job.
     pub run: &'a Run,
-    /// As it was when the job began, so that every run asks for the same commands.
+    /// The device registry as of the job's start, so that every run of the job issues the same
+    /// commands.
     pub registry: &'a DeviceRegistry,
     pub call: &'a ActParams,
     /// The device.
@@ -101,7 +104,7 @@ pub(crate) struct DeviceHandle<'a> {
 }
 
 impl<'a> DeviceHandle<'a> {
-    /// For one run of the job's function.
+    /// Creates a handle for one run of the job's function, bound to the current term.
     pub fn new(
         run: &'a Run,
         registry: &'a DeviceRegistry,
@@ -116,14 +119,14 @@ impl<'a> DeviceHandle<'a> {
         &self.device.target.name
     }
 
-    /// The job as it is now. An error ends a run that another master has overtaken: such a run must
-    /// decide nothing, even if its node leads again.
+    /// The job's current state. Fails if the term has changed, because a run that another master
+    /// has superseded must make no decisions, even if its node becomes the master again.
     pub fn current_job(&self) -> Result<Arc<Job>, JobError> {
         let job = self.run.world().own_job().filter(|_| self.run.term() == self.term);
         job.ok_or_else(|| JobError::Indeterminate("another master goes on with the job".to_owned()))
     }
 
-    /// An error if the job is to begin nothing more.
+    /// Fails if the job has given up or must stop, so that it starts no further step.
     pub fn ensure_not_stopped(&self) -> Result<(), JobError> {
         let job = self.current_job()?;
         let gave_up = job.recorded.get(GAVE_UP_KEY).cloned().map(serde_json::from_value);
@@ -144,13 +147,13 @@ impl<'a> DeviceHandle<'a> {
         self.memoize(key, async { Ok(self.now_s()) }).await
     }
 
-    /// Waits between two polls: the longer a wait has lasted, the rarer the polls.
+    /// Sleeps between two polls. The interval grows with the time since `began_s`.
     pub async fn backoff(&self, began_s: u64) -> Result<(), JobError> {
         self.run.clock().sleep((self.now_s().saturating_sub(began_s) * 100).clamp(500, 5000)).await;
         self.ensure_not_stopped()
     }
 
-    /// As [`Run::memoize`].
+    /// Like [`Run::memoize`], but records nothing if another master has superseded this run.
     pub async fn memoize<T: Serialize + DeserializeOwned>(
         &self,
         key: &str,
@@ -166,7 +169,7 @@ impl<'a> DeviceHandle<'a> {
             .await
     }
 
-    /// One fresh look. A poll that was cut short because the job is to stop is an error.
+    /// Probes the device once. Fails if the probe was cut short because the job must stop.
     pub async fn poll(
         &self,
         question: SurveyKind,
@@ -183,8 +186,9 @@ impl<'a> DeviceHandle<'a> {
         Ok(found.into_values().next().unwrap_or_default())
     }
 
-    /// A poll with the check `state` that some member was able to make. A poll that nobody could
-    /// make must not pass for a silent machine, or a healthy one would get the hardest rung.
+    /// Polls until some node succeeds in running the `state` check. A poll that no node could run
+    /// must not count as an unresponsive machine, or a healthy one would get the hardest escalation
+    /// step.
     pub async fn poll_until_reachable(&self, checks: &[Check]) -> Result<DeviceReport, JobError> {
         let began_s = self.now_s();
         loop {
@@ -203,14 +207,14 @@ impl<'a> DeviceHandle<'a> {
         }
     }
 
-    /// The machine now.
+    /// Probes the machine's current status.
     pub async fn status(&self) -> Result<MachineStatus, JobError> {
         Ok(MachineStatus::from_report(
             &self.poll(SurveyKind::Checks, &machine_status::CHECKS).await?,
         ))
     }
 
-    /// Waits a moment for something that rests on which members answer.
+    /// Waits a few seconds for a condition that depends on which nodes are online.
     pub async fn wait_briefly_until(&self, condition: impl Fn() -> bool) {
         let began_s = self.now_s();
         while !condition()
@@ -223,7 +227,8 @@ impl<'a> DeviceHandle<'a> {
         survey::online_via_nodes(self.run, &self.device.entry.via_selectors()).unwrap_or_default()
     }
 
-    /// The member that is to send a request. The device's own would cut itself off half way.
+    /// Chooses the node that sends a request. For a disruptive action this excludes the node that
+    /// runs on the device, which would cut itself off midway.
     pub async fn sending_member(&self) -> Result<u32, JobError> {
         let own = self.device.entry.node.filter(|_| self.call.is_disruptive());
         let found = || self.reaching_nodes().into_iter().find(|node| Some(*node) != own);
@@ -231,7 +236,8 @@ impl<'a> DeviceHandle<'a> {
         found().ok_or_else(|| JobError::failed("no other member of `via` is online"))
     }
 
-    /// Sends a step once. `choose` names the member; it is asked only until there is an intent.
+    /// Sends a request at most once. `choose` selects the sending node, and is awaited only if the
+    /// command has no intent yet.
     pub async fn send(
         &self,
         key: &str,
@@ -247,7 +253,8 @@ impl<'a> DeviceHandle<'a> {
             Some(known) => known.node,
             None => Box::pin(choose).await?,
         };
-        // A job of the feature level before may still share its cluster with members of that level.
+        // Use the default policy for a job from the previous feature level, because the cluster may
+        // still have nodes of that level.
         let policy = if self.current_job()?.act_target().is_some() || job.deadline_starts_at_run() {
             policy
         } else {

@@ -16,39 +16,43 @@ use tiebeam_devices::probe_protocol::{DeviceSurvey, SurveyKind};
 use tiebeam_devices::slurm;
 use tiebeam_proto::Outcome;
 
-/// Seconds for one `sinfo` and one `squeue`.
+/// Timeout in seconds for one `sinfo` and one `squeue` together.
 const POLL_TIMEOUT_S: u64 = 20;
-/// Seconds for which the child jobs of a fleet share one `sinfo`.
+/// Maximum age in seconds of a cached `sinfo` result, which lets the child jobs of a fleet share
+/// one.
 const CACHE_AGE_S: u64 = 2;
-/// Times that a change is sent which is not known to have worked. A second one does no harm.
+/// Maximum attempts for a drain request that is not confirmed. Repeating such a request is
+/// harmless.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// A device as Slurm has it.
+/// A device's status in Slurm.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SlurmNode {
-    /// The member that has Slurm's programs.
+    /// The cluster node that has Slurm's programs.
     member: u32,
     /// Slurm's name of the device.
     node: String,
-    /// Slurm's word.
+    /// Slurm's node state.
     pub state: String,
-    /// Whether a reason keeps new jobs away until somebody lifts that reason.
+    /// Whether a drain reason blocks new Slurm jobs until it is cleared.
     pub has_reason: bool,
     /// Slurm's drain reason, unless a job of this cluster set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub foreign_reason: Option<String>,
-    /// The jobs that `squeue` lists there. A member of an older version counts none.
+    /// The number of Slurm jobs that `squeue` lists on the device. A node of an older version
+    /// reports 0.
     #[serde(default)]
     jobs: u64,
-    /// The failure of `squeue`, after which only the word can show jobs.
+    /// The error from `squeue`, if it failed. Only `state` can then indicate running jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue_error: Option<String>,
 }
 
 impl SlurmNode {
-    /// Whether jobs run there.
+    /// Whether Slurm jobs are running on the device.
     pub fn has_jobs(&self) -> bool {
-        // The word counts too, because `PrivateData=jobs` hides other users' jobs from `squeue`.
+        // Check the node state too, because `PrivateData=jobs` hides other users' jobs from
+        // `squeue`.
         self.jobs > 0 || slurm::has_visible_jobs(&self.state)
     }
 }
@@ -91,7 +95,8 @@ pub(crate) async fn slurm_state(
     })
 }
 
-/// Sends a change until it is known to have worked, or to be refused.
+/// Sends a drain, undrain or resume request to Slurm. Retries until it is confirmed or the attempts
+/// are used up.
 pub(crate) async fn send_drain_request(
     machine: &DeviceHandle<'_>,
     key: &str,
@@ -126,13 +131,15 @@ pub(crate) async fn send_drain_request(
     }
 }
 
-/// With `drain`: lets no new job begin on the machine, and waits for the others.
+/// If the `drain` parameter is set, drains the machine in Slurm and waits for its running jobs to
+/// end.
 pub(crate) async fn drain_if_requested(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     if !machine.run.bool_param("drain", false) {
         return Ok(());
     }
     let begin = async {
-        // Nobody should wait days for a refusal that is certain now.
+        // Check the quorum first, so that the caller does not wait days for a refusal that is
+        // already certain.
         machine.wait_briefly_until(|| quorum_guard::check_majority(machine, &[]).is_ok()).await;
         quorum_guard::check_majority(machine, &[])?;
         Ok(machine.now_s())
@@ -153,14 +160,14 @@ pub(crate) async fn drain_if_requested(machine: &DeviceHandle<'_>) -> Result<(),
     }
 }
 
-/// Waits for the jobs on a drained machine, for as long as `go_on` allows.
+/// Waits until a drained machine has no Slurm jobs. Stops early if `check` fails.
 pub(crate) async fn wait_until_drained(
     machine: &DeviceHandle<'_>,
     began_s: u64,
     check: &(dyn Fn() -> Result<(), JobError> + Sync),
 ) -> Result<(), JobError> {
     let timeout_s = machine.run.int_param("drain_s").map_or(DURATION_MAX_S, i64::unsigned_abs);
-    // A shared answer may be from before the drain.
+    // Bypass the cache for the first poll, because a cached result may predate the drain.
     let mut max_age_s = 0;
     loop {
         let state = match slurm_state(machine, std::mem::replace(&mut max_age_s, CACHE_AGE_S)).await
@@ -184,7 +191,8 @@ pub(crate) async fn wait_until_drained(
     }
 }
 
-/// Takes the job's own drain back if the job ends with this error before its first request.
+/// Reverts the job's own drain if the job fails with `error` before its first request to the
+/// device.
 pub(crate) async fn revert_drain(
     machine: &DeviceHandle<'_>,
     error: &JobError,
@@ -196,7 +204,8 @@ pub(crate) async fn revert_drain(
     {
         return Ok(());
     }
-    // No later run may act on a machine that takes jobs again.
+    // Record the failure first, so that a later run of the job cannot act on a machine that accepts
+    // Slurm jobs again.
     machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
     let answer = send_drain_request(machine, "undrain", DrainRequest::Undrain).await?;
     if answer.sent != Delivery::Complete {
@@ -205,7 +214,7 @@ pub(crate) async fn revert_drain(
     Ok(())
 }
 
-/// With `resume`: gives a machine that is up again back to the scheduler.
+/// If the `resume` parameter is set, resumes the machine in Slurm once it is up again.
 pub(crate) async fn resume_if_requested(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     if machine.run.bool_param("resume", false) {
         undrain(machine).await?;
@@ -213,7 +222,8 @@ pub(crate) async fn resume_if_requested(machine: &DeviceHandle<'_>) -> Result<()
     Ok(())
 }
 
-/// Lifts our drain. False, with a warning, if somebody else's reason keeps the machine drained.
+/// Clears the drain that this cluster set. Warns and returns false if another drain reason keeps
+/// the machine drained.
 pub(crate) async fn undrain(machine: &DeviceHandle<'_>) -> Result<bool, JobError> {
     let RequestResult { sent, message: said, .. } =
         send_drain_request(machine, "resume", DrainRequest::Resume).await?;

@@ -14,14 +14,17 @@ use tiebeam_devices::device_config::Device;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError, natural};
 
-/// Parts at once unless `batch` says otherwise.
+/// Default number of concurrent child jobs, if `batch` is not given.
 const DEFAULT_CONCURRENCY: usize = 50;
-/// Parts at once at most: the scheduler looks only at the first thousand jobs that wait.
+/// Maximum number of concurrent child jobs. The scheduler considers only the first thousand waiting
+/// jobs.
 pub(crate) const CONCURRENCY_MAX: usize = 200;
-/// A restart of more devices than the first number stops after as many failures as the second: a
-/// kernel that does not boot must not take the whole cluster.
+/// The default failure limit for large restarts, as (devices, failures). A restart of more than
+/// that many devices stops after that many failures, so that a kernel which does not boot cannot
+/// take down the whole fleet.
 const LARGE_RESTART_LIMIT: (usize, usize) = (10, 5);
-/// Failures that the job's message names, and warnings that the job passes on.
+/// Maximum number of child failures in the job's error message, and of child warnings that the job
+/// repeats.
 const REPORTED_MAX: usize = 5;
 
 /// A child job's result. It is recorded, because the history may have dropped the child's record
@@ -50,8 +53,9 @@ impl ChildResult {
     }
 }
 
-/// The devices that go side by side, and the members. Of those, voters that answer go late, and the
-/// master last: it hands its place over once.
+/// Splits the devices into those that may be handled concurrently and the cluster nodes that the
+/// action disrupts. Among the nodes, online voters come late and the master last, so that
+/// leadership is transferred only once.
 pub(crate) fn order_devices(
     run: &Run,
     call: &ActParams,
@@ -81,7 +85,8 @@ struct FleetRun<'a> {
     results: Vec<(&'a str, ChildResult)>,
 }
 
-/// Runs the child jobs. `chosen` is asked once for all runs: groups and permits change.
+/// Runs one child job per device. The result of `select_devices` is memoized for all runs of the
+/// job, because groups and permits may change.
 pub(crate) async fn run_fleet(
     run: &Run,
     call: &ActParams,
@@ -197,7 +202,7 @@ fn end_key(name: &str) -> String {
     format!("end {name}")
 }
 
-/// The child job that runs this call for one device.
+/// Runs the child job for one device, and memoizes its result.
 async fn run_child_job<'a>(
     run: &Run,
     call: &ActParams,
@@ -219,7 +224,8 @@ async fn run_child_job<'a>(
         world.record(&begun_key(name), Value::Null).await?;
         match world.run_child(child).await {
             Ok(record) => Ok(ChildResult::from_record(name, &record)),
-            // The part may run all the same, and the next master finds it.
+            // The term changed, so record no result. The child job may still be running, and the
+            // next master will find it.
             Err(error) if run.term() != term => Err(error),
             Err(error) => {
                 let output = json!({"result": error.outcome().name(), "error": error.to_string()});

@@ -1,12 +1,13 @@
 //! The steps that `device_power`, `device_reboot` and `device_run` share.
 //!
 //! `params` validates the call. `fleet` starts a child job for each device, and `preview` is the
-//! dry run. For one device, `device_handle` polls and sends requests, `preconditions` and `quorum_guard`
-//! check the rules, and `drain` takes it out of Slurm. The action itself is `power`, `restart` or
-//! `program`.
+//! dry run. For one device, `device_handle` polls and sends requests, `preconditions` and
+//! `quorum_guard` check the rules, and `drain` takes the device out of Slurm. The action itself is
+//! `power`, `restart` or `program`.
 //!
-//! A new master runs the function again from its start, perhaps in a newer version. Every look that
-//! decides something is therefore recorded, and the keys of records and commands are a format.
+//! A new master runs the job function again from the start, possibly in a newer version. Every poll
+//! that affects a decision is therefore memoized, and the keys of memoized values and commands must
+//! stay stable across versions.
 
 pub(crate) mod device_handle;
 pub(crate) mod drain;
@@ -29,7 +30,7 @@ use serde_json::{Value, json};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
-/// The function of all three jobs.
+/// The job function of `device_power`, `device_reboot` and `device_run`.
 pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let call = ActParams::parse(run.params())?;

@@ -17,21 +17,22 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::select;
 use tiebeam_proto::RpcError;
 
-/// Seconds that an act may take: a drain waits for jobs that run for days.
+/// The maximum duration of an action in seconds. A drain may wait for Slurm jobs that run for days.
 pub(crate) const DURATION_MAX_S: u64 = 14 * 86_400;
 
 /// The size of the sliding window of child jobs.
 pub(crate) const BATCH: Param =
     Param { about: "devices at once: a number or \"5%\"; 50, at most 200", ..batch::BATCH };
-/// When to begin no further device.
+/// The parameter that stops starting further devices after a number of failures.
 pub(crate) const STOP_AFTER_FAILURES: Param = Param {
     about: "begin no more after so many failures; 5 for a restart of more than 10 devices",
     ..batch::STOP_AFTER_FAILURES
 };
-/// Passes the rule on machines in use.
+/// The parameter that overrides the check for machines in use.
 pub(crate) const BUSY: Param =
     Param::optional("busy", ParamType::Bool, "also if the machine has jobs or users; false");
-/// Passes the rules that guard against mistakes, never those that guard others.
+/// The parameter that overrides the checks against mistakes. It never overrides the checks that
+/// protect other users.
 pub(crate) const FORCE: Param = Param::optional(
     "force",
     ParamType::Bool,
@@ -51,9 +52,9 @@ pub(crate) const DECLARATION: Declaration = Declaration {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ActionKind {
-    /// Bring the power into a state.
+    /// Set the power state.
     SetPower(PowerRequest),
-    /// Climb these rungs, or else those of the device.
+    /// Restart with these escalation steps, or by default with the device's own.
     Restart(Option<Vec<LadderStep>>),
     /// Run the program of this name.
     Run(String),
@@ -64,16 +65,16 @@ pub(crate) enum ActionKind {
 pub(crate) struct ActParams {
     /// The job's name.
     pub job: &'static str,
-    /// The verb as permits and lists have it.
+    /// The action's name as it appears in permits and listings.
     pub verb_name: String,
-    /// The same for the job function.
+    /// The parsed action, for the job function.
     pub verb: ActionKind,
     /// Whether `force` is given.
     pub is_forced: bool,
 }
 
 impl ActionKind {
-    /// The verb of a value of `to`.
+    /// Parses a value of the `to` parameter of `device_power`.
     pub fn from_power_name(word: &str) -> Option<ActionKind> {
         match word {
             "soft_off" => Some(ActionKind::SetPower(PowerRequest::SoftOff)),
@@ -85,7 +86,8 @@ impl ActionKind {
 }
 
 impl ActParams {
-    /// Reads admitted parameters; the mandatory ones tell the job.
+    /// Parses parameters that have passed admission. The mandatory parameter that is present
+    /// identifies the job.
     pub fn parse(params: &Params) -> Result<ActParams, RpcError> {
         if params.contains_key("batch")
             && BatchPolicy::parse_size(params::text(params, "batch"), 1).is_none()
@@ -135,7 +137,7 @@ impl ActParams {
         }
     }
 
-    /// Whether the act counts for `per_day`.
+    /// Whether the action is a restart, which counts towards `per_day`.
     pub fn is_restart(&self) -> bool {
         matches!(self.verb, ActionKind::Restart(_))
     }
@@ -145,7 +147,7 @@ impl ActParams {
         self.verb != ActionKind::SetPower(PowerRequest::On)
     }
 
-    /// The rungs for a device.
+    /// The escalation steps for a device.
     pub fn rungs(&self, device: &Device) -> Vec<LadderStep> {
         match &self.verb {
             ActionKind::Restart(Some(rungs)) => rungs.clone(),
@@ -159,7 +161,8 @@ impl ActParams {
         rights: &DeviceRights<'_>,
         devices: &[Device],
     ) -> Vec<u64> {
-        // A ladder of one's own could name any program.
+        // Permits cover only the device's own escalation steps, because a caller's `ladder` could
+        // name any program.
         let is_own =
             |one: &Device| self.rungs(one).iter().all(|rung| one.entry.rungs().contains(rung));
         if self.is_forced || self.job == "device_reboot" && !devices.iter().all(is_own) {
@@ -170,7 +173,8 @@ impl ActParams {
     }
 }
 
-/// Whether the job acts itself. The text alone decides, so admission and the job always agree.
+/// Whether the call names exactly one device, so that the job acts without child jobs. Only the
+/// selector's text decides, so admission and the job always agree.
 pub(super) fn is_single_device(params: &Params) -> bool {
     let selectors = params::selectors(params);
     let items = Vec::from_iter(select::split_selectors(&selectors));
@@ -190,7 +194,8 @@ fn locks(state: &State, params: &Params) -> Vec<Lock> {
     [act::lock(&target.name)].into_iter().chain(bmc).collect()
 }
 
-/// The scope of a call of `job`. An unknown device is refused like a device of others.
+/// The permit scope of a call of `job`. An unknown device is refused in the same way as a device
+/// that the caller may not access.
 pub(crate) fn action_scope(
     job: &str,
     state: &State,

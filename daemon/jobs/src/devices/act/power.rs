@@ -12,10 +12,10 @@ use tiebeam_devices::check::Check;
 use tiebeam_devices::check_result::Cell;
 use tiebeam_devices::probe_protocol::SurveyKind;
 
-/// Requests for one change: busy BMCs drop some.
+/// Maximum number of requests for one power change, because busy BMCs drop some.
 const REQUESTS_MAX: u32 = 5;
 
-/// The act of `device_power` with on, off or soft_off.
+/// Performs `device_power` with on, off or soft_off.
 pub(super) async fn set_power(
     machine: &DeviceHandle<'_>,
     to: PowerRequest,
@@ -62,7 +62,7 @@ pub(super) async fn set_power(
     }
 }
 
-/// Powers on a machine that the step `key` left off. No precondition blocks that.
+/// Powers on a machine that the step `key` left off. Preconditions are not checked for this.
 pub(super) async fn restore_power(machine: &DeviceHandle<'_>, key: &str) -> Result<(), JobError> {
     for nth in 1..=REQUESTS_MAX {
         let key = format!("{key}-on-{nth}");
@@ -81,7 +81,8 @@ pub(super) async fn restore_power(machine: &DeviceHandle<'_>, key: &str) -> Resu
     Ok(())
 }
 
-/// Reads the power until it is the wanted one or the time is over; with the master that read it.
+/// Polls the power state until it equals `to` or `wait_s` has passed. Returns the id of the master
+/// that polled, and the last state.
 async fn wait_for_power(
     machine: &DeviceHandle<'_>,
     to: PowerRequest,

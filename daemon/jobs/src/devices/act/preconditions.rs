@@ -18,9 +18,9 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm;
 use tiebeam_devices::state::DeviceState;
 
-/// Seconds for which a machine that starts or writes firmware is waited for.
+/// Maximum seconds to wait for a machine that is booting or writing firmware.
 const BMC_BUSY_WAIT_S: u64 = 1800;
-/// Seconds of waiting after which a machine that was free is checked again.
+/// Seconds after submission from which the in-use check is repeated before the first request.
 const RECHECK_AFTER_S: u64 = 30;
 
 /// Declines if there is a reason.
@@ -41,7 +41,7 @@ pub(crate) fn restart_limit_reason(
         .then(|| format!("it was restarted {count} times within a day; per_day is {limit}"))
 }
 
-/// Decides once whether the act may begin, and notes which advice it follows.
+/// Decides once whether the action may start, and records which advice rule it follows.
 pub(crate) async fn admit_action(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let DeviceHandle { run, registry, call, device, .. } = machine;
     let job = machine.current_job()?;
@@ -51,7 +51,8 @@ pub(crate) async fn admit_action(machine: &DeviceHandle<'_>) -> Result<(), JobEr
     {
         return decline_if(Some("its entry changed while the call was on its way".to_owned()));
     }
-    // A job of the feature level before has no aim, and may have sent its request already.
+    // A job from the previous feature level has no recorded target, and may already have sent its
+    // request.
     if job.act_target().is_none() {
         return Ok(());
     }
@@ -60,7 +61,7 @@ pub(crate) async fn admit_action(machine: &DeviceHandle<'_>) -> Result<(), JobEr
     machine.memoize(ADVICE_KEY, admitted).await.map(drop)
 }
 
-/// The rules at the beginning. Returns what the BMC said.
+/// Checks the preconditions for starting the action. Returns the system as the BMC reported it.
 pub(crate) async fn check_preconditions(machine: &DeviceHandle<'_>) -> Result<BmcSystem, JobError> {
     let call = machine.call;
     let world = machine.run.world();
@@ -76,7 +77,8 @@ pub(crate) async fn check_preconditions(machine: &DeviceHandle<'_>) -> Result<Bm
     Ok(system)
 }
 
-/// By the newest configuration: a hold may have come while the job waited.
+/// Declines if the device is unregistered or has a hold that excludes this job. Uses the latest
+/// configuration, because a hold may have been placed while the job waited.
 pub(crate) fn check_hold(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
     let is_gone = state.config.at(&["devices", machine.name()]).is_none();
@@ -90,7 +92,8 @@ pub(crate) fn check_hold(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     )
 }
 
-/// The device may have left the permit's group while the job waited. Apply checks all else.
+/// Checks that a permit still covers the device, which may have left the permit's group while the
+/// job waited. Apply checks everything else.
 pub(crate) fn check_permit(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let state = machine.run.world().latest_state();
     let caller = machine.run.principal();
@@ -103,12 +106,13 @@ pub(crate) fn check_permit(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     decline_if(permits.is_empty().then(|| "no valid permit covers it any more".to_owned()))
 }
 
-/// Declines an act that would end somebody's work.
+/// Declines an action that would interrupt jobs or users on the machine.
 async fn check_not_in_use(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     decline_if(in_use_reason(machine).await?.map(|why| format!("{why}; see `busy`, `drain`")))
 }
 
-/// The objection, unless the machine is known to be free.
+/// The reason that the machine is or may be in use. Returns `None` if it is free or the check does
+/// not apply.
 pub(crate) async fn in_use_reason(machine: &DeviceHandle<'_>) -> Result<Option<String>, JobError> {
     let DeviceHandle { run, registry, call, device, .. } = machine;
     let ends_work = match &call.verb {
@@ -146,7 +150,8 @@ pub(crate) async fn in_use_reason(machine: &DeviceHandle<'_>) -> Result<Option<S
     Ok(jobs_reason.or(counted(Check::Users)))
 }
 
-/// Polls the BMC, and checks that it manages the right machine and that this is no unmarked member.
+/// Polls the BMC. Checks that it manages the expected machine, and that the machine is not an
+/// undeclared cluster node.
 async fn verify_identity(machine: &DeviceHandle<'_>) -> Result<BmcSystem, JobError> {
     let mut report = machine.poll(SurveyKind::Machine, &[Check::Bmc]).await?;
     quorum_guard::check_node_declared(machine, &report)?;
@@ -159,8 +164,8 @@ async fn verify_identity(machine: &DeviceHandle<'_>) -> Result<BmcSystem, JobErr
     Ok(report.systems.pop().unwrap_or_default())
 }
 
-/// Waits while the BMC writes firmware or the self-test moves on. A self-test that stands still for
-/// `up_s` is the reason for the restart.
+/// Waits while the BMC writes firmware or the power-on self-test makes progress. A self-test that
+/// has stalled for `up_s` is not awaited, because the restart is meant to fix it.
 pub(crate) async fn wait_for_bmc(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let began_s = machine.now_s();
     let mut step = None;
@@ -168,7 +173,8 @@ pub(crate) async fn wait_for_bmc(machine: &DeviceHandle<'_>) -> Result<(), JobEr
     let mut task = None;
     loop {
         let BmcSystem { starting, updating, has_told_tasks, .. } = verify_identity(machine).await?;
-        // A BMC often falls silent while it writes.
+        // Remember the last known task, because a BMC often stops responding while it writes
+        // firmware.
         task = if has_told_tasks { updating } else { task };
         if starting != step {
             (step, moved_s) = (starting, machine.now_s());
@@ -189,7 +195,7 @@ pub(crate) async fn wait_for_bmc(machine: &DeviceHandle<'_>) -> Result<(), JobEr
     }
 }
 
-/// The rules right before a request. Returns the member that is to send it.
+/// Checks the preconditions immediately before a request. Returns the node that is to send it.
 pub(crate) async fn check_before_send(machine: &DeviceHandle<'_>) -> Result<u32, JobError> {
     wait_for_bmc(machine).await?;
     check_permit(machine)?;
@@ -199,7 +205,7 @@ pub(crate) async fn check_before_send(machine: &DeviceHandle<'_>) -> Result<u32,
         check_not_in_use(machine).await?;
     }
     let actor = machine.sending_member().await?;
-    // Nothing waits between these checks and the intent.
+    // There must be no wait between these checks and the command's intent.
     machine.ensure_not_stopped()?;
     check_hold(machine)?;
     quorum_guard::check_majority(machine, &[])?;

@@ -11,7 +11,7 @@ use tiebeam_devices::escalation_step::LadderStep;
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_devices::registry::DeviceRegistry;
 
-/// The lines by device.
+/// Describes the planned steps in one line per device, keyed by device name.
 pub(super) async fn preview_action(
     run: &Run,
     call: &ActParams,

@@ -1,4 +1,4 @@
-//! Running a site's program for a device, and pinning the host key that a new installation brings.
+//! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
 
 use super::device_handle::{DEVICE_POLICY, Delivery, DeviceHandle};
 use super::preconditions;
@@ -10,10 +10,10 @@ use tiebeam_core::path::path;
 use tiebeam_devices::act::DeviceRequest;
 use tiebeam_devices::probe_protocol::SurveyKind;
 
-/// Bytes of the output that the result has; the record has more.
+/// Number of trailing output bytes in the job's result. The command's record holds more.
 const OUTPUT_BYTES: usize = 2000;
 
-/// The act of `device_run`.
+/// Performs `device_run` on one device.
 pub(super) async fn run_program(
     machine: &DeviceHandle<'_>,
     name: &str,
@@ -25,7 +25,8 @@ pub(super) async fn run_program(
     if rekeys {
         boot = machine.memoize("sight", machine.status()).await?.boot;
     }
-    // A program's effects are unknown, so its end is never assumed.
+    // The request never expires. A program's effects are unknown, so it must not be assumed to have
+    // ended.
     let request = (
         DeviceRequest::Program { program, words: BTreeMap::new() },
         RequestPolicy { expires: false, ..DEVICE_POLICY },

@@ -14,18 +14,20 @@ use tiebeam_devices::device_config::Device;
 use tiebeam_devices::probe_protocol::DeviceReport;
 use tiebeam_devices::select::string_items;
 
-/// Seconds for which the lock `nodes` is waited for; most holders have it for milliseconds.
+/// Timeout in seconds for acquiring the `nodes` lock. Most jobs hold it for milliseconds.
 const LOCK_TIMEOUT_S: u64 = 60;
-/// Seconds for which a member must stay as it should be: the master notices a loss a little late.
+/// Seconds for which a node must stay in the expected state, because the master detects a lost node
+/// with some delay.
 const STEADY_S: u64 = 5;
 
-/// The member that this act may take down.
+/// The cluster node that this action may take down, if any.
 pub(crate) fn affected_node(machine: &DeviceHandle<'_>) -> Option<u32> {
     let is_member = |node: &u32| machine.run.world().latest_state().members.contains_key(node);
     machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
 }
 
-/// Declines a member whose entry does not say so: a forgotten field must not cost the majority.
+/// Declines if the device appears to be a cluster node but its entry's `node` field does not name
+/// that node. A forgotten field must not cost the quorum.
 pub(crate) fn check_node_declared(
     machine: &DeviceHandle<'_>,
     report: &DeviceReport,
@@ -46,7 +48,7 @@ pub(crate) fn check_node_declared(
     Ok(())
 }
 
-/// The address or machine id that shows the device to be a member.
+/// The attribute (UUID, address or name) that identifies the device as this cluster node, if any.
 fn matching_attribute(
     device: &Device,
     report: &DeviceReport,
@@ -69,7 +71,8 @@ fn matching_attribute(
     signs.into_iter().find_map(|(holds, sign)| holds.then_some(sign))
 }
 
-/// Declines unless the other voters are a majority of all. `gone` are counted as away.
+/// Declines unless the other online voters are a majority of all voters. The nodes in `gone` count
+/// as offline.
 pub(crate) fn check_majority(machine: &DeviceHandle<'_>, gone: &[u32]) -> Result<(), JobError> {
     let world = machine.run.world();
     let state = world.latest_state();
@@ -103,7 +106,8 @@ pub(crate) fn check_majority(machine: &DeviceHandle<'_>, gone: &[u32]) -> Result
     )))
 }
 
-/// As [`check_majority`], but only voters count that speak from now on.
+/// Like [`check_majority`], but counts only voters that the master hears from after this call
+/// begins.
 pub(crate) async fn confirm_majority(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let world = machine.run.world();
     let since_us = machine.run.clock().clock_us();
@@ -119,7 +123,8 @@ pub(crate) async fn confirm_majority(machine: &DeviceHandle<'_>) -> Result<(), J
     machine.ensure_not_stopped().and(check())
 }
 
-/// Takes the lock `nodes`, and hands the master's place over if the device has it.
+/// If the action may take down a cluster node, acquires the `nodes` lock and confirms the majority.
+/// Transfers leadership if that node is the master.
 pub(crate) async fn prepare_node_outage(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     if affected_node(machine).is_none() {
         return Ok(());
@@ -128,7 +133,7 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceHandle<'_>) -> Result<()
     let lock = [Lock::write("nodes")];
     let began_s = machine.now_s();
     while !machine.current_job()?.locks.contains(&lock[0]) {
-        // A job of the feature level before cannot take a lock on its way.
+        // A job from the previous feature level cannot acquire a lock while it runs.
         if machine.now_s() >= began_s + LOCK_TIMEOUT_S
             || machine.current_job()?.act_target().is_none()
         {
@@ -144,7 +149,7 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceHandle<'_>) -> Result<()
     step_down_if_affected(machine).await
 }
 
-/// Hands the master's place over if the device has it.
+/// Transfers leadership if the action may take down the master.
 pub(crate) async fn step_down_if_affected(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let world = machine.run.world();
     if affected_node(machine) == Some(world.cluster().master().0) {
@@ -154,7 +159,8 @@ pub(crate) async fn step_down_if_affected(machine: &DeviceHandle<'_>) -> Result<
     Ok(())
 }
 
-/// Keeps the lock until the master sees the member as the act has left it: ready again, or gone.
+/// Waits, with the lock still held, until the master sees the node in its expected state: ready
+/// again, or offline after a power-off.
 pub(crate) async fn await_member_state(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let has_acted = machine.current_job()?.has_acted();
     let Some(node) = affected_node(machine).filter(|_| has_acted) else { return Ok(()) };

@@ -12,10 +12,10 @@ use tiebeam_devices::escalation_step::LadderStep;
 use tiebeam_devices::machine_status::{self, MachineStatus};
 use tiebeam_devices::restart_watch::{RestartOutcome, RestartWatch};
 
-/// A rung whose request may have reached the machine.
+/// An escalation step whose request may have reached the machine.
 struct RestartAttempt {
     rung: LadderStep,
-    /// The prefix of its recorded values' and commands' keys.
+    /// The key prefix of this attempt's memoized values and commands.
     key: String,
     before: MachineStatus,
     step: DeviceRequest,
@@ -24,7 +24,8 @@ struct RestartAttempt {
     began_s: u64,
 }
 
-/// A verdict, the poll that it rests on, and the cluster time of that poll.
+/// The outcome of a restart attempt, the status that it is based on, and the cluster time of that
+/// status.
 type WatchResult = (RestartOutcome, MachineStatus, u64);
 
 struct Escalation<'a> {
@@ -32,14 +33,14 @@ struct Escalation<'a> {
     job_output: &'a mut Value,
     /// One line for each rung that did not work.
     failures: Vec<String>,
-    /// The newest look.
+    /// The most recently polled status.
     status: MachineStatus,
     last: Option<RestartAttempt>,
-    /// Whether the job has cut the power, and nothing has shown it on since.
+    /// Whether the job has cut the power and no poll has shown it on since.
     is_left_off: bool,
 }
 
-/// The act of `device_reboot`, and of `device_power` with reset or cycle.
+/// Performs `device_reboot`, and `device_power` with reset or cycle.
 pub(super) async fn restart_device(
     machine: &DeviceHandle<'_>,
     job_output: &mut Value,
@@ -63,7 +64,8 @@ pub(super) async fn restart_device(
     ended
 }
 
-/// The poll comes after every long wait: the machine may have come up meanwhile.
+/// Waits for the BMC and the `nodes` lock, then polls. The poll comes last, because the machine may
+/// come up during those waits.
 async fn poll_when_idle(machine: &DeviceHandle<'_>) -> Result<MachineStatus, JobError> {
     preconditions::wait_for_bmc(machine).await?;
     if !machine.current_job()?.has_acted() {
@@ -103,7 +105,8 @@ impl Escalation<'_> {
         })
     }
 
-    /// Polls before a further rung; true if the last one has worked after all.
+    /// Polls before the next escalation step. Returns true if the previous step has worked after
+    /// all.
     async fn has_recovered_late(&mut self, key: &str) -> Result<bool, JobError> {
         let Some(last) = &self.last else { return Ok(false) };
         let machine = self.machine;
@@ -118,7 +121,7 @@ impl Escalation<'_> {
         Ok(is_back)
     }
 
-    /// True if the machine is back.
+    /// Tries one escalation step. Returns true if the machine is up again.
     async fn try_rung(&mut self, rung: &LadderStep, key: String) -> Result<bool, JobError> {
         let machine = self.machine;
         let step = match rung.to_request(machine.registry, machine.device, &self.status) {
@@ -160,13 +163,14 @@ impl Escalation<'_> {
         Ok(false)
     }
 
-    /// Notes a rung that did not work, and so is false.
+    /// Records an escalation step that did not work. Always returns false, for the caller to pass
+    /// on.
     fn record_failure(&mut self, rung: &LadderStep, why: &str) -> bool {
         self.failures.push(format!("{rung}: {why}"));
         false
     }
 
-    /// Watches the machine, and gives it the power back that a cycle has not given back.
+    /// Watches the machine, and restores its power if a power cycle left it off.
     async fn watch_attempt(&mut self, attempt: &RestartAttempt) -> Result<WatchResult, JobError> {
         let machine = self.machine;
         let key = &attempt.key;
@@ -186,7 +190,8 @@ impl Escalation<'_> {
             power::restore_power(machine, key).await?;
             watched = attempt.watch(machine, 2).await;
         } else if watched.is_err() && may_be_off && machine.device.target.bmc.is_some() {
-            // A job that is to stop gets no more looks, and "on" harms no running machine.
+            // A stopping job cannot poll any more, so send "on" without checking. That does not
+            // harm a running machine.
             self.is_left_off = !self
                 .send_restore(&format!("{key}-on"), DeviceRequest::Power(PowerRequest::On))
                 .await?;
@@ -244,7 +249,8 @@ impl RestartAttempt {
         watch
     }
 
-    /// "Down" is recorded as soon as it is seen, or a new master would restart the machine twice.
+    /// Polls until the attempt has an outcome. The time at which the machine went down is memoized
+    /// immediately, because a new master would otherwise restart it a second time.
     async fn watch(&self, machine: &DeviceHandle<'_>, nth: u32) -> Result<WatchResult, JobError> {
         if self.sent == Delivery::Complete && matches!(self.step, DeviceRequest::Cycle { .. }) {
             // The cycle itself has read the power as off.

@@ -13,10 +13,10 @@ use tiebeam_devices::firmware::write_outcome::{
     AGREEING_POLLS, RunningVersion, STALE_VERSION_POLLS,
 };
 
-/// The version and the BMC's last message; `None` if the machine stays without power.
+/// The running version and the BMC's last message. `None` if the machine stays powered off.
 type VersionReading = Option<(RunningVersion, Option<String>)>;
 
-/// The image's version as the machine says it.
+/// Waits until the machine runs the image, and returns the version that it reports.
 pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, JobError> {
     let mut found = operation.machine.memoize("runs", poll_stable_version(operation, true)).await?;
     if found.is_none() {
@@ -42,8 +42,9 @@ pub async fn confirm_version(operation: &FlashOperation<'_>) -> Result<String, J
     }
 }
 
-/// Waits until a restarted host of a vCenter is connected again, for `up_s` at most. Such a host
-/// has no login that could tell, and a machine that still boots misses the next shutdown.
+/// Waits up to `up_s` until vCenter reconnects to a restarted host. Such a host has no ssh login
+/// that could show it is up, and a machine that is still booting would miss the next shutdown
+/// request.
 pub async fn wait_for_vcenter(operation: &FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     if machine.device.entry.host.is_none() || !operation.was_down {
@@ -83,12 +84,13 @@ async fn unconfirmed_reason(
             return Ok(Some("its boot id is the one from before the restart".to_owned()));
         }
     }
-    // Some BMCs stay at one step of the self-test for good.
+    // Some BMCs report the same self-test step forever, so ignore a step that has not changed.
     let is_as_before = polled.system.starting == operation.before.seen.system.starting;
     Ok(if is_as_before { polled.firmware.busy_reason() } else { polled.busy_reason() })
 }
 
-/// A member's restart holds the lock `nodes`, which `node_remove` needs if the machine is dead.
+/// Fails if a restarted cluster node stays down for longer than `up_s`. Its restart holds the lock
+/// `nodes`, which `node_remove` needs if the machine is dead.
 fn check_node_downtime(
     operation: &FlashOperation<'_>,
     downtime: PollTimer<'_>,
@@ -112,7 +114,7 @@ async fn poll_stable_version(
     let mut last = None;
     let mut agreeing = 0;
     let mut steady = operation.start_timer();
-    // The BMC may forget the task before the version is certain.
+    // Remember our task, because the BMC may drop it before the version is confirmed.
     let mut own_task = None;
     loop {
         let polled = operation.poll().await?;

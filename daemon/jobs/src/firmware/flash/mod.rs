@@ -1,7 +1,7 @@
 //! Flashes one image on one target, as short requests with polls between them.
 //!
-//! The job runs `preflight`, has the BMC `write` the image, `restart`s what needs that, and has the
-//! version `confirm`ed. The `operation` is what these steps share.
+//! The steps are `preflight`, `write` (the BMC writes the image), `restart` (if needed) and
+//! `confirm` (check the version). `operation` holds the state that they share.
 
 mod confirm;
 mod operation;
@@ -82,7 +82,8 @@ async fn run_steps(operation: &mut FlashOperation<'_>) -> Result<String, JobErro
     version
 }
 
-/// The end of a job that cannot go on, by what the BMC may still do with the image.
+/// Cleans up after a failed step. Returns the job's final error, which depends on whether the BMC
+/// may still write the image.
 async fn abort_flash(
     operation: &FlashOperation<'_>,
     error: JobError,
@@ -93,7 +94,7 @@ async fn abort_flash(
         return Ok(error);
     }
     let is_stopped = machine.run.stop_reason().is_some();
-    // No later run may restart a machine for an image that was withdrawn.
+    // Record the abort, so that a rerun does not restart the machine for a withdrawn image.
     let (_, why): (Outcome, String) =
         machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
     let why = if operation.may_be_off { format!("{why}; it may be left off") } else { why };
@@ -113,7 +114,8 @@ async fn abort_flash(
                 JobError::Failed(text)
             });
         }
-        // The deletion is only sent for a task that waits.
+        // The probe sends the deletion only for a waiting task, so an HTTP status means that the
+        // image is staged.
         let receipt = operation::parse_response(&answer);
         (message, is_staged) = (receipt.said, is_staged || receipt.status.is_some());
     }

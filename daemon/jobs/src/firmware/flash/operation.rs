@@ -20,9 +20,9 @@ use tiebeam_devices::firmware::write_outcome::{
 };
 use tiebeam_devices::probe_protocol::SurveyKind;
 
-/// The key of the BMC's new pin.
+/// The key under which the job records the BMC's new pin.
 const REPIN_KEY: &str = "repin";
-/// Looks between two logins to a BMC that denies them after its own update.
+/// Poll intervals between login attempts when a BMC rejects logins after its own update.
 const DENIAL_PAUSE_POLLS: u64 = 2;
 
 /// The state of one update. Every run of the job rebuilds the same fields from recorded values.
@@ -30,23 +30,23 @@ pub struct FlashOperation<'a> {
     /// The device.
     pub machine: &'a DeviceHandle<'a>,
     pub image: &'a Image,
-    /// The first poll.
+    /// The machine's state before the update.
     pub before: Preflight,
-    /// The task that the BMC named in its answer, which is certainly ours.
+    /// The task that the BMC returned in its response. It is certain to belong to this update.
     pub task: Option<String>,
-    /// One line for each attempt that wrote nothing.
+    /// One error message for each attempt that wrote nothing.
     pub attempts: Vec<String>,
-    /// Whether the BMC may have the image.
+    /// Whether the BMC may have received the image.
     pub may_write: bool,
     /// Whether the image waits in the BMC for a restart.
     pub is_staged: bool,
     /// Whether the job has seen the machine go down.
     pub was_down: bool,
-    /// Whether the job has asked for a shutdown, and not for power since.
+    /// Whether the job has requested a shutdown and no power-on since.
     pub may_be_off: bool,
-    /// Whether a request for a restart is out, and the machine has not obeyed yet.
+    /// Whether a restart has been requested and the machine has not gone down yet.
     pub may_go_down: bool,
-    /// The boot id that has to go.
+    /// The boot id from before the restart. A different id proves that the machine restarted.
     pub old_boot: Option<String>,
     deadline_s: u64,
 }
@@ -60,7 +60,7 @@ pub fn parse_response(answer: &RequestResult) -> UpdateResponse {
 }
 
 impl<'a> FlashOperation<'a> {
-    /// An update that must be over at this second of cluster time.
+    /// Creates the state of an update that must finish by `deadline_s`, in cluster time.
     pub fn new(
         machine: &'a DeviceHandle<'a>,
         image: &'a Image,
@@ -86,12 +86,12 @@ impl<'a> FlashOperation<'a> {
         }
     }
 
-    /// A wait that begins now.
+    /// Starts a new poll timer.
     pub fn start_timer(&self) -> PollTimer<'a> {
         PollTimer::new(self.machine)
     }
 
-    /// Pauses in a state, unless the limit is over.
+    /// Reports `state` as progress and sleeps until the next poll. Fails if `limit_s` has expired.
     pub async fn pause(
         &self,
         wait: PollTimer<'_>,
@@ -101,7 +101,8 @@ impl<'a> FlashOperation<'a> {
         if self.machine.now_s() >= self.deadline_s {
             return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
         }
-        // A master that dies takes the cluster time since its last entry along.
+        // Write a log entry from time to time. If the master dies, the cluster time since its last
+        // entry is lost.
         let run = self.machine.run;
         let now_s = self.machine.now_s();
         if now_s > run.world().latest_state().clock_us / 1_000_000 + limit_s(run.params()) / 16 {
@@ -124,7 +125,7 @@ impl<'a> FlashOperation<'a> {
         )
     }
 
-    /// The member that is to send a request, once the rules allow that.
+    /// Checks the preconditions of a request, and returns the node that should send it.
     pub async fn choose_sender(&self, takes_down: bool) -> Result<u32, JobError> {
         quorum_guard::step_down_if_affected(self.machine).await?;
         if takes_down {
@@ -136,7 +137,7 @@ impl<'a> FlashOperation<'a> {
         Ok(sender)
     }
 
-    /// The BMC's new pin, if the job has taken one.
+    /// The BMC's new pin, if the job has accepted one.
     pub fn new_pin(&self) -> Option<String> {
         Some(self.machine.run.world().recorded(REPIN_KEY)?.as_str()?.to_owned())
     }
@@ -159,7 +160,7 @@ impl<'a> FlashOperation<'a> {
         device
     }
 
-    /// The next poll that the BMC answers.
+    /// Polls the BMC, and retries until it responds.
     pub async fn poll(&self) -> Result<FirmwareStatus, JobError> {
         let DeviceHandle { run, registry, call, device, .. } = self.machine;
         let wait = self.start_timer();
@@ -180,7 +181,7 @@ impl<'a> FlashOperation<'a> {
                 let Some(next) = self.repin().await? else { continue };
                 failure = next;
             }
-            // A BMC that starts denies right passwords for some minutes.
+            // A BMC that is booting rejects correct passwords for some minutes.
             let is_starting = failure.is_denial()
                 && self.bmc_may_restart()
                 && !denied.get_or_insert(self.start_timer()).polls_elapsed(STALE_VERSION_POLLS);
@@ -201,7 +202,8 @@ impl<'a> FlashOperation<'a> {
             && self.new_pin().is_none()
     }
 
-    /// Takes the BMC's new key if the same machine answers, or says why not.
+    /// Accepts the BMC's new key if it still identifies the same machine. Otherwise returns the
+    /// failure.
     async fn repin(&self) -> Result<Option<CheckFailure>, JobError> {
         let DeviceHandle { run, registry, call, device, .. } = self.machine;
         let mut unpinned = self.device_with_pin(None);
@@ -226,7 +228,8 @@ impl<'a> FlashOperation<'a> {
         }
     }
 
-    /// A job that fails writes nothing, so a child job puts the new pin into the registry.
+    /// Stores the new pin in the registry. A child job does this, because this job's changes are
+    /// discarded if it fails.
     async fn store_pin(&self) -> Result<(), JobError> {
         let Some(pin) = self.new_pin() else { return Ok(()) };
         let paid = self.machine.current_job()?.record.permit();

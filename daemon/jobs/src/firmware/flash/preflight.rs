@@ -16,7 +16,7 @@ use tiebeam_devices::firmware::write_outcome::STALE_VERSION_POLLS;
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_devices::probe_protocol::SurveyKind;
 
-/// The machine before the update. This is recorded, so the fields are a format.
+/// The machine's state before the update. It is persisted, so the fields must stay compatible.
 #[derive(Serialize, Deserialize)]
 pub struct Preflight {
     pub seen: FirmwareStatus,
@@ -26,7 +26,7 @@ pub struct Preflight {
     pub sight: MachineStatus,
 }
 
-/// A full look, for which a silent BMC gets some time.
+/// Reads the full inventory. An unresponsive BMC is retried for a limited time.
 pub async fn first_poll(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, JobError> {
     let mut failure_timer = None;
     loop {
@@ -43,7 +43,7 @@ pub async fn first_poll(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, Jo
     }
 }
 
-/// Looks, and declines unless the image runs already or may be written.
+/// Polls the machine. Declines unless the image is already running or may be written.
 pub async fn preflight(machine: &DeviceHandle<'_>, image: &Image) -> Result<Preflight, JobError> {
     let run = machine.run;
     let unheld = || "nobody holds it; run device_hold first, or use firmware_update".to_owned();

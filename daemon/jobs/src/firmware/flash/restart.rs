@@ -17,12 +17,12 @@ use tiebeam_devices::firmware::write_outcome::{AGREEING_POLLS, RunningVersion};
 use tiebeam_devices::machine_status::MachineStatus;
 use tiebeam_proto::Outcome;
 
-/// Begins the error for a task that has failed after its write seemed to be over.
+/// Prefix of the error for a task that failed after its write appeared to be complete.
 const TASK_FAILED: &str = "the BMC has given the image up";
-/// Times that a request is tried which certainly did not leave its member.
+/// Maximum number of attempts for a request that was certainly not sent.
 const TRIES: u32 = 3;
 
-/// Sends the restart, if one is needed, and waits until the machine was down.
+/// Requests a restart if one is needed, and waits until the machine has gone down.
 pub async fn restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     match Box::pin(perform_restart(operation)).await {
         // A staged image is withdrawn. Any other image stays on the BMC, and the error says so.
@@ -86,7 +86,7 @@ async fn perform_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
     Ok(())
 }
 
-/// Waits until a BMC that restarts the machine by itself has taken up its task.
+/// For a BMC that restarts the machine by itself, waits until its task is not staged any more.
 async fn await_auto_restart(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     operation.may_go_down = true;
@@ -121,7 +121,8 @@ fn restart_refused(what: &str, message: &str) -> JobError {
     JobError::Failed(format!("the image is in the BMC, but {what} ({message})"))
 }
 
-/// The machine right before its restart; `None` if it needs none.
+/// Waits until the machine is ready for its restart, and returns its status. Returns `None` if no
+/// restart is needed.
 async fn prepare_restart(
     operation: &FlashOperation<'_>,
 ) -> Result<Option<MachineStatus>, JobError> {
@@ -173,7 +174,7 @@ async fn prepare_restart(
     Ok(None)
 }
 
-/// A task may fail while the job waits for the restart.
+/// Fails if the BMC's task has failed while the job was waiting for the restart.
 fn check_task_failure(
     operation: &FlashOperation<'_>,
     polled: &FirmwareStatus,
@@ -193,7 +194,7 @@ fn check_task_failure(
     }
 }
 
-/// A machine may have fallen ill while its image was written.
+/// Checks the machine's health again, because it may have degraded while the image was written.
 async fn recheck_health(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     let seen = inventory::poll_machine(machine, PollDepth::Full).await?.ok();
     acts::decline_if(
@@ -202,7 +203,7 @@ async fn recheck_health(machine: &DeviceHandle<'_>) -> Result<(), JobError> {
     preconditions::check_required(machine).await
 }
 
-/// Sends a step when the BMC answers.
+/// Sends a request to the device. If it could not be sent, retries once the BMC responds.
 pub async fn send_with_retry(
     operation: &FlashOperation<'_>,
     key: &str,
@@ -232,7 +233,8 @@ pub async fn send_with_retry(
     }
 }
 
-/// True if the machine is off now, and false if it comes up by itself.
+/// Shuts the machine down or restarts it. Returns true if it is left off, and false if it boots by
+/// itself.
 async fn shut_down(
     operation: &mut FlashOperation<'_>,
     status: &MachineStatus,
@@ -266,7 +268,8 @@ async fn shut_down(
             let boot = status.boot.as_ref().filter(|_| step == DeviceRequest::Ssh);
             (operation.may_be_off, operation.may_go_down) = (boot.is_none(), true);
             let mut is_down = machine.memoize("down", wait_until_down(operation, boot)).await?;
-            // A system that still boots misses the request, and without a login nobody can tell.
+            // A system that is still booting misses the request, and that cannot be detected
+            // without a login.
             let may_be_missed = !is_down
                 && !status.is_up()
                 && answer.sent == Delivery::Complete
@@ -280,7 +283,7 @@ async fn shut_down(
                 false if boot.is_none() && has_client_error(&answer) => {
                     Err(restart_refused("the restart is refused", &answer.message))
                 }
-                // The request is out, so the machine may go down at any later time.
+                // The request was sent, so the machine may still go down at any time.
                 false => Err(JobError::Indeterminate(format!(
                     "the image is in the BMC, but the machine has not gone down yet ({})",
                     answer.message
@@ -290,19 +293,22 @@ async fn shut_down(
     }
 }
 
-/// A machine that was off only between two polls may be writing its flash now.
+/// Whether no BMC task is running. A machine that was off only between two polls may already be
+/// writing its flash.
 async fn is_bmc_idle(operation: &FlashOperation<'_>) -> Result<bool, JobError> {
     let polled = operation.poll().await?;
     Ok(polled.firmware.tasks.iter().all(|task| task.phase != TaskPhase::Running))
 }
 
-/// Whether the BMC said no to a power request, whose output is `sent KIND: STATUS …`.
+/// Whether the BMC rejected a power request with a 4xx status. The output has the form `sent KIND:
+/// STATUS …`.
 fn has_client_error(answer: &RequestResult) -> bool {
     let status = answer.output.split_once(": ").and_then(|(_, rest)| rest.get(..3)?.parse().ok());
     matches!(status, Some(400..500_u16))
 }
 
-/// Whether this boot ends in time; without one, whether the power goes off.
+/// Waits until the boot id differs from `boot` or, if that is `None`, until the power is off.
+/// Returns false on timeout.
 async fn wait_until_down(
     operation: &FlashOperation<'_>,
     boot: Option<&String>,
@@ -321,7 +327,8 @@ async fn wait_until_down(
     }
 }
 
-/// Shuts a machine down that was off before, and waits for a member that was on.
+/// Shuts the machine down again if it was off before the update. If it was on and is a cluster
+/// node, waits for that node.
 pub async fn restore_power_state(operation: &FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     match operation.before.seen.has_power("off") {

@@ -22,18 +22,19 @@ use tiebeam_devices::firmware::write_outcome::{
 };
 
 const ATTEMPTS_MAX: u32 = 3;
-/// Answers of 503 that use no attempt. With three polls between them that is 18 minutes.
+/// Number of 503 responses that do not count as attempts. At three polls apart, they span 18
+/// minutes.
 const UNAVAILABLE_MAX: u32 = 12;
 /// The longest `Retry-After` that is waited for.
 const RETRY_AFTER_MAX_S: u64 = 600;
-/// Statuses of a BMC that may take the same request later.
+/// HTTP statuses after which the BMC may accept the same request later.
 const BUSY_STATUSES: [u16; 3] = [409, 429, 503];
 
-/// The outcome of a watch, with the BMC's tasks at that time. It is recorded.
+/// The outcome of watching a write, with the BMC's tasks at that time. It is persisted.
 #[derive(Serialize, Deserialize)]
 struct WatchedWrite(WriteOutcome, Vec<BmcTask>);
 
-/// One attempt whose request is out.
+/// A write attempt whose request has been sent.
 struct SentAttempt {
     attempt: TransferAttempt,
     /// `None` for an upload.
@@ -43,7 +44,8 @@ struct SentAttempt {
     earlier_tasks: Vec<BmcTask>,
 }
 
-/// Returns once the BMC has done what it does before a restart.
+/// Has the BMC write the image. Returns when the BMC has finished everything that precedes the
+/// restart.
 pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     let mut known = operation.before.seen.firmware.tasks.clone();
@@ -92,7 +94,7 @@ pub async fn write_image(operation: &mut FlashOperation<'_>) -> Result<(), JobEr
     Err(JobError::Failed(operation.attempts.last().cloned().unwrap_or_default()))
 }
 
-/// No restart helps an image that needs the standby power cut.
+/// Fails if the image needs an AC power cycle, which an ordinary restart does not provide.
 fn check_can_activate(operation: &FlashOperation<'_>, tasks: &[BmcTask]) -> Result<(), JobError> {
     let own = tasks.iter().find(|task| Some(&task.path) == operation.task.as_ref());
     match own.filter(|task| task.needs_ac_cycle && operation.image.restart() != Restart::Outlet) {
@@ -105,13 +107,14 @@ fn check_can_activate(operation: &FlashOperation<'_>, tasks: &[BmcTask]) -> Resu
     }
 }
 
-/// The error for a task whose end Tiebeam cannot judge.
+/// The error for a task whose outcome cannot be determined.
 pub fn unclear_task_error(task: &BmcTask) -> JobError {
     let text = "the BMC's words do not tell how the update ended, so nothing is restarted";
     JobError::Indeterminate(format!("{text}: {}", task.said))
 }
 
-/// The request of an attempt, and the offer that a fetch needs.
+/// Builds the update request of an attempt. If the BMC downloads the image, also returns the
+/// download offer.
 async fn build_request(
     operation: &FlashOperation<'_>,
     attempt: TransferAttempt,
@@ -134,8 +137,8 @@ async fn build_request(
     Ok((UpdateRequest::Fetch { url: attempt.url(&offer), item, at_once }, Some(offer)))
 }
 
-/// Waits until the BMC is ready for a further attempt, and until the members have the file.
-/// Returns those that serve BMCs.
+/// Waits until the BMC is ready for another attempt and the file is replicated. Returns the nodes
+/// that can serve the file to BMCs.
 async fn prepare_attempt(
     operation: &FlashOperation<'_>,
     attempt: TransferAttempt,
@@ -154,7 +157,7 @@ async fn prepare_attempt(
         .map_err(JobError::Declined)
 }
 
-/// Chooses the member that serves an attempt. Members share the devices, and take turns for one.
+/// Chooses the node that serves the file for an attempt. The choice rotates by job and by attempt.
 async fn create_offer(
     operation: &FlashOperation<'_>,
     attempt: TransferAttempt,
@@ -188,7 +191,8 @@ async fn create_offer(
 }
 
 impl SentAttempt {
-    /// Watches the BMC. An attempt that seems to have written nothing is closed.
+    /// Watches the BMC until the attempt has an outcome. Closes an attempt that seems to have
+    /// written nothing.
     async fn await_outcome(
         &self,
         operation: &FlashOperation<'_>,
@@ -210,7 +214,8 @@ impl SentAttempt {
             return Ok((watched, AfterAttempt::Watch));
         }
         let served = machine.memoize(&format!("given-{nth}"), self.close(operation)).await?;
-        // Some BMCs fetch and check the file within the request. Only a 5xx leaves a doubt then.
+        // Some BMCs fetch and check the file during the request. A 4xx is final even then, but a
+        // 5xx is not.
         if matches!((&watched.0, self.response.status), (WriteOutcome::Refused(_), Some(400..500)))
         {
             return Ok((watched, AfterAttempt::GiveUp));
@@ -254,7 +259,8 @@ impl SentAttempt {
         }
     }
 
-    /// The task of this attempt: the named one, or else the best of those that are not `known`.
+    /// Finds this attempt's task. Prefers the task that the BMC returned, then a task outside
+    /// `known` that has not failed.
     fn find_task<'a>(&self, tasks: &'a [BmcTask], known: &[BmcTask]) -> Option<&'a BmcTask> {
         let named = tasks.iter().find(|task| Some(&task.path) == self.response.task.as_ref());
         let new = tasks.iter().filter(|task| !known.contains(task));
@@ -275,7 +281,8 @@ impl SentAttempt {
             if let Some(task) =
                 tasks.iter().find(|t| t.phase == TaskPhase::Running && !t.is_unclear)
             {
-                // Whatever this task shows next is news, even if it showed the same before.
+                // Treat the next state of this task as new, even if it showed the same state
+                // before.
                 known.retain(|old| old.path != task.path);
                 let percent = task.percent.unwrap_or(0).min(100);
                 let state = format!("its BMC writes, {percent} % ({:.120})", task.said);
@@ -303,7 +310,7 @@ impl SentAttempt {
             } else {
                 let served = if is_open { self.transfer_state(operation).await } else { None };
                 let written = self.decide_outcome(own_task, served, quiet);
-                // The service shows a new failure in the same words as an old one.
+                // The update service reports a new failure with the same message as an old one.
                 let failure =
                     tasks.iter().find(|t| t.is_service_state && t.phase == TaskPhase::Failed);
                 if own_task.is_none()
@@ -326,7 +333,7 @@ impl SentAttempt {
         }
     }
 
-    /// The share of the file that the serving member has given out so far.
+    /// Asks the serving node how much of the file the BMC has downloaded so far.
     async fn transfer_state(&self, operation: &FlashOperation<'_>) -> Option<TransferState> {
         let node = self.offer.as_ref()?.node;
         image_replicas::send_request(operation.machine.run, node, ImageRequest::Count(self.attempt))
@@ -334,7 +341,8 @@ impl SentAttempt {
             .ok()
     }
 
-    /// The end of the attempt, while no task runs and the version is the old one.
+    /// Decides the attempt's outcome while no task is running and the version is unchanged. `None`
+    /// means keep waiting.
     fn decide_outcome(
         &self,
         own_task: Option<&BmcTask>,

@@ -1,4 +1,5 @@
-//! Who comes in and who does not: foreign, former and unknown members, users, nobody, old dates.
+//! Tests of peer authentication: foreign, former and unknown members, user certificates, no
+//! certificate and expired certificates.
 
 use super::*;
 use crate::cluster::peer::link::is_same_key;
@@ -8,10 +9,10 @@ use tiebeamd_front::Front;
 use tiebeamd_front::tls::{ClientCertMode, TlsState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// The first bytes of a stream of this version.
+/// The greeting that opens a stream in the current protocol version.
 const STREAM_GREETING: &[u8] = b"R\x01\x00\x01";
 
-/// Whether a connection with this certificate gets its greeting answered.
+/// Returns whether the node answers the greeting of a connection with this certificate.
 async fn is_admitted(
     site: &PeerTestCa,
     address: SocketAddr,
@@ -134,9 +135,9 @@ async fn a_removed_member_is_disconnected_and_cannot_reconnect() {
     eventually_async("it tries again", async || one.refused_count() > before).await;
     let error = two.peers.request(one.id, ask("/")).await.expect_err("refused");
     assert!(matches!(error, PeerError::Dial { .. }), "{error}");
-    // The one that stays was not touched.
+    // The remaining member is unaffected.
     assert!(one.inbox.outages().is_empty() && one.peers.is_connected(three.id));
-    // It joins again with the next incarnation: the old certificate is of no use.
+    // The node rejoins with the next incarnation. Its old certificate is still refused.
     let again = Identity { incarnation: 2, ..two.seed.identity.clone() };
     let next = PeerAddress { raft_id: again.raft_id(), ..two.seed.peer_address() };
     one.set_members(vec![three.seed.peer_address(), next]);
@@ -179,7 +180,7 @@ async fn a_failure_at_another_address_does_not_clear_a_denial() {
     let nodes = PeerTestCa::new().start_cluster(2).await;
     let [one, two] = nodes.as_slice() else { panic!("two") };
     let link = two.peers.0.links.load().get(&one.id).cloned().expect("a link");
-    // An address of before, where nobody is any more.
+    // Add a former address at which nothing listens.
     link.record_good_address("127.0.0.1:1");
     one.set_members(Vec::new());
     eventually_async("word of it", async || two.peers.denying_nodes() == [1]).await;

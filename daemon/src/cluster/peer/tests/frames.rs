@@ -1,13 +1,13 @@
-//! Streams: order under load, an outage and its end, silence.
+//! Tests of frame streams: ordering under load, reconnection after an outage, and idle timeouts.
 
 use super::*;
 use crate::cluster::peer::wire::ConnectionPurpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Frames that each member sends to each other one.
+/// Number of frames that each member sends to each peer.
 const FRAMES: u32 = 20_000;
 
-/// A frame that says its number, with a length that depends on it.
+/// Returns a frame that starts with `n` and whose length depends on `n`.
 fn numbered_frame(n: u32) -> Vec<u8> {
     let length = match n % 1_000 {
         0 => 300_000,
@@ -30,7 +30,7 @@ async fn three_members_exchange_frames_in_order_under_load() {
     let senders: Vec<_> = nodes
         .iter()
         .flat_map(|node| node.peer_ids().into_iter().map(|to| (Arc::clone(&node.peers), to)))
-        // Plain threads: whoever sends needs no runtime.
+        // Use plain threads, because sending must not need a runtime.
         .map(|(peers, to)| std::thread::spawn(move || send_all(&peers, to)))
         .collect();
     let count = usize::try_from(FRAMES).expect("small");
@@ -48,7 +48,7 @@ async fn three_members_exchange_frames_in_order_under_load() {
     for node in &nodes {
         let counters = node.peers.counters();
         let all = u64::from(FRAMES) * 2;
-        // Counted after they are handed over.
+        // The counters are updated after delivery, so poll them.
         for counter in [&counters.frames_sent, &counters.frames_received] {
             eventually_async("the count", async || counter.load(Ordering::Relaxed) == all).await;
         }
@@ -117,7 +117,8 @@ async fn an_address_that_changed_is_dialled_and_the_former_one_still_tried() {
     two.set_members(vec![one.seed.peer_address()]);
     one.set_members(vec![right.clone()]);
     eventually_async("the stream", async || one.peers.is_connected(two.id)).await;
-    // The address of the directory is wrong again: the stream stays, and comes back after an end.
+    // Make the directory's address wrong again. The stream stays open, and reconnects after the
+    // peer restarts.
     one.set_members(vec![known[1].clone()]);
     assert!(one.peers.is_connected(two.id));
     let (id, seed) = (two.id, two.shut_down().await);

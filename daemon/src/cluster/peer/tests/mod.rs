@@ -1,7 +1,8 @@
-//! Peers over real sockets and real TLS, with certificates of the cluster's own CA.
+//! Tests of peer connections over real sockets and TLS, with certificates from the cluster's CA.
 //!
-//! [`PeerTestCa`] is the CA and the members' keys, [`RunningPeer`] a running end with a listener of its own and
-//! a double of the daemon behind it. The tests are by subject: `frames`, `requests`, `entry`.
+//! `PeerTestCa` issues the members' keys and certificates. `RunningPeer` is a peer endpoint with
+//! its own listener and a test double for the daemon. The tests are grouped by subject in `frames`,
+//! `requests` and `entry`.
 
 mod entry;
 mod frames;
@@ -22,9 +23,9 @@ use tiebeamd_front::handshake::PeerAcceptor;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 
-/// How long anything may take before a test gives up.
+/// Timeout for every wait in these tests.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Members that were made so far, for their addresses.
+/// Counter that gives each test member a unique loopback address.
 static NEXT_ADDRESS: AtomicU64 = AtomicU64::new(1);
 const YEAR_MICROS: i64 = 365 * 86_400 * 1_000_000;
 
@@ -33,7 +34,7 @@ pub fn now() -> Time {
     Time(i64::try_from(since.as_micros()).expect("before 300000"))
 }
 
-/// What one member needs to run, and what the others know of it.
+/// The identity, credentials and address of a test member.
 pub struct TestPeerConfig {
     pub identity: Identity,
     pub key: Secret<String>,
@@ -66,14 +67,15 @@ impl PeerTestCa {
         self.0.authority().issue_node(&public, identity, &hosts, at).expect("a certificate")
     }
 
-    /// A member with a key, a certificate and a port of its own.
+    /// Creates a member with its own key, certificate and port.
     pub fn new_member(&self, node_id: u32, incarnation: u32) -> TestPeerConfig {
         let key = Pki::new().node_key;
         let name = format!("n{node_id}");
         let cluster_id = CLUSTER.to_owned();
         let identity = Identity { format: 1, cluster_id, node_id, incarnation, name };
         let certificate = self.issue(&identity, &key, now());
-        // An address of its own: no other socket takes the port while the member is away.
+        // Use a unique IP address, so that no other socket takes the port while the member is
+        // stopped.
         let [.., high, low] = NEXT_ADDRESS.fetch_add(1, Ordering::Relaxed).to_be_bytes();
         let own = SocketAddr::from(([127, 77, high, low], 0));
         let listener = std::net::TcpListener::bind(own).expect("a port");
@@ -86,7 +88,7 @@ impl PeerTestCa {
         Arc::new(tls.unwrap_or_else(|error| panic!("{}", report::chain(&error))))
     }
 
-    /// Members 1 to `count`, running and knowing each other.
+    /// Starts members 1 to `count` and waits until they are all connected.
     pub async fn start_cluster(&self, count: u32) -> Vec<RunningPeer> {
         let seeds: Vec<TestPeerConfig> = (1..=count).map(|node| self.new_member(node, 1)).collect();
         let known: Vec<PeerAddress> = seeds.iter().map(TestPeerConfig::peer_address).collect();
@@ -99,14 +101,15 @@ impl PeerTestCa {
                 node.peer_ids().iter().all(|id| node.peers.is_connected(*id))
             })
             .await;
-            // The first of them dialled before the last one listened.
+            // Clear the outages from startup, when the first nodes dialled before the last one was
+            // listening.
             node.inbox.unreachable.lock().expect("a lock").clear();
         }
         nodes
     }
 }
 
-/// The members, as a test wants them.
+/// A member directory that tests can modify.
 pub struct FakePeerDirectory {
     pub members: Mutex<Vec<PeerAddress>>,
 }
@@ -121,7 +124,8 @@ impl PeerDirectory for FakePeerDirectory {
     }
 }
 
-/// The daemon's double: keeps frames, answers a request with its own body and who asked.
+/// A test double for the daemon. It stores frames, and answers a request with the request's body
+/// and sender.
 #[derive(Default)]
 pub struct RecordingPeerService {
     pub frames: Mutex<Vec<(u64, u8, Bytes)>>,
@@ -167,7 +171,7 @@ impl PeerService for RecordingPeerService {
     }
 }
 
-/// A running end.
+/// A running peer endpoint.
 pub struct RunningPeer {
     pub id: u64,
     pub seed: TestPeerConfig,
@@ -180,7 +184,7 @@ pub struct RunningPeer {
 }
 
 impl RunningPeer {
-    /// Starts a node that knows `known`, among which it may be itself.
+    /// Starts a node with `known` as its members. The list may include the node itself.
     pub async fn start(
         site: &PeerTestCa,
         seed: TestPeerConfig,
@@ -192,7 +196,7 @@ impl RunningPeer {
         node
     }
 
-    /// As [`RunningPeer::start`], without a listener of its own.
+    /// Like `start`, but without a listener.
     pub fn without_listener(
         site: &PeerTestCa,
         seed: TestPeerConfig,
@@ -210,7 +214,7 @@ impl RunningPeer {
         RunningPeer { id, seed, tls, peers, inbox, member_directory: book, stop, accepting }
     }
 
-    /// Ends everything of this node, as if its process had ended.
+    /// Stops all tasks of this node, as if its process had exited.
     pub async fn shut_down(self) -> TestPeerConfig {
         self.accepting.abort();
         let _aborted = self.accepting.await;
@@ -232,7 +236,7 @@ impl RunningPeer {
     }
 }
 
-/// As the front does it.
+/// Passes each incoming ClientHello to the acceptor, as `Front` does.
 async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>) {
     while let Ok((stream, address)) = listener.accept().await {
         let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await;
@@ -242,7 +246,7 @@ async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>) {
     }
 }
 
-/// A connection to a node as anybody can make one, with any certificate or none.
+/// Opens a raw TLS connection to a node, with the given client certificate or none.
 pub async fn connect_raw(
     site: &PeerTestCa,
     address: SocketAddr,

@@ -1,4 +1,5 @@
-//! Requests: bodies of some size, one connection for many, a member that restarts or hangs up.
+//! Tests of peer requests: large bodies, multiplexing on one connection, and a member that restarts
+//! or disconnects.
 
 use super::*;
 use futures_util::future::join_all;

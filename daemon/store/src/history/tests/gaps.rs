@@ -1,4 +1,4 @@
-//! Gaps: a history that is filled from another one, through crashes, lies and replays.
+//! Tests of backfilling gaps from another history, with crashes, forged records and replays.
 
 use super::*;
 use tiebeam_proto::chain;
@@ -13,7 +13,7 @@ fn head_at(records: &[Archived], index: usize) -> Head {
     }
 }
 
-/// A node that recovers from a snapshot after this record.
+/// Spawns the history thread of a node that recovers from a snapshot taken at `head`.
 fn spawn_from_snapshot(folder: &ScratchFolder, head: Head) -> HistoryThread {
     let start = HistoryOptions {
         segment_bytes: 60_000,
@@ -26,7 +26,7 @@ fn read_batch(source: &History, (from, to): (u64, u64)) -> RecordBatch {
     RecordBatch::decode(&source.batch(from, to).unwrap()).unwrap()
 }
 
-/// Fills everything that is missing, in steps of this many records.
+/// Backfills all gaps in batches of `step` records.
 fn fill_all(thread: &HistoryThread, source: &History, step: u64) {
     while let Some((from, to)) = thread.handle.next_missing_range().unwrap() {
         let from = from.max((to + 1).saturating_sub(step));
@@ -53,7 +53,7 @@ fn assert_complete(thread: &HistoryThread, records: &[Archived]) {
     assert_eq!((report.records, report.to), (records.len() as u64, records.len() as u64));
 }
 
-/// What a crash may leave beside a segment that was just made of parts.
+/// Simulates the files that a crash can leave around a segment just assembled from part files.
 fn simulate_crash(
     folder: &ScratchFolder,
     round: u64,
@@ -61,7 +61,7 @@ fn simulate_crash(
     made: &[PathBuf],
 ) {
     match round % 5 {
-        // The part is not what was written: it was never synced.
+        // The part file is corrupt because it was never synced.
         0 => {
             if let Some(part) = segment_files(folder, "part").first() {
                 let bytes = std::fs::read(part).unwrap();
@@ -73,14 +73,14 @@ fn simulate_crash(
                 flip_bit(&part, 100);
             }
         }
-        // Between the rename and the index file; the parts are still there.
+        // Crash after the rename, before the index file is written. The part files remain.
         2 => {
             for path in made {
                 let _ = std::fs::remove_file(path.with_extension("idx"));
                 parts.iter().for_each(|(path, bytes)| std::fs::write(path, bytes).unwrap());
             }
         }
-        // In the middle of the copy.
+        // Crash in the middle of the copy.
         3 => std::fs::write(folder.path().join("history/00000000000000000001.fill.tmp"), "x")
             .unwrap(),
         _ => {}
@@ -123,7 +123,7 @@ fn a_history_is_copied_through_any_number_of_crashes() {
     let thread = spawn_from_snapshot(&folder, head_at(&records, 5_000));
     assert_complete(&thread, &records);
     assert!(segment_files(&folder, "part").is_empty() && segment_files(&folder, "tmp").is_empty());
-    // About 1.5 MB of blocks in segments of 60 KB: as few as that, not one per step.
+    // About 1.5 MB of blocks go into 60 KB segments. There must not be one segment per batch.
     let bytes = thread.history.bytes() / 60_000;
     assert!((segment_files(&folder, "seg").len() as u64) < bytes + 5 * round);
     thread.stop().unwrap();
@@ -137,7 +137,7 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     let folder = ScratchFolder::new();
     let thread = spawn_from_snapshot(&folder, Head::EMPTY);
     archive(&thread, &records[..120]);
-    // A snapshot arrives, and the node ends before the first record behind it.
+    // A snapshot arrives, and the node stops before it writes the next record.
     thread.handle.skip_to(head_at(&records, 400)).unwrap();
     assert_eq!((thread.history.newest(), thread.history.gaps(1)), (400, vec![(121, 400)]));
     assert_eq!((thread.handle.sync_to(400).unwrap(), thread.history.contiguous_from()), (400, 401));
@@ -145,7 +145,7 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
     let thread = spawn_from_snapshot(&folder, head_at(&records, 400));
     assert_eq!(thread.opened.missing, Some((121, 400)));
     archive(&thread, &records[400..420]);
-    // Another one, with a gap below it that is still open, and partly collected.
+    // A second snapshot arrives while the first gap is only partly filled.
     thread.handle.backfill(&read_batch(&source.history, (390, 400))).unwrap();
     assert_eq!(thread.history.missing_record_count(), 269);
     thread.handle.skip_to(head_at(&records, 600)).unwrap();
@@ -163,13 +163,13 @@ fn a_gap_in_the_middle_is_filled_while_records_are_appended() {
         thread.handle.backfill(&read_batch(&source.history, (1, 9))).unwrap(),
         BackfillOutcome::NotWanted
     );
-    // What was filled in is served like all else, and a head that is here changes nothing.
+    // Backfilled records are served like any others. Skipping to an existing head is a no-op.
     assert_eq!(read_batch(&thread.history, (380, 405)).first(), 380);
     thread.handle.skip_to(head_at(&records, 500)).unwrap();
     assert!(thread.handle.skip_to(Head { index: 500, hash: [7; 32] }).is_err());
     thread.stop().unwrap();
 
-    // The replay, from the snapshot on, and from before it: same hash, not written again.
+    // The replay starts before the snapshot. Records with the same hash are not written again.
     let thread = spawn_from_snapshot(&folder, head_at(&records, 600));
     assert_eq!((thread.opened.missing, thread.opened.cut_records), (None, 0));
     archive(&thread, &records[100..]);
@@ -188,7 +188,7 @@ fn a_segment_that_cannot_be_indexed_leaves_nothing_behind() {
     let (source_folder, records) = sealed_history(800);
     let (source, folder) = (spawn(&source_folder), ScratchFolder::new());
     let thread = spawn_from_snapshot(&folder, head_at(&records, 800));
-    // Its index file has no place, as on a disk that is full by then.
+    // Make the index file unwritable, as on a disk that has filled up.
     let index_path = folder.path().join("history/00000000000000000401.idx");
     std::fs::create_dir(&index_path).unwrap();
     assert!(thread.handle.backfill(&read_batch(&source.history, (401, 800))).is_err());
@@ -202,7 +202,8 @@ fn a_segment_that_cannot_be_indexed_leaves_nothing_behind() {
     source.stop().unwrap();
 }
 
-/// Nobody would find its records before it is sealed, and what names them would be given up.
+/// Until the segment is sealed, lookups would miss its records, and references to them would be
+/// dropped.
 #[test]
 fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     let (source_folder, records) = sealed_history(420);
@@ -210,7 +211,7 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     let thread = spawn_from_snapshot(&folder, Head::EMPTY);
     archive(&thread, &records[..120]);
     thread.handle.skip_to(head_at(&records, 400)).unwrap();
-    // All that is here is sealed, and the hot index goes on behind it.
+    // All existing segments are sealed, and the hot index starts after them.
     eventually("the hot index moves on", || {
         thread.history.shared.hot.read().unwrap().as_ref().unwrap().from >= 121
     });
@@ -218,7 +219,7 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     fill_all(&thread, &source.history, 300);
     thread.stop().unwrap();
     source.stop().unwrap();
-    // A crash between the segment's name and its index file.
+    // Simulate a crash after the segment is renamed and before its index file is written.
     let files = folder.path().join("history");
     std::fs::remove_file(files.join("00000000000000000121.idx")).unwrap();
     let (segments, _) = append::SegmentWriter::open(&files, (None, false), 60_000).unwrap();
@@ -263,17 +264,17 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
     let liar = spawn(&other_folder);
     archive(&liar, &forged);
     assert_eq!(refused(&read_batch(&liar.history, (280, 300))), BackfillError::EndMismatch(300));
-    // What is not wanted, and what nobody has.
+    // A batch that was not requested is ignored, and a missing range yields an empty batch.
     let early = read_batch(&source.history, (200, 299));
     assert_eq!(thread.handle.backfill(&early).unwrap(), BackfillOutcome::NotWanted);
     assert!(thread.history.batch(1, 300).unwrap().is_empty());
     assert!(source.history.batch(1, 301).unwrap().is_empty());
     assert_eq!(thread.history.missing_record_count(), 300);
 
-    // A pruned one, once State says so, is a hash and a gap no more.
+    // Once State allows pruning, a pruned record is accepted as a hash and leaves no gap.
     thread.handle.set_reads_below(271);
     thread.handle.backfill(&build_batch(&|_| None, 270)).unwrap();
-    // The floor rises into the gap: what was collected above it is all there is to have.
+    // The floor rises into the gap. All records above it are fetched, so the gap is closed.
     thread.handle.set_floor(255);
     assert_eq!(thread.handle.next_missing_range().unwrap(), None);
     assert_eq!((thread.history.contiguous_from(), thread.history.missing_record_count()), (255, 0));

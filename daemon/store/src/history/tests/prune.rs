@@ -1,4 +1,5 @@
-//! Pruned reads: hidden at once, gone later, and what a crash at each step of that leaves.
+//! Tests of pruning read records, which are hidden at once and deleted later, with a crash at each
+//! step.
 
 use super::*;
 use tiebeam_proto::{chain, proof};
@@ -9,7 +10,7 @@ fn is_read(index: u64) -> bool {
     !index.is_multiple_of(3)
 }
 
-/// All but reads below `below` are there, and nothing else is.
+/// Asserts that the reads below `below` are hidden and all other records are visible.
 fn assert_reads_hidden(history: &History, records: &[Archived], below: u64) {
     let (gone, visible): (Vec<_>, Vec<_>) =
         records.iter().cloned().partition(|r| r.link.index < below && is_read(r.link.index));
@@ -47,7 +48,7 @@ fn search_all(history: &History, filter: &HistoryFilter) -> Vec<u64> {
     }
 }
 
-/// The sealed segments that lie below a record as a whole.
+/// Counts the sealed segments that lie entirely below `index`.
 fn count_segments_below(thread: &HistoryThread, index: u64) -> u64 {
     let segments = thread.history.shared.segment_set.segments();
     segments.iter().filter(|s| s.sealed().is_some() && s.last() < index).count() as u64
@@ -90,7 +91,7 @@ fn reads_are_hidden_at_once_and_deleted_after_release() {
     let after = thread.history.bytes();
     println!("{before} bytes, {after} without {} reads", report.pruned);
     assert!(after < before * 3 / 4, "{before} {after}");
-    // What State does not let go may not be gone.
+    // Verification fails if a read is missing that State does not allow to be pruned.
     report.check_pruning(folder.path(), report.pruned_to);
     assert_eq!(report.problem_count, 1);
     thread.stop().unwrap();
@@ -98,7 +99,7 @@ fn reads_are_hidden_at_once_and_deleted_after_release() {
     let thread = spawn(&folder);
     assert_eq!(thread.opened, HistoryOpenReport { last: 800, ..HistoryOpenReport::default() });
     assert_eq!(thread.history.bytes(), after);
-    // The replay brings them again: they are the same, and stay away.
+    // The replay delivers the same records again, and the pruned ones stay pruned.
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     eventually("all records are replayed", || {
         thread.handle.metrics().repeated.load(Relaxed) >= 800
@@ -106,7 +107,7 @@ fn reads_are_hidden_at_once_and_deleted_after_release() {
     prune(&thread, 601);
     assert_reads_hidden(&thread.history, &records, 601);
     assert_eq!(thread.handle.metrics().pruned.load(Relaxed), 0, "nothing is left to do");
-    // Only segments that lie below as a whole go; the newest one never is.
+    // Only segments entirely below the index are pruned, which never includes the newest one.
     prune(&thread, 801);
     assert_reads_hidden(&thread.history, &records, 801);
     assert_verifies(&thread.history, 801);
@@ -117,7 +118,7 @@ fn reads_are_hidden_at_once_and_deleted_after_release() {
 fn a_failed_segment_prune_is_retried_when_the_threshold_rises() {
     let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
-    // What is to take its place cannot be written.
+    // Make the segment's replacement file unwritable.
     let draft = segment_files(&folder, "seg")[0].with_extension("seg.tmp");
     std::fs::create_dir(&draft).unwrap();
     thread.handle.prune_below(601);
@@ -235,7 +236,7 @@ fn pruned_reads_leave_their_digests_and_every_link_can_be_computed() {
     assert!(before.is_some() && thread.history.link_before(601).unwrap() == before);
     let other = thread.history.verify(SecondChainBounds { head: [7; 32], ..proven }).unwrap();
     assert!(other.problems[0].what.contains("record 800 has another link"), "{other:?}");
-    // What a peer is given has the digests, too.
+    // A batch for a peer includes the digests too.
     let batch = RecordBatch::decode(&thread.history.batch(150, 180).unwrap()).unwrap();
     let lacks = |stored: super::super::block::StoredRecord<'_>| {
         stored.canonical.is_none() && stored.digest.is_none()

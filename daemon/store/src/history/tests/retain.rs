@@ -1,9 +1,10 @@
-//! The floor: what is hidden at once, what goes later, what a crash in between leaves.
+//! Tests of the retention floor. Records below it are hidden at once and deleted later, even after
+//! a crash.
 
 use super::*;
 use serde_json::json;
 
-/// A history with a floor for half of its bytes.
+/// Writes a history and computes the floor that retains half of its bytes.
 fn history_with_floor() -> (ScratchFolder, Vec<Archived>, u64) {
     let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
@@ -64,7 +65,8 @@ fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
     assert_eq!((report.from, report.to, report.problem_count), (floor, 800, 0));
     assert!(report.gaps.is_empty());
 
-    // Offline too: what is left begins behind the hash that the cut left in State.
+    // Offline verification checks the remaining records against the hash that the cut stored in
+    // State.
     let hash = tiebeam_proto::chain::from_text(&records[floor as usize - 1].link.previous);
     let cut = Head { index: floor - 1, hash: hash.unwrap() };
     let files = folder.path().join("history");
@@ -73,7 +75,7 @@ fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
         verify_against_state(&files, Head { hash: [7; 32], ..cut }, Default::default()).unwrap();
     assert!(forged.problems[0].what.contains("does not follow what was cut"), "{forged:?}");
 
-    // The chain goes on, and a floor beyond everything leaves the newest segment.
+    // Appending still works, and the newest segment survives a floor beyond all records.
     let mut maker = RecordGenerator(Head {
         index: 800,
         hash: tiebeam_proto::chain::from_text(&records[799].link.this).unwrap(),
@@ -92,19 +94,19 @@ fn records_below_the_floor_are_hidden_at_once_and_removed_later() {
 #[test]
 fn segment_removal_resumes_after_a_crash() {
     let (folder, records, floor) = history_with_floor();
-    // In the middle of the removal: an index file without its segment, and the reverse.
+    // Simulate a crash during removal: an index file without its segment, and the reverse.
     let (segments, index_files) = (segment_files(&folder, "seg"), segment_files(&folder, "idx"));
     std::fs::remove_file(&segments[0]).unwrap();
     std::fs::remove_file(&index_files[1]).unwrap();
     let thread = spawn(&folder);
     assert!(!index_files[0].exists(), "an orphan");
-    // The snapshot has an older floor: the log is replayed from the first record on.
+    // The snapshot has an older floor, so the log is replayed from the first record.
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());
     thread.handle.sync_to(800).unwrap();
     eventually("all records are replayed", || {
         thread.handle.metrics().repeated.load(Relaxed) >= 800
     });
-    // Then the entry of the cut comes again, and the snapshot.
+    // The cut's log entry is then applied again, and a snapshot follows.
     thread.handle.drop_below(floor);
     wait_for_drop(&thread);
     assert_hidden_below(&thread.history, &records, floor);

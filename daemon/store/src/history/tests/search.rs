@@ -31,7 +31,7 @@ fn pagination_is_stable_while_records_arrive() {
     thread.stop().unwrap();
 }
 
-/// A filter as JSON, who asks, and which summaries it should keep.
+/// A filter as JSON, the user whose view applies, and a predicate for the expected summaries.
 type Case = (&'static str, Option<&'static str>, fn(&Value) -> bool);
 
 const CASES: [Case; 13] = [

@@ -64,7 +64,7 @@ fn history_speed() {
     }
 }
 
-/// Opens the history in `$KEPT` alone, for its memory.
+/// Only opens the history in `$KEPT`, to measure its memory use.
 #[test]
 #[ignore = "a measurement"]
 fn history_opened() {
