@@ -34,7 +34,7 @@ impl Address {
         let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
         let host = authority.rsplit('@').next().unwrap_or(authority);
         if host.matches(':').count() > 1 && !host.starts_with('[') {
-            return Err(invalid("an IPv6 address stands in brackets: https://[::1]:20003"));
+            return Err(invalid("an IPv6 address must be in brackets: https://[::1]:20003"));
         }
         if host.len() != authority.len() {
             return Err(invalid("user and password do not belong into an address"));

@@ -175,8 +175,8 @@ impl ClientBuilder {
             (None, Some(ca_file)) => Some(tls::client_config(ca_file, self.certificate.as_ref())?),
             (None, None) => {
                 return Err(Error::Tls {
-                    source: "the cluster's CA file is not given; without it nobody can tell who \
-                             answers"
+                    source: "the cluster's CA file is not given; without it the server's identity \
+                        cannot be verified"
                         .into(),
                 });
             }

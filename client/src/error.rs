@@ -15,7 +15,7 @@ pub type Source = Box<dyn std::error::Error + Send + Sync + 'static>;
 #[non_exhaustive]
 pub enum Error {
     /// The builder got neither an URL nor a socket.
-    #[error("no address of a cluster member is given")]
+    #[error("no address of a cluster node is given")]
     NoAddress,
     /// The builder got a password but no user.
     #[error("a password is given, but no user")]
@@ -199,13 +199,13 @@ impl Error {
             Error::AnswerLost { request_id: Some(_), .. } => {
                 Some("send it again with this request_id (exec --request-id): it never runs twice")
             }
-            Error::AnswerLost { .. } => Some("job_history tells whether it took effect"),
+            Error::AnswerLost { .. } => Some("job_history shows whether it took effect"),
             Error::Unreachable { .. } => {
                 Some("is the address right, the daemon running, and the CA file that cluster's?")
             }
             Error::NoMaster { .. } => Some(
-                "too few members are up, or this one was removed or found damage: its \
-                 /health/ready tells",
+                "too few nodes are up, or this one was removed or found damage: its /health/ready \
+                    reports which",
             ),
             _ => None,
         }

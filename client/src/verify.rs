@@ -370,7 +370,7 @@ impl FolderVerifier {
                 None if self.edited.contains(&line.index) => {}
                 None if self.bounds.demand(line.index, line.kind == "read") => {
                     let job = job.unwrap_or_default();
-                    let what = format!("the file of job {job} was removed; other members have it");
+                    let what = format!("the file of job {job} was removed; other nodes have it");
                     self.add_problem(index, path, number, what);
                 }
                 None => {
@@ -698,7 +698,9 @@ mod tests {
             lines.insert(2, lines[1]);
             lines
         });
-        assert!(first_problem(&folder).starts_with("2026/11/20/chain.jsonl:3: record 2 stands"));
+        assert!(
+            first_problem(&folder).starts_with("2026/11/20/chain.jsonl:3: record 2 comes after")
+        );
 
         let (folder, first, _) = write_history();
         let path = first.join(LINES_NAME);

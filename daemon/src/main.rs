@@ -30,34 +30,34 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Make a one-node cluster in an empty data folder
+    /// Create a one-node cluster in an empty data directory
     Init {
         #[command(flatten)]
         node: NewNode,
         /// The cluster's name
         #[arg(long)]
         cluster: String,
-        /// File whose first line is the password of admin; without it one is made and shown once
+        /// File whose first line is the password of admin (default: generated and shown once)
         #[arg(long, value_name = "FILE")]
         admin_password_file: Option<PathBuf>,
     },
     /// Serve in the foreground
     Run {
-        /// The data folder
+        /// The data directory
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
-        /// A setting, e.g. --set rpc.hosts=db.example.com; wins over file and environment
+        /// A setting, e.g. --set rpc.hosts=db.example.com; overrides the file and environment
         #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_key_value)]
         settings: Vec<(String, String)>,
     },
-    /// Make this machine a member of a cluster that is there
+    /// Join this machine to an existing cluster
     Join(JoinArguments),
     /// Bring up a real cluster on loopback, in one terminal
     Dev {
-        /// How many nodes; 3 if not given, or those that are in the folder already
+        /// The number of nodes (default: 3, or those already in the directory)
         #[arg(long)]
         nodes: Option<u32>,
-        /// Folder for the nodes' data and dev.json; without it a temporary one
+        /// Directory for the nodes' data and dev.json (default: a temporary one)
         #[arg(long, value_name = "DIR")]
         data: Option<PathBuf>,
         /// Where the first node listens
@@ -66,24 +66,24 @@ enum Command {
         /// Run this with TIEBEAM_* set, stop the cluster, and exit with its status
         #[arg(long, value_name = "CMD")]
         exec: Option<String>,
-        /// Read the console's files from this folder, so that a change needs only a reload
+        /// Read the console's files from this directory, so that a change needs only a reload
         #[arg(long, value_name = "DIR")]
         console: Option<PathBuf>,
     },
     /// Verify log, snapshots, history and chain of a stopped node
     Check(offline_commands::CheckArguments),
-    /// Copy State and history of a node, running or stopped, into one file
+    /// Back up the state and history of a running or stopped node to one file
     Backup(offline_commands::BackupArguments),
-    /// Make a new one-node cluster from a backup; others join it afterwards
+    /// Create a new one-node cluster from a backup; other nodes join it afterwards
     Restore(offline_commands::RestoreArguments),
-    /// Get a cluster going again that cannot help itself; the node must be stopped
+    /// Recover a cluster that cannot recover by itself; the node must be stopped
     Recover(offline_commands::RecoverArguments),
     /// Print a completion script for a shell
     Completion {
         /// The shell
         shell: clap_complete::Shell,
     },
-    /// Write a manual page for each command into a folder
+    /// Write a manual page for each command into a directory
     #[command(hide = true)]
     ManPages { folder: PathBuf },
 }
@@ -93,10 +93,10 @@ enum Command {
 struct JoinArguments {
     #[command(flatten)]
     node: NewNode,
-    /// Any member of the cluster
+    /// Any node of the cluster
     #[arg(long, value_name = "HOST:PORT")]
     master: String,
-    /// The token of node_token; - reads it from standard input
+    /// The token from node_token; - reads it from standard input
     #[arg(long, required_unless_present = "token_file", conflicts_with = "token_file")]
     token: Option<String>,
     /// File whose first line is the token

@@ -129,7 +129,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
     if let Some(at) = text.find(|c: char| c.is_control() && !"\t\r\n".contains(c)) {
         let line = text[..at].matches('\n').count() + 1;
         return Err(format!(
-            "line {line} has a control character; remove that, or unpack the file if it is no text"
+            "line {line} has a control character; remove that, or unpack the file if it is not a \
+                text file"
         ));
     }
     Ok(text.to_owned())

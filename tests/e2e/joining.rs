@@ -62,7 +62,7 @@ fn a_node_joins_with_its_own_token_and_key() {
         JoinCandidate { master: &master, folder: &folder, listen: new_node.address.to_string() };
     std::fs::remove_dir_all(&new_node.data).expect("the test's own folder");
     let good = token(&master);
-    new.assert_refused("n12", "nonsense", "the token is none");
+    new.assert_refused("n12", "nonsense", "the token is malformed");
     new.assert_refused("n12", &corrupt_token(&good, 1), "the token is wrong");
     new.assert_refused("n12", &corrupt_token(&good, 2), "the token is wrong");
     new.assert_refused(

@@ -52,7 +52,7 @@ impl ChainRuns {
     ) -> Option<String> {
         if let Some(run) = self.runs.last_mut().filter(|_| self.same_file) {
             if index <= run.last {
-                return Some(format!("record {index} stands behind record {}", run.last));
+                return Some(format!("record {index} comes after record {}", run.last));
             }
             if index == run.last + 1 {
                 let follows = previous == run.this;

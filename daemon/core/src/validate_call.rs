@@ -156,7 +156,7 @@ fn parse_request_id(value: &Value) -> Result<Option<String>, RpcError> {
     let text = match value {
         Value::Null => return Ok(None),
         Value::String(text) => text,
-        _ => return Err(invalid("request_id", "`request_id` must be a text")),
+        _ => return Err(invalid("request_id", "`request_id` must be a string")),
     };
     let fits = (1..=REQUEST_ID_CHARS_MAX).contains(&text.chars().count())
         && !text.chars().any(|c| c.is_control() || c.is_whitespace());
@@ -174,11 +174,11 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
             Err(invalid("reason", format!("`reason` may have {REASON_BYTES_MAX} bytes")))
         }
         Value::String(text) if text.chars().any(is_forbidden_control) => {
-            let must = "a text without control characters other than tabs and line ends";
+            let must = "a string without control characters other than tabs and line ends";
             Err(invalid("reason", format!("`reason` must be {must}")))
         }
         Value::String(text) => Ok(Some(text.clone())),
-        _ => Err(invalid("reason", "`reason` must be a text")),
+        _ => Err(invalid("reason", "`reason` must be a string")),
     }
 }
 
@@ -306,10 +306,10 @@ fn check_value(param: &Param, value: &Value) -> Result<Value, RpcError> {
     let text = value.as_str();
     match param.kind {
         ParamType::Line if text.is_none_or(|t| t.chars().any(char::is_control)) => {
-            type_error("a text of one line without control characters")
+            type_error("a string of one line without control characters")
         }
         ParamType::Text if text.is_none_or(|t| t.chars().any(is_forbidden_control)) => {
-            type_error("a text without control characters other than tabs and line ends")
+            type_error("a string without control characters other than tabs and line ends")
         }
         ParamType::Name if !text.is_some_and(is_name) => {
             type_error("a name: ^[a-z_][a-z0-9_-]{0,31}$")
@@ -331,23 +331,23 @@ fn check_value(param: &Param, value: &Value) -> Result<Value, RpcError> {
         ParamType::IntOrLine => match (value.as_i64(), text) {
             (Some(number), _) => Ok(Value::from(number.to_string())),
             (None, Some(text)) if !text.chars().any(char::is_control) => Ok(Value::from(text)),
-            _ => type_error("an integer or a text of one line"),
+            _ => type_error("an integer or a string of one line"),
         },
         ParamType::Float if !value.is_number() => type_error("a number"),
         ParamType::Bool if !value.is_boolean() => type_error("true or false"),
         ParamType::List if !value.is_array() => type_error("a list"),
         ParamType::Lines => {
             let lines = string_list(value, char::is_control);
-            lines.map_or_else(|| type_error("a list of one-line texts"), Ok)
+            lines.map_or_else(|| type_error("a list of one-line strings"), Ok)
         }
         ParamType::Texts => {
             let texts = string_list(value, |c| c == '\0');
-            texts.map_or_else(|| type_error("a list of texts without zero bytes"), Ok)
+            texts.map_or_else(|| type_error("a list of strings without zero bytes"), Ok)
         }
         ParamType::TextDict if is_absent(value) => Ok(Value::Object(Map::new())),
         ParamType::TextDict => match value.as_object() {
             Some(members) => string_map(param, members),
-            None => type_error("a map of texts"),
+            None => type_error("a map of strings"),
         },
         ParamType::Dict if is_absent(value) => Ok(Value::Object(Map::new())),
         ParamType::Dict if !value.is_object() => type_error("a map"),
@@ -383,8 +383,8 @@ fn string_map(param: &Param, members: &Map<String, Value>) -> Result<Value, RpcE
         Value::String(text) if !text.contains('\0') => Ok((name.clone(), json!(text))),
         Value::Number(_) | Value::Bool(_) => Ok((name.clone(), json!(value.to_string()))),
         _ => {
-            let must = format!("`{}` of `{}` must be a text", shown(name), param.name);
-            Err(invalid(param.name, must).hint("lists and maps can be given as JSON in a text"))
+            let must = format!("`{}` of `{}` must be a string", shown(name), param.name);
+            Err(invalid(param.name, must).hint("lists and maps can be given as JSON in a string"))
         }
     };
     members.iter().map(text).collect::<Result<_, _>>().map(Value::Object)

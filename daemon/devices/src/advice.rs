@@ -43,7 +43,7 @@ impl AdviceRule {
             return Err(RpcError::invalid("when", "give conditions, such as {state: hung}"));
         }
         if rule.job.is_some() == rule.say.is_some() {
-            return Err(RpcError::invalid("do", "give either a job as `do` or a text as `say`"));
+            return Err(RpcError::invalid("do", "give either a job as `do` or a string as `say`"));
         }
         if let Some(program) = rule.with.get("program").and_then(Value::as_str) {
             registry.action_program("with", program)?;

@@ -278,7 +278,7 @@ impl DeviceEntry {
             return Err(RpcError::invalid("ssh", "a user has letters, digits, `-`, `_` and `.`"));
         }
         if self.via.is_some() && self.via_selectors().is_empty() {
-            return Err(RpcError::invalid("via", "name members by id, name or label=value"));
+            return Err(RpcError::invalid("via", "name nodes by id, name or label=value"));
         }
         if !(50..=600_000).contains(&self.poll_interval_ms()) {
             return Err(RpcError::invalid("look_s", "give 0.05 to 600 seconds"));

@@ -22,7 +22,7 @@ impl LadderStep {
         let cycle = |feeds| DeviceRequest::Cycle { down_s: device.entry.down_s(), feeds };
         let program = |name: &str| match registry.action_program("ladder", name) {
             Ok(program) => Ok(DeviceRequest::Program { program, words: BTreeMap::new() }),
-            Err(_) => Err(format!("there is no program {name} that acts")),
+            Err(_) => Err(format!("there is no program {name} that runs as an action")),
         };
         match self {
             LadderStep::Ssh => {

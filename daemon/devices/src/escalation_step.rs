@@ -30,7 +30,7 @@ impl TryFrom<String> for LadderStep {
             name.strip_prefix("program:").map(|name| LadderStep::Program(name.to_owned()));
         let known =
             program.or_else(|| DEFAULT_LADDER.into_iter().find(|rung| rung.to_string() == name));
-        known.ok_or("a rung is ssh, reset, cycle, outlet, program:NAME or tell")
+        known.ok_or("an escalation step is ssh, reset, cycle, outlet, program:NAME or tell")
     }
 }
 

@@ -120,8 +120,12 @@ impl DeviceRegistry {
     /// Returns an error for the field `ladder`.
     pub fn check_ladder(&self, rungs: &[LadderStep]) -> Result<(), RpcError> {
         let restarts = rungs.strip_suffix(&[LadderStep::Tell]).unwrap_or(rungs);
-        let form =
-            || RpcError::invalid("ladder", "name some rungs, each once, and tell as the last");
+        let form = || {
+            RpcError::invalid(
+                "ladder",
+                "list one or more escalation steps, each once; `tell` may only be the last",
+            )
+        };
         for (at, rung) in restarts.iter().enumerate() {
             match rung {
                 _ if *rung == LadderStep::Tell || restarts[..at].contains(rung) => {

@@ -271,7 +271,7 @@ fn builtin_help(method: &str) -> Option<&'static str> {
         "rpc.discover" => "rpc.discover(): the OpenRPC document of this service.",
         "system.getCapabilities" => "system.getCapabilities(): the specifications followed.",
         "system.listMethods" => "system.listMethods(): the names of all methods, sorted.",
-        "system.methodHelp" => "system.methodHelp(name): a text about a method.",
+        "system.methodHelp" => "system.methodHelp(name): a string that describes a method.",
         "system.methodSignature" => {
             "system.methodSignature(name): a list of signatures, each a list of type names with \
              the result's first."

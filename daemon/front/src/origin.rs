@@ -29,7 +29,7 @@ impl OriginError {
             OriginError::Origin => {
                 "requests of web pages are refused; rpc.origins lists those allowed"
             }
-            OriginError::Host => "this host name is not a member's; rpc.hosts lists those allowed",
+            OriginError::Host => "this host name is not a node's; rpc.hosts lists those allowed",
         }
     }
 }

@@ -39,7 +39,7 @@ pub enum ClientCertMode {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A client CA certificate is not usable as a trust anchor.
-    #[error("a client certificate authority cannot be used")]
+    #[error("a CA certificate for clients cannot be used")]
     Authority(#[source] rustls::Error),
     /// The client certificate verifier cannot be built, for example because there is no CA
     /// certificate.

@@ -98,7 +98,7 @@ pub enum HostError {
         source: io::Error,
     },
     /// The full output could not be moved to the blob store.
-    #[error("the whole output is not among the blobs")]
+    #[error("the whole output could not be moved to the blob store")]
     Blob(#[source] BlobError),
     /// A process could not be signalled or watched.
     #[error("cannot {operation} process {pid}")]

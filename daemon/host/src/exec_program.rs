@@ -78,7 +78,7 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
     }
     let cwd = launch.cwd.as_deref().unwrap_or("/".as_ref());
     std::env::set_current_dir(cwd)
-        .map_err(context(&format!("the working folder {}", cwd.display())))?;
+        .map_err(context(&format!("the working directory {}", cwd.display())))?;
     let error = build_command(&launch).exec();
     let name = format!("the program {}", launch.program.display());
     Err(explain_missing_interpreter(&launch.program, &error)

@@ -49,7 +49,7 @@ impl CommandDir {
     pub fn create(&self) -> Result<(), HostError> {
         let job = self.folder.parent().unwrap_or(&self.folder);
         for folder in [job, self.folder.as_path()] {
-            make_folder(folder).map_err(HostError::file("make the folder", folder))?;
+            make_folder(folder).map_err(HostError::file("create the directory", folder))?;
         }
         Ok(())
     }

@@ -158,7 +158,7 @@ impl CommandHost {
             orphans: Mutex::default(),
         };
         for folder in [inner.journal.as_path(), inner.blobs.folder()] {
-            make_folder(folder).map_err(HostError::file("make the folder", folder))?;
+            make_folder(folder).map_err(HostError::file("create the directory", folder))?;
         }
         inner.blobs.clear_unfinished().map_err(HostError::Blob)?;
         let found = inner.recover_all()?;
@@ -370,7 +370,7 @@ impl HostInner {
             let folder = self.journal.join(&job);
             for key in list_subdirs(&folder).map_err(HostError::file("list", &folder))? {
                 let Ok(dir) = CommandDir::new(&self.journal, &job, &key) else {
-                    tracing::warn!(folder = %folder.display(), key, "no command's folder");
+                    tracing::warn!(folder = %folder.display(), key, "not a command's directory");
                     continue;
                 };
                 // A full disk or one bad file must not prevent startup. The command's state is read

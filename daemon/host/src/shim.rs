@@ -125,7 +125,7 @@ pub(crate) fn close_inherited_fds() {
 fn harden_process() -> Result<SignalFd, String> {
     close_inherited_fds();
     umask(Mode::from_bits_truncate(0o077));
-    std::env::set_current_dir("/").map_err(context("the root folder"))?;
+    std::env::set_current_dir("/").map_err(context("the root directory"))?;
     prctl::set_dumpable(false).map_err(context("dumpable"))?;
     setrlimit(Resource::RLIMIT_CORE, 0, 0).map_err(context("the core limit"))?;
     prctl::set_child_subreaper(true).map_err(context("subreaper"))?;

@@ -17,13 +17,14 @@ use tiebeam_proto::{Outcome, RpcError};
 pub(crate) const BATCH: Param = Param::optional(
     "batch",
     ParamType::IntOrLine,
-    "nodes at once, one group after the other: a number or \"20%\"; all if not given",
+    "how many nodes to run on at once, one group after another: a number or \"20%\" (default: \
+        all)",
 );
 /// The parameter that skips the remaining batches after a number of failures.
 pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
     "stop_after_failures",
     ParamType::Int,
-    "begin no further group once so many nodes have failed; the others are `not_run`",
+    "start no more groups after this many nodes have failed; the remaining nodes are `not_run`",
 );
 
 /// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].

@@ -78,7 +78,7 @@ pub fn reserved_name_error(name: &str) -> RpcError {
     }
     let shown = tiebeam_proto::error::shown(name);
     RpcError {
-        message: format!("the job {shown} is not built yet"),
+        message: format!("the job {shown} is not available in this version"),
         ..RpcError::not_in_this_version("name")
     }
 }

@@ -27,7 +27,8 @@ pub async fn main() -> ExitCode {
 async fn execute_request() -> ActCompletion {
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
     // Discard the parse error, because it might quote a secret.
-    let unreadable = |_| CheckFailureKind::Failed.with_reason("this version cannot read the act");
+    let unreadable =
+        |_| CheckFailureKind::Failed.with_reason("this version cannot read the action");
     let act: DeviceAction = serde_json::from_str(&input).map_err(unreadable)?;
     match &act.to {
         DeviceRequest::Power(to) => {
@@ -81,7 +82,8 @@ async fn run_program(
     program: &SiteProgram,
     words: &BTreeMap<String, String>,
 ) -> ActCompletion {
-    let grant = act.grant.clone().unwrap_or(Err("the member allows no program".to_owned()));
+    let grant =
+        act.grant.clone().unwrap_or(Err("the node does not allow any program to run".to_owned()));
     let grant = grant.map_err(|why| CheckFailureKind::Refused.with_reason(why))?;
     deadline::ensure_time_left(program.effective_timeout_s())?;
     let ended = program::run((program, &grant), &act.target, &act.logins, words).await?;

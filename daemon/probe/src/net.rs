@@ -55,7 +55,7 @@ pub async fn connect(address: SocketAddr) -> Result<TcpStream, CheckFailure> {
 /// The failure for a request that this node could not send.
 pub fn send_failure(error: &io::Error) -> CheckFailure {
     CheckFailureKind::Failed
-        .with_reason(format!("this member cannot send there (see `via`): {error}"))
+        .with_reason(format!("this node cannot send to that address (see `via`): {error}"))
 }
 
 /// Checks that a TCP port accepts connections.

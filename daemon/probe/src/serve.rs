@@ -49,7 +49,7 @@ async fn handle_request(line: &str) -> (Value, SurveyResult) {
         // Discard the parse error, because it might quote a secret.
         Err(_) => (
             number,
-            Err(CheckFailureKind::Failed.with_reason("this version cannot read the survey")),
+            Err(CheckFailureKind::Failed.with_reason("this version cannot read the probe request")),
         ),
     }
 }

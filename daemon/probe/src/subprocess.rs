@@ -75,8 +75,7 @@ pub async fn run(
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         let mut child = command.spawn().map_err(|error| {
             let program = command.as_std().get_program().display();
-            CheckFailureKind::Failed
-                .with_reason(format!("install {program} on the member: {error}"))
+            CheckFailureKind::Failed.with_reason(format!("install {program} on the node: {error}"))
         })?;
         let mut group =
             ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));

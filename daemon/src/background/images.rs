@@ -46,14 +46,14 @@ pub async fn ensure_local(engine: &Engine, file: &ImageFile) -> io::Result<()> {
     if settings.images.listen.is_none()
         && !state.voters().any(|(node, _)| node == engine.identity.node_id)
     {
-        return Err(io::Error::other("this member keeps no images"));
+        return Err(io::Error::other("this node stores no images"));
     }
     if !engine.space.has_enough_space()
         || engine.space.free_and_total().0 < file.bytes + settings.disk.free_bytes_min.0
     {
         return Err(io::Error::other("the disk is nearly full"));
     }
-    let mut fetched = Err(io::Error::other("no member has the file"));
+    let mut fetched = Err(io::Error::other("no node has the file"));
     for member in engine.cluster.other_members() {
         if fetched.is_err() {
             fetched = fetch_image(engine, member, file).await;
@@ -98,7 +98,7 @@ pub async fn run(engine: Arc<Engine>) {
         })
         .await
         {
-            tracing::warn!(%error, "cannot sweep the folder of images");
+            tracing::warn!(%error, "cannot clean up the image directory");
         }
     }
 }

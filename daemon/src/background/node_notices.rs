@@ -57,6 +57,6 @@ pub fn report_hand_edit(
                 () = engine.stop.cancelled() => return,
             }
         }
-        tracing::warn!("there was no master to tell of the hand edit");
+        tracing::warn!("there was no master to report the hand edit to");
     });
 }

@@ -59,7 +59,10 @@ pub async fn flush(engine: &Engine) {
     engine.auth.flush_audit(true);
     if !propose_pending(engine).await {
         let count = engine.observations.count();
-        tracing::info!(count, "there is no master to tell: this is told after the next start");
+        tracing::info!(
+            count,
+            "there is no master to report to: this is reported after the next start"
+        );
     }
 }
 

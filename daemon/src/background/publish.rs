@@ -39,7 +39,7 @@ pub enum PublishError {
     #[error("the configuration cannot be published")]
     Write(#[source] durable::DurableError),
     /// A file could not be read, listed or renamed.
-    #[error("cannot look after {}", .0.display())]
+    #[error("cannot read, list or rename {}", .0.display())]
     Folder(PathBuf, #[source] std::io::Error),
 }
 

@@ -16,18 +16,18 @@ pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum RemoteError {
     /// No other member is known.
-    #[error("no other member is known")]
+    #[error("no other node is known")]
     NoPeers,
     /// The member was unreachable or did not respond.
     #[error("the request failed")]
     Request(#[source] PeerError),
     /// The response body was cut off or exceeds the size limit.
-    #[error("the answer did not come whole")]
+    #[error("the answer was incomplete")]
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("there was no answer in time")]
     Timeout,
     /// The member responded with an error status.
-    #[error("a member answered {status}: {text}")]
+    #[error("a node answered {status}: {text}")]
     Status { status: u16, text: String },
 }
 

@@ -28,7 +28,7 @@ impl HeldDevice {
         RootJob {
             name: "device_return",
             params: json!({"device": self.device, "after": self.job}),
-            reason: format!("owed by {}", self.job),
+            reason: format!("after job {}", self.job),
             held_device: Some(self.device.clone()),
         }
     }

@@ -73,9 +73,10 @@ impl ProbeHandle {
     /// # Errors
     /// The probe cannot be started, has exited, or does not respond.
     pub async fn request(&self, mut request: ProbeRequest) -> SurveyResult {
-        let failed =
-            |why: &str| CheckFailureKind::Failed.with_reason(format!("the member's probe {why}"));
-        let _permit = self.permits.try_acquire().map_err(|_| failed("has too many surveys"))?;
+        let failed = |why: &str| {
+            CheckFailureKind::Failed.with_reason(format!("the node's probe process {why}"))
+        };
+        let _permit = self.permits.try_acquire().map_err(|_| failed("has too many requests"))?;
         request.number = self.next_number.fetch_add(1, Relaxed);
         let line = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());
         let (reply, answer) = oneshot::channel();

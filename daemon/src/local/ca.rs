@@ -45,7 +45,7 @@ pub enum CaError {
     #[error("the CA's certificate cannot be used")]
     Authority(#[source] rcgen::Error),
     /// A name is not valid in a certificate.
-    #[error("{0:?} cannot stand in a certificate")]
+    #[error("{0:?} cannot be used as a name in a certificate")]
     Name(String),
     /// The certificate could not be signed.
     #[error("cannot sign a certificate")]

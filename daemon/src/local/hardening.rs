@@ -34,19 +34,19 @@ pub enum HardeningError {
         source: Errno,
     },
     /// The data directory's metadata cannot be read.
-    #[error("cannot read the data folder {}", path.display())]
+    #[error("cannot read the data directory {}", path.display())]
     Unreadable {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
     /// The configured data directory is not a directory.
-    #[error("{} is not a folder", path.display())]
+    #[error("{} is not a directory", path.display())]
     NoFolder { path: PathBuf },
     /// The data folder belongs to another user.
     #[error(
-        "the data folder {} belongs to uid {owner}, and the daemon runs as uid {own}: \
-         start it as the owner, or chown the folder",
+        "the data directory {} belongs to uid {owner}, and the daemon runs as uid {own}: start it \
+            as the owner, or chown the directory",
         path.display()
     )]
     Owner {
@@ -58,13 +58,13 @@ pub enum HardeningError {
     },
     /// Others may read or write the data folder.
     #[error(
-        "the data folder {} has mode {mode:04o}: others could read keys in it; \
-         chmod it to 0700, or 0710 to let the socket's group through",
+        "the data directory {} has mode {mode:04o}: others could read keys in it; chmod it to \
+            0700, or 0710 to let the socket's group through",
         path.display()
     )]
     OpenToOthers { path: PathBuf, mode: u32 },
     /// The lock file cannot be used.
-    #[error("cannot lock the data folder by {}", path.display())]
+    #[error("cannot lock the data directory with {}", path.display())]
     Lock {
         /// The lock file.
         path: PathBuf,
@@ -72,7 +72,7 @@ pub enum HardeningError {
         source: io::Error,
     },
     /// Another daemon holds the data directory's lock.
-    #[error("another daemon{holder} uses the data folder {}", path.display())]
+    #[error("another daemon{holder} uses the data directory {}", path.display())]
     InUse {
         path: PathBuf,
         /// ` (process 123)`, or nothing if it is not known.

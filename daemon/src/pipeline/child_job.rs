@@ -38,7 +38,7 @@ pub async fn run_child_job(
     let is_detached = child_job.child_options.outlives_parent;
     let id = find_or_start(engine, sequence, child_job).await?;
     let known = parse_job_id(&id).map(|(_, child)| child);
-    let child = known.ok_or_else(|| JobError::failed("the part has no id"))?;
+    let child = known.ok_or_else(|| JobError::failed("the child job has no id"))?;
     let mut end = engine.applied.wait_for_job_end(child);
     tokio::select! {
         // The sender outlives its waiters.
@@ -89,7 +89,9 @@ async fn find_or_start(
             record_value(engine, sequence, key, Value::String(id)).await?
         }
     };
-    id.as_str().map(str::to_owned).ok_or_else(|| JobError::failed("the part's id is no text"))
+    id.as_str()
+        .map(str::to_owned)
+        .ok_or_else(|| JobError::failed("the child job's id is not a string"))
 }
 
 /// Starts the child job, or finds it by its request id, which is the same in every run.

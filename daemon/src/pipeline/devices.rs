@@ -24,10 +24,10 @@ pub async fn survey_on_node(engine: &Engine, node: u32, survey: DeviceSurvey) ->
         return survey_locally(engine, survey).await;
     }
     let failed = |why: String| {
-        CheckFailureKind::Failed.with_reason(format!("node {node} could not look: {why}"))
+        CheckFailureKind::Failed.with_reason(format!("node {node} could not run the probe: {why}"))
     };
     let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
-    let member = member.ok_or_else(|| failed("it is no member".to_owned()))?;
+    let member = member.ok_or_else(|| failed("it is not in the cluster".to_owned()))?;
     let request = rpc::post("/survey".to_owned(), serde_json::to_vec(&survey).unwrap_or_default());
     let limit = Duration::from_secs(survey.timeout_s) + probe_process::TIMEOUT_MARGIN;
     let answer = engine.cluster.request_peer(member, request, limit).await;

@@ -28,7 +28,8 @@ pub async fn send_image_request(
     if node == engine.identity.node_id {
         return handle_locally(engine, image_request).await;
     }
-    let member = engine.applied.state().members.get(&node).ok_or("it is no member")?.raft_id;
+    let member =
+        engine.applied.state().members.get(&node).ok_or("the node is not in the cluster")?.raft_id;
     let is_long = matches!(image_request, ImageRequest::Load(_) | ImageRequest::Keep(_));
     let request = rpc::post("/errand".to_owned(), json!(image_request).to_string());
     let limit = if is_long { Duration::from_secs(LOAD_S) } else { RESPONSE_TIMEOUT };

@@ -91,9 +91,11 @@ impl JobWorld {
     /// it has no side effects whatever its function requests.
     fn require_live_job(&self) -> Result<LiveJob, JobError> {
         if self.own_job().is_some_and(|job| job.record.is_preview()) {
-            return Err(JobError::failed("a dry run has no commands and no parts"));
+            return Err(JobError::failed("a dry run has no commands and no child jobs"));
         }
-        let none = || JobError::failed("a job that is done in one entry has no commands or parts");
+        let none = || {
+            JobError::failed("a job that is done in one log entry has no commands or child jobs")
+        };
         self.facts.live.clone().ok_or_else(none)
     }
 
@@ -290,7 +292,7 @@ impl Secrets for JobWorld {
         let facts = serving::describe_certificates(&self.engine);
         let found = facts["authority"]["fingerprint"].as_str();
         let found = found.map(|text| text.trim_start_matches("sha256:").to_owned());
-        found.ok_or_else(|| JobError::failed("the authority's certificate cannot be read"))
+        found.ok_or_else(|| JobError::failed("the CA certificate cannot be read"))
     }
 }
 
@@ -487,7 +489,7 @@ impl Devices for JobWorld {
                 () = engine.stop.cancelled(), if !is_live => None,
             }
         });
-        let stopped = || Err(CheckFailureKind::Late.with_reason("the look was stopped"));
+        let stopped = || Err(CheckFailureKind::Late.with_reason("the probe was stopped"));
         Box::pin(async move { pending.await.flatten().unwrap_or_else(stopped) })
     }
 

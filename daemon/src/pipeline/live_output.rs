@@ -145,7 +145,7 @@ async fn request_tail(
     let response = cluster.request_peer(member, request, limit).await?;
     serde_json::from_slice(&response).map_err(|_| RemoteError::Status {
         status: 200,
-        text: "what it told cannot be read".to_owned(),
+        text: "the node's response cannot be read".to_owned(),
     })
 }
 

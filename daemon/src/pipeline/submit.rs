@@ -244,7 +244,7 @@ fn admit(
         Err(AdmissionError::Malformed(error)) => Err(error),
         Err(AdmissionError::Denied(why)) => {
             engine.auth.audit_denial(&user, &submitter.source, declaration.name);
-            Err(RpcError::new(ErrorCode::Forbidden, why).hint("right_check tells who may"))
+            Err(RpcError::new(ErrorCode::Forbidden, why).hint("right_check shows who is allowed"))
         }
     }
 }

@@ -24,7 +24,7 @@ use tiebeamd_store::history::{
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// A daemon is using the data directory, or another user owns it.
-    #[error("the folder cannot be checked now")]
+    #[error("the directory cannot be checked now")]
     Folder(#[source] HardeningError),
     /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
@@ -236,8 +236,8 @@ fn check_history(
     }
     if report.torn_bytes > 0 {
         println!(
-            "history: note: {} bytes at its end are no whole record; the log has it, and the next \
-             start writes it again",
+            "history: note: {} bytes at its end are not a complete record; the log has it, and \
+                the next start writes it again",
             report.torn_bytes
         );
     }

@@ -22,9 +22,9 @@ pub struct DamagedService {
 }
 
 /// Recovery instructions for the operator.
-const HINT: &str = "tiebeamd check shows the places. One of several nodes: node_remove on another \
-                    one, then tiebeamd join with an empty data folder. A single node: put back a \
-                    copy of the data folder, or tiebeamd restore with a backup";
+const HINT: &str = "tiebeamd check shows where the damage is. One of several nodes: node_remove on another one, \
+    then tiebeamd join with an empty data directory. A single node: put back a copy of the \
+    data directory, or tiebeamd restore with a backup";
 
 impl DamagedService {
     fn damage_report(&self) -> Value {
@@ -39,7 +39,7 @@ impl DamagedService {
 
     fn refusal(&self) -> RpcError {
         RpcError::new(ErrorCode::NoMaster, "this node found damage and serves nothing")
-            .hint("GET /health/live tells what it found")
+            .hint("GET /health/live reports what it found")
     }
 }
 

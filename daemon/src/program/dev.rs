@@ -63,7 +63,7 @@ pub enum DevError {
     #[error("a password cannot be made")]
     Password(#[source] keys::KeyError),
     /// A node's folder has no identity that can be read.
-    #[error("a node's folder cannot be used")]
+    #[error("a node's directory cannot be used")]
     Identity(#[source] identity::IdentityError),
     /// The first node could not be made.
     #[error("tiebeamd init failed")]
@@ -164,7 +164,7 @@ fn create_folder(options: &DevOptions) -> Result<ClusterFolder, DevError> {
         }
     };
     tiebeamd_store::durable::make_folder(&path, 0o700).map_err(DevError::Write)?;
-    let path = std::path::absolute(&path).map_err(io_error("find the folder"))?;
+    let path = std::path::absolute(&path).map_err(io_error("find the directory"))?;
     Ok(ClusterFolder { path, temporary })
 }
 

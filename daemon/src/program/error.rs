@@ -48,8 +48,8 @@ pub enum NodeError {
     Settings(#[source] SettingsError),
     /// The keys cannot be used.
     #[error(
-        "the keys cannot be used. Put keys/ back from a copy, or remove this member on another one \
-         and join anew"
+        "the keys cannot be used. Put keys/ back from a copy, or remove this node on another one \
+            and join again"
     )]
     Keys(#[source] KeyError),
     /// The certificates cannot be used.

@@ -43,7 +43,7 @@ pub enum InitError {
     #[error("{} is not empty: init makes a new cluster and destroys nothing", .0.display())]
     NotEmpty(PathBuf),
     /// The data directory cannot be read or created.
-    #[error("cannot use the folder {}", .0.display())]
+    #[error("cannot use the directory {}", .0.display())]
     Folder(PathBuf, #[source] std::io::Error),
     /// An argument is invalid.
     #[error("{0}")]

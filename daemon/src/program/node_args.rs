@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// The arguments that every node is made with.
 #[derive(Clone, Debug, clap::Args)]
 pub struct NewNode {
-    /// The data folder; must be empty or not exist
+    /// The data directory, which must be empty or not exist
     #[arg(long, value_name = "DIR")]
     pub data: PathBuf,
     /// The node's id, 1 to 65535
@@ -20,7 +20,7 @@ pub struct NewNode {
     /// Address and port to listen on
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub listen: SocketAddr,
-    /// What others are told, if it is not --listen
+    /// Address announced to clients and other nodes (default: --listen)
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
 }

@@ -16,52 +16,52 @@ use tiebeam_proto::report;
 /// Verify log, snapshots, history and chain of a stopped node
 #[derive(clap::Args)]
 pub struct CheckArguments {
-    /// The data folder
+    /// The data directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Print State hash, root hash and chain head instead: equal on all nodes at one index
+    /// Print the state hash, root hash and chain head instead; all nodes agree at one index
     #[arg(long)]
     digest: bool,
-    /// The index; without it the newest that this node can prove to be committed
+    /// The log index (default: the newest that this node can prove to be committed)
     #[arg(long, value_name = "INDEX", requires = "digest")]
     at: Option<u64>,
 }
 
-/// Get a cluster going again that cannot help itself; the node must be stopped
+/// Recover a cluster that cannot recover by itself; the node must be stopped
 #[derive(clap::Args)]
 pub struct RecoverArguments {
-    /// The data folder
+    /// The data directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The quorum is lost for good: this node becomes the only member
+    /// The quorum is permanently lost: make this node the only node
     #[arg(long, required_unless_present = "skip_entry", conflicts_with = "skip_entry")]
     only_voter: bool,
-    /// No member can apply this entry: pass over it; to be done on every member
+    /// Skip this log entry, which no node can apply; run this on every node
     #[arg(long, value_name = "INDEX")]
     skip_entry: Option<u64>,
-    /// The cluster's name, for scripts; else it is asked for on the terminal
+    /// The cluster's name, for scripts (default: ask on the terminal)
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// Make a new CA: this node has not the key of the old one
+    /// Create a new CA, because this node does not have the old CA's key
     #[arg(long, requires = "only_voter")]
     new_ca: bool,
 }
 
-/// Copy State and history of a node, running or stopped, into one file
+/// Back up the state and history of a running or stopped node to one file
 #[derive(clap::Args)]
 pub struct BackupArguments {
-    /// The data folder
+    /// The data directory
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The file to make
+    /// The backup file to create
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
-    /// File whose first line is a passphrase: the keys come along under it
+    /// File whose first line is a passphrase; includes the keys, encrypted with it
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
 }
 
-/// Make a new one-node cluster from a backup; others join it afterwards
+/// Create a new one-node cluster from a backup; other nodes join it afterwards
 #[derive(clap::Args)]
 pub struct RestoreArguments {
     /// The backup
@@ -72,7 +72,7 @@ pub struct RestoreArguments {
     /// File whose first line is the backup's passphrase
     #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
     passphrase_file: Option<PathBuf>,
-    /// Go on without the cluster's keys: sealed secrets are taken out, and there is a new CA
+    /// Restore without the cluster's keys: removes encrypted secrets and creates a new CA
     #[arg(long)]
     without_secrets: bool,
 }
@@ -141,7 +141,7 @@ fn run_skip_entry(args: &RecoverArguments, index: u64) -> Result<(), Error> {
         SkipOutcome::Replaced { digest, old_log: kept } => {
             println!("entry {index} is passed over; it was sha256:{digest}");
             println!("the log as it was: {}", options.data.join(kept).display());
-            println!("do the same on every other member, with the same digest, then start them");
+            println!("do the same on every other node, with the same digest, then start them");
         }
         SkipOutcome::AlreadyReplaced { digest } => {
             println!("entry {index} was passed over before; it was sha256:{digest}");

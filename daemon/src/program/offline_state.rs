@@ -57,7 +57,10 @@ pub enum OfflineStateError {
         floor: u64,
     },
     /// No intact snapshot connects to the start of the log.
-    #[error("there is no whole snapshot that the log, which begins behind {floor}, reaches")]
+    #[error(
+        "there is no complete snapshot that the log, which begins after index {floor}, \
+        continues from"
+    )]
     NoSnapshot {
         /// Index before the first entry of the log.
         floor: u64,
@@ -95,8 +98,8 @@ pub enum OfflineStateError {
     Level { index: u64, level: u32 },
     /// Applying an entry panics.
     #[error(
-        "entry {index} cannot be applied; if every member stops at it, `tiebeamd recover \
-         --skip-entry {index}` on all of them is the way past it"
+        "entry {index} cannot be applied; if every node stops at it, `tiebeamd recover \
+            --skip-entry {index}` on all of them is the way past it"
     )]
     Panicked { index: u64 },
 }

@@ -73,7 +73,8 @@ pub enum RestoreError {
     /// The backup has no keys.
     #[error(
         "there are no keys in this backup: it was made without a passphrase. The secrets in its \
-         configuration cannot be opened; --without-secrets takes them out, and makes a new CA"
+            configuration cannot be opened; --without-secrets removes them, and creates a \
+            new CA"
     )]
     NoKeys,
     /// There is no passphrase.

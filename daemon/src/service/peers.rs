@@ -71,7 +71,7 @@ impl PeerService for PeerHandler {
             }
             FRAME_REPORT => match MemberReport::decode(&frame) {
                 Some(report) => self.cluster.note_report(from, report),
-                None => tracing::warn!(from, "a member's report cannot be read"),
+                None => tracing::warn!(from, "a node's report cannot be read"),
             },
             FRAME_HISTORIES => match HistoryRangesReport::decode(&frame) {
                 // Ignore a former leader, whose information may be stale.
@@ -79,11 +79,13 @@ impl PeerService for PeerHandler {
                 Some(HistoryRangesReport(held)) => {
                     drop(self.raft.send(ToRaft::DurableRanges(held)))
                 }
-                None => tracing::warn!(from, "what a leader tells of histories cannot be read"),
+                None => {
+                    tracing::warn!(from, "a leader's report on the nodes' histories cannot be read")
+                }
             },
             FRAME_STOP_REASON => match StopNotice::decode(&frame) {
                 Some(notice) => self.cluster.stop_notices.insert(from, notice),
-                None => tracing::warn!(from, "a member's last words cannot be read"),
+                None => tracing::warn!(from, "a node's stop notice cannot be read"),
             },
             other => tracing::debug!(from, kind = other, "a frame of a later version is dropped"),
         }
@@ -245,7 +247,7 @@ async fn handle_proposal(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResp
         Ok(Body::Told(report)) if report.node == from.node && report.has_valid_file_name() => {
             Body::Told(report)
         }
-        Ok(_) => return refuse(StatusCode::FORBIDDEN, "a member does not propose this"),
+        Ok(_) => return refuse(StatusCode::FORBIDDEN, "a node may not propose this"),
         Err(_) => return refuse(StatusCode::BAD_REQUEST, "the proposal cannot be read"),
     };
     match engine.proposer.propose(body).await {
@@ -408,10 +410,10 @@ async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
 /// Probes devices. Only the master may request this, because it has checked the caller's rights.
 async fn run_survey(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
     if !engine.cluster.is_following(from.raft_id) {
-        return refuse(StatusCode::FORBIDDEN, "only the master asks for surveys");
+        return refuse(StatusCode::FORBIDDEN, "only the master may request probes");
     }
     let Ok(survey) = serde_json::from_slice(body) else {
-        return refuse(StatusCode::BAD_REQUEST, "the survey cannot be read");
+        return refuse(StatusCode::BAD_REQUEST, "the probe request cannot be read");
     };
     let found = crate::pipeline::devices::survey_locally(engine, survey).await;
     plain_response(StatusCode::OK, serde_json::to_vec(&found).unwrap_or_default())
@@ -433,7 +435,7 @@ fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
     let is_voter = state.members.get(&from.node).is_some_and(|member| member.voter);
     match engine.keys.ca_private_key() {
         Some(key) if is_voter => plain_response(StatusCode::OK, key.expose().clone()),
-        Some(_) => refuse(StatusCode::FORBIDDEN, "only voters hold the authority's key"),
+        Some(_) => refuse(StatusCode::FORBIDDEN, "only voters hold the CA key"),
         None => refuse(StatusCode::NOT_FOUND, "this node does not have it"),
     }
 }
@@ -442,7 +444,7 @@ fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
 /// has not yet applied the removal, it does not have the new key either.
 fn serve_cluster_key(engine: &Engine, from: PeerId, number: &str) -> PeerResponse {
     if engine.applied.state().member_by_raft_id(from.raft_id).is_none() {
-        return refuse(StatusCode::FORBIDDEN, "only members are given keys");
+        return refuse(StatusCode::FORBIDDEN, "only nodes of the cluster are given keys");
     }
     match number.parse().ok().and_then(|number| engine.keys.cluster_keys_up_to(number)) {
         Some(key) => plain_response(StatusCode::OK, key.to_text().expose().clone()),
@@ -459,7 +461,7 @@ fn issue_certificate(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse
         Ok(certificate) => plain_response(StatusCode::OK, certificate),
         Err(error) => {
             let why = tiebeam_proto::report::chain(&error);
-            tracing::warn!(node = from.node, why, "no certificate for a member");
+            tracing::warn!(node = from.node, why, "no certificate for a node");
             plain_response(StatusCode::CONFLICT, why)
         }
     }

@@ -123,7 +123,7 @@ fn handle_message(log: &mut Log<DataDisk>, work: ToLog, raft: &Sender<ToRaft>) -
         ToLog::Compact(index) => {
             if let Err(error) = log.compact_to(index) {
                 let why = report::chain(&error);
-                tracing::warn!(why, "the log's prefix is kept");
+                tracing::warn!(why, "the log cannot be compacted: its old entries are kept");
             }
             true
         }

@@ -118,7 +118,7 @@ fn expand_string(text: &str, contents: &mut dyn FileSource) -> Result<Option<Val
             return Ok(Some(content_to_json(content)));
         }
         let content = String::from_utf8(content).map_err(|_| {
-            Failure::usage(format!("{name:?} is no UTF-8, so it cannot stand within a text"))
+            Failure::usage(format!("{name:?} is not UTF-8, so it cannot be inserted into a string"))
         })?;
         filled.push_str(before);
         filled.push_str(&content);

@@ -8,20 +8,20 @@ use std::time::Duration;
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Target and output (every command)")]
 pub struct Options {
-    /// Address of a cluster member, https://HOST[:PORT] or HOST[:PORT]; may be repeated.
-    /// Else TIEBEAM_URL, the client file, the local socket
+    /// Address of a cluster node, https://HOST[:PORT] or HOST[:PORT]; may be repeated
+    /// (default: TIEBEAM_URL, then the client file, then the local socket)
     #[arg(long, value_name = "URL", global = true)]
     pub url: Vec<String>,
-    /// The cluster's CA certificate (PEM); no other CA is trusted. Else TIEBEAM_CA
+    /// The cluster's CA certificate (PEM); no other CA is trusted (default: TIEBEAM_CA)
     #[arg(long, value_name = "FILE", global = true)]
     pub ca: Option<PathBuf>,
-    /// Log in as this user. Else TIEBEAM_USER
+    /// Log in as this user (default: TIEBEAM_USER)
     #[arg(long, value_name = "NAME", global = true)]
     pub user: Option<String>,
-    /// File with the user's password. Else TIEBEAM_PASSWORD_FILE
+    /// File with the user's password (default: TIEBEAM_PASSWORD_FILE)
     #[arg(long, value_name = "FILE", global = true)]
     pub password_file: Option<PathBuf>,
-    /// File with a token of `tiebeam login`
+    /// File with a token from `tiebeam login`
     #[arg(long, value_name = "FILE", global = true)]
     pub token_file: Option<PathBuf>,
     /// Client certificate (PEM) to log in with
@@ -30,19 +30,19 @@ pub struct Options {
     /// Key of the client certificate (PEM)
     #[arg(long, value_name = "FILE", global = true, requires = "cert")]
     pub key: Option<PathBuf>,
-    /// Unix socket of a local node; no login. Else TIEBEAM_SOCKET
+    /// Unix socket of a local node, which needs no login (default: TIEBEAM_SOCKET)
     #[arg(long, value_name = "PATH", global = true, conflicts_with = "url")]
     pub socket: Option<PathBuf>,
-    /// Seconds to go on while no member answers or there is no master
+    /// Seconds to keep retrying while no node responds or there is no master
     #[arg(long, value_name = "SECONDS", global = true, default_value_t = 30)]
     pub retry_for: u64,
     /// Print JSON
     #[arg(short, long, global = true)]
     pub json: bool,
-    /// How a job's list is printed. Else a table on a terminal, and YAML in a pipe
+    /// Format for lists that a job returns (default: a table on a terminal, YAML in a pipe)
     #[arg(short, long, value_name = "FORM", global = true, conflicts_with = "json")]
     pub output: Option<crate::cli::output::listing::ListingFormat>,
-    /// Use, or make, the login that is kept under this name. Else TIEBEAM_CLUSTER
+    /// Use or create the saved login with this name (default: TIEBEAM_CLUSTER)
     #[arg(long, value_name = "NAME", global = true)]
     pub cluster: Option<String>,
 }

@@ -195,7 +195,7 @@ pub fn parse_value(name: &str, words: &[String]) -> Result<ParamValue, Failure> 
     let node = yaml::read_value(&text).map_err(|error| {
         Failure::usage_hint(
             format!("the value of `{name}` is no YAML: {error}"),
-            "quote a text that begins with a bracket or quote: '\"[a\"'",
+            "quote a string that begins with a bracket or quote: '\"[a\"'",
         )
     })?;
     let Content::Scalar { value, text: typed } = node.content.clone() else {

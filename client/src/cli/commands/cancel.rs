@@ -10,7 +10,7 @@ use serde_json::json;
 
 /// Cancel a job
 ///
-/// Prints `cancelled` (it had done nothing, and will not), `stopping` (it runs, and is being
+/// Prints `cancelled` (the job did nothing and will not run), `stopping` (it is being
 /// stopped; its record will say after which step) or `too_late` (it took effect; exit status 1).
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "cancel", verbatim_doc_comment)]
@@ -26,7 +26,9 @@ impl Execute for Cancel {
         session.print(&render(answer, &session.screen))?;
         if answer == Cancelled::TooLate {
             let job = &self.job;
-            session.note(&format!("job {job} had ended already; `tiebeam show {job}` tells how"));
+            session.note(&format!(
+                "job {job} had ended already; `tiebeam show {job}` reports its outcome"
+            ));
             return Ok(Exit::JobFailed);
         }
         Ok(Exit::Ok)

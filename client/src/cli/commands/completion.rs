@@ -23,7 +23,7 @@ const RETRY_SECS: u64 = 1;
 ///   tiebeam completion zsh > "${fpath[1]}/_tiebeam"
 ///   tiebeam completion fish > ~/.config/fish/completions/tiebeam.fish
 ///
-/// The names of jobs and of their parameters are completed too, as the cluster has them.
+/// Job and parameter names are completed too, using the cluster's list.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "completion", verbatim_doc_comment)]
 pub struct Completion {
@@ -144,9 +144,9 @@ complete -c tiebeam -n "__fish_tiebeam_using_subcommand exec start help" \
 complete -c confd_client -f -a "(__fish_tiebeam_words)"
 "#;
 
-/// Complete the words behind exec, start or help
+/// Complete the words after exec, start or help
 ///
-/// Called by the completion script. Prints what may stand in the last word's place.
+/// Called by the completion script. Prints the possible completions of the last word.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "__complete", hide = true)]
 pub struct Complete {

@@ -9,12 +9,12 @@ use std::process::{Command, Stdio};
 
 /// Open the console in a browser, logged in as you
 ///
-/// The address holds a code that is good once, for two minutes. Until the browser has used the
+/// The URL contains a one-time code, valid for two minutes. Until the browser has used the
 /// code, other users of this machine can see it among the arguments; --print avoids that.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "console", verbatim_doc_comment)]
 pub struct Console {
-    /// Only print the address
+    /// Only print the URL
     #[arg(long)]
     print: bool,
 }

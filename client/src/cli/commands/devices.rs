@@ -15,8 +15,8 @@ const NAMED_MAX: usize = 4;
 
 /// Show the state of devices, the worst first
 ///
-/// Without arguments a terminal shows only the devices that need a look. A pipe gets every row,
-/// with the explanation as the last column. The look leaves no record.
+/// Without arguments a terminal shows only the devices that need attention. A pipe gets every row,
+/// with the explanation as the last column. The probe leaves no record.
 ///
 ///   tiebeam devices
 ///   tiebeam devices 'n[0001-0040]' '!n0007'
@@ -30,19 +30,19 @@ const NAMED_MAX: usize = 4;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "devices", verbatim_doc_comment)]
 pub struct Devices {
-    /// Names, ranges, group:G, LABEL=VALUE, group:sinfo; all if none is given
+    /// Names, ranges, group:G, LABEL=VALUE, group:sinfo (default: all)
     #[arg(value_name = "DEVICES")]
     devices: Vec<String>,
-    /// The columns, with commas between them; `tiebeam help device_status` lists them
+    /// The columns, separated by commas; `tiebeam help device_status` lists them
     #[arg(long, value_name = "CHECKS")]
     checks: Vec<String>,
     /// Only rows whose cell is one of these values, or '<1', '>8', '~text'
     #[arg(long = "where", value_name = "CHECK=CONDITION", value_parser = parse_condition)]
     conditions: Vec<(String, Value)>,
-    /// Show the devices with nothing wrong, too
+    /// Also show devices that have no problems
     #[arg(long)]
     all: bool,
-    /// Take looks that are at most this old; 5 if not given
+    /// Reuse probe results that are at most this many seconds old (default: 5)
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u32>,
     #[command(flatten)]

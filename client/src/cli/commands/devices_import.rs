@@ -25,16 +25,16 @@ const CHUNK_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[command(next_help_heading = "Options of `import`")]
 pub struct Import {
-    /// ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml; recognised if not given
+    /// ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: detected)
     #[arg(long, value_name = "FORMAT")]
     format: Option<String>,
-    /// The profile of devices that have none
+    /// The profile for devices that have none
     #[arg(long, value_name = "PROFILE")]
     profile: Option<String>,
-    /// Groups to add to each device, with commas between them
+    /// Groups to add to each device, separated by commas
     #[arg(long, value_name = "GROUPS", value_delimiter = ',')]
     groups: Vec<String>,
-    /// Why; kept in the record
+    /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Only show what would be registered

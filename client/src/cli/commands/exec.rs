@@ -30,7 +30,7 @@ const INITIAL_WAIT: Duration = Duration::from_secs(1);
 /// `{< FILE}` within a value is the file's content, `{< -}` standard input. A value that holds
 /// `: ` must be one word of the shell. `exec help JOB` explains a job, `exec list` lists them.
 ///
-/// Standard output gets the job's output only: a bare text, or YAML; JSON with -j. Warnings and
+/// Standard output gets the job's output only: a plain string, or YAML; JSON with -j. Warnings and
 /// errors go to standard error.
 ///
 /// Exit status: 0 ok, 1 job failed, 2 usage or invalid parameter, 3 forbidden or no login,

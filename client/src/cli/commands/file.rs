@@ -10,16 +10,16 @@ use tiebeam_proto::ErrorCode;
 
 /// Print a job's file: its whole record as YAML
 ///
-/// The same bytes on every node. With --command it is what that command printed instead, to the
-/// last byte, from whichever member has it; if less was kept than it printed, a line says so and
+/// The file is identical on every node. With --command, prints that command's output to the
+/// last byte, from whichever node has it. If only part of it was kept, a line says so and
 /// the exit status is 1. With -j the text is one JSON string.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "file", verbatim_doc_comment)]
 pub struct File {
-    /// The job; without one, your newest that is no read
+    /// The job (default: your newest job that is not a read)
     #[arg(value_name = "ID")]
     job: Option<String>,
-    /// Print all that this command of the job printed, by its name in the record: run-n11
+    /// Print the full output of this command, named as in the job's record, e.g. run-n11
     #[arg(long, value_name = "NAME")]
     command: Option<String>,
 }

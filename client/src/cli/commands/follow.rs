@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Follow a job to its end, or everything that happens
 ///
 /// With an id: prints each stage and command as it comes, and what commands print while they run
-/// on any node (of much at once its end), with a progress bar on a terminal, then the job's output;
+/// on any node (only the end of a burst), with a progress bar on a terminal, then the job's output;
 /// exits as `exec` does. Without: prints events until interrupted; with --since it first prints
 /// what came after that cursor. With -j: one JSON object per line.
 #[derive(clap::Parser, Clone, Debug)]
@@ -26,17 +26,17 @@ pub struct Follow {
     /// The job's id
     #[arg(value_name = "ID")]
     job: Option<String>,
-    /// List the job's parts in a pipe, too
+    /// List child jobs even when the output is piped
     #[arg(long)]
     parts: bool,
-    /// Follow your newest job that is no read
+    /// Follow your newest job that is not a read
     #[arg(long, conflicts_with_all = ["job", "all", "kinds", "since"])]
     last: bool,
-    /// Events of all jobs that you may see, not only of your own
+    /// Show events of all jobs that you may see, not only your own
     #[arg(long, conflicts_with = "job")]
     all: bool,
     /// Only these kinds: stage, command, progress, config, node, cluster, master. Those that are
-    /// about no job (the last three) come only if they are named
+    /// not about a job (the last three) are shown only if you list them
     #[arg(long, value_name = "KIND", value_delimiter = ',', conflicts_with = "job")]
     kinds: Vec<String>,
     /// Begin after this event

@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "help", verbatim_doc_comment)]
 pub struct Help {
-    /// A job or a command; without it, what this program can do
+    /// A job or a command (default: an overview of this program)
     #[arg(value_name = "JOB")]
     job: Option<String>,
-    /// A command below that command: `help config set`
+    /// A subcommand, as in `help config set`
     #[arg(value_name = "COMMAND")]
     below: Option<String>,
 }

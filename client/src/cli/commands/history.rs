@@ -14,7 +14,7 @@ use tiebeam_proto::{ErrorCode, RpcError, Stage};
 /// The most records fetched per call.
 const PAGE_SIZE: u64 = 200;
 
-/// List jobs: those that run, then the others, what ended last first
+/// List jobs: running jobs first, then the others, most recently ended first
 ///
 /// On a terminal a table without reads, in local time; in a pipe one tab-separated line each (id,
 /// submitted in UTC, name, user, outcome or stage, revision, reason); with -j the records. You see
@@ -44,10 +44,10 @@ struct Filter {
     /// Only jobs that this user started
     #[arg(long, value_name = "USER")]
     by: Option<String>,
-    /// Only jobs that this node ran as master, or a command of
+    /// Only jobs that this node ran as master, or for which it ran a command
     #[arg(long, value_name = "ID")]
     node: Option<u32>,
-    /// Only acts on this device, and changes of its entry
+    /// Only actions on this device, and changes to its entry
     #[arg(long, value_name = "NAME")]
     device: Option<String>,
     /// Only ok, failed, declined, cancelled, timeout, conflict or indeterminate
@@ -65,16 +65,16 @@ struct Filter {
     /// Only the job that made this revision
     #[arg(long, value_name = "NUMBER")]
     revision: Option<u64>,
-    /// Only records that hold this text
+    /// Only records that contain this text
     #[arg(long, value_name = "TEXT")]
     text: Option<String>,
-    /// At most so many
+    /// The maximum number of jobs
     #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 50)]
     limit: u64,
-    /// All of them
+    /// List all matching jobs
     #[arg(long, conflicts_with = "limit")]
     all: bool,
-    /// On a terminal, too: jobs that only read
+    /// Include read-only jobs on a terminal, too
     #[arg(long)]
     reads: bool,
 }

@@ -34,19 +34,19 @@ pub struct JobInvocation {
     /// Keep no record (reading jobs only)
     #[arg(long)]
     pub volatile: bool,
-    /// Idempotency key: the same key never runs twice. One is made unless you give one
+    /// Idempotency key: the same key never runs twice. One is generated unless you give one
     #[arg(long, value_name = "KEY")]
     pub request_id: Option<String>,
     /// Begin at this time: 2026-11-22T01:00:00+01:00
     #[arg(long, value_name = "TIME")]
     pub not_before: Option<String>,
-    /// Give up if the job cannot begin so soon after that time [default: 3600]
+    /// Give up if the job cannot begin within this many seconds of that time [default: 3600]
     #[arg(long, value_name = "SECONDS", requires = "not_before")]
     pub start_within: Option<u64>,
     /// Undo the change unless `config_confirm` comes in this many seconds
     #[arg(long, value_name = "SECONDS", hide = true)]
     pub confirm_within: Option<u64>,
-    /// Do exactly the plan of this token, from a dry run
+    /// Apply exactly the plan that a dry run returned with this token
     #[arg(long, value_name = "TOKEN", hide = true)]
     pub plan: Option<String>,
     /// The job and its parameters: `JOB name: value name: value …`

@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 /// List the jobs of the cluster
 ///
-/// With name, group, kind (read, modify, act) and what it does. In a pipe: tab-separated.
+/// Prints each job's name, group, kind (read, modify, act) and summary, tab-separated in a pipe.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "jobs", verbatim_doc_comment)]
 pub struct Jobs {
     /// Only this group, e.g. users
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
-    /// Only jobs whose name or description holds this text
+    /// Only jobs whose name or description contains this text
     #[arg(value_name = "TEXT")]
     text: Option<String>,
 }

@@ -27,15 +27,15 @@ use tiebeam_proto::jobfile;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "login", verbatim_doc_comment)]
 pub struct Login {
-    /// The user; else --user, TIEBEAM_USER, the client file
+    /// The user (default: --user, then TIEBEAM_USER, then the client file)
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// Seconds until the token ends; the daemon's default is 8 hours, its most 24
+    /// Seconds until the token expires, at most 24 hours (default: 8 hours)
     #[arg(long, value_name = "SECONDS")]
     ttl: Option<u64>,
 }
 
-/// End the token of the last login
+/// Revoke the token of the last login
 ///
 /// The token is refused from then on, on every node; its file is removed.
 #[derive(clap::Parser, Clone, Debug)]
@@ -136,7 +136,7 @@ fn save_login(
 ) -> Result<PathBuf, Failure> {
     let file = connection_target::login_file(options)?.ok_or_else(|| {
         Failure::usage_hint(
-            "there is no home folder to keep the login in",
+            "there is no home directory to keep the login in",
             "set HOME, or XDG_CONFIG_HOME to a full path",
         )
     })?;

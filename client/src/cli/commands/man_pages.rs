@@ -11,7 +11,7 @@ use std::path::PathBuf;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "man-pages", hide = true)]
 pub struct ManPages {
-    /// The folder
+    /// The output directory
     #[arg(value_name = "DIR")]
     path: PathBuf,
 }

@@ -17,14 +17,14 @@ const OUTPUT_LINES: usize = 20;
 
 /// Show a job: who, why, stages, commands, changes, result
 ///
-/// On a terminal for reading; in a pipe as YAML, with -j as JSON. Works while the job runs.
+/// Prints text on a terminal, YAML in a pipe, and JSON with -j. Works while the job runs.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "show", verbatim_doc_comment)]
 pub struct Show {
-    /// The job; without one, your newest that is no read
+    /// The job (default: your newest job that is not a read)
     #[arg(value_name = "ID")]
     job: Option<String>,
-    /// List the job's parts in a pipe, too
+    /// List child jobs even when the output is piped
     #[arg(long)]
     parts: bool,
 }

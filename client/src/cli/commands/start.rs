@@ -10,7 +10,7 @@ use serde_json::json;
 
 /// Start a job and print its id, without waiting
 ///
-/// Takes what `exec` takes. The id is durable before it is printed; `tiebeam wait ID`,
+/// Takes the same arguments as `exec`. The id is durable before it is printed; `tiebeam wait ID`,
 /// `tiebeam result ID` and `tiebeam follow ID` go on from there.
 ///
 ///   tiebeam start node_remove nid: 13 --reason 'ticket 4711'

@@ -14,7 +14,7 @@ const RETRY_SECS: u64 = 3;
 /// Columns of the node table.
 const COLUMNS: [&str; 6] = ["id", "name", "address", "seat", "state", "version"];
 
-/// Show the cluster: master, revision, members, and which of them answer here
+/// Show the cluster: master, revision, nodes, and which nodes are reachable from here
 ///
 /// Asks every configured address for its health, and the cluster for `cluster_info`. On a node,
 /// as root, it needs no flags: it uses the local socket. Exit status 4 if there is no master.

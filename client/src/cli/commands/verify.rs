@@ -10,17 +10,17 @@ use serde_json::json;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-/// Verify a folder of job files offline, without daemon or key
+/// Verify a directory of job files offline, without a daemon or a key
 ///
 /// Follows the chain of hashes through every `chain.jsonl` below DIR, re-hashes every job file
 /// that is there, and counts those that were pruned. Where a job file is gone, the second chain of
-/// `proof.jsonl` still binds it. What no check of a folder can see is an end that was cut off, or a
-/// chain that was written anew: compare the heads with those that were noted elsewhere. Exit status
-/// 1 if anything does not fit.
+/// `proof.jsonl` still binds it. Checking a directory cannot detect a truncated end or a
+/// rewritten chain, so compare the chain heads with those recorded elsewhere. Exit status
+/// 1 if any check fails.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "verify", verbatim_doc_comment)]
 pub struct Verify {
-    /// The folder, e.g. /var/lib/tiebeam/jobs or a copy of it
+    /// The directory, e.g. /var/lib/tiebeam/jobs or a copy of it
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }

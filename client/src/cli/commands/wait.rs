@@ -10,15 +10,15 @@ use std::time::Duration;
 
 /// Wait until a job has reached its last stage
 ///
-/// Prints `true`, and exits 0 whatever the job's outcome is (`tiebeam result ID` tells). If the
-/// time is over first, prints `false` and exits 5.
+/// Prints `true`, and exits 0 whatever the job's outcome is (see `tiebeam result ID`). If the
+/// timeout expires first, prints `false` and exits 5.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "wait", verbatim_doc_comment)]
 pub struct Wait {
     /// The job's id
     #[arg(value_name = "ID")]
     job: String,
-    /// Seconds to wait at most; for ever unless given
+    /// The maximum number of seconds to wait (default: no limit)
     #[arg(long, short = 't', value_name = "SECONDS")]
     timeout: Option<u64>,
 }

@@ -10,10 +10,10 @@ use crate::cli::output::screen::{Screen, Tone};
 use crate::cli::session::Session;
 use serde_json::{Value, json};
 
-/// Tell what happened: the answer first, then everything in order
+/// Show what happened: a summary first, then every event in order
 ///
-/// ABOUT is a path of the configuration, a node, a user or a job. Without it, the answer is what
-/// went wrong. Looks that changed nothing are left out. A time behind `~` was told by a clock that
+/// ABOUT is a path of the configuration, a node, a user or a job. Without it, the summary is what
+/// went wrong. Reads that changed nothing are left out. A time after `~` came from a clock that
 /// was off, and is corrected.
 ///
 ///   tiebeam what-happened --since 1h
@@ -32,7 +32,7 @@ pub struct WhatHappened {
     /// Only what happened at this time or before
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// At most so many rows, the newest
+    /// The maximum number of rows; the newest are shown
     #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 200)]
     limit: u64,
 }

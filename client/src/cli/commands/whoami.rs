@@ -5,7 +5,7 @@ use crate::cli::output::exit::Exit;
 use crate::cli::output::failure::Failure;
 use crate::cli::session::Session;
 
-/// Show as whom you are logged in, by what, and until when
+/// Show who you are logged in as, by which method, and until when
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "whoami", verbatim_doc_comment)]
 pub struct Whoami {}

@@ -78,7 +78,9 @@ impl CtrlCHandler {
                 "job {job} goes on: `tiebeam follow {job}` shows it, `tiebeam cancel {job}` stops \
                  it\n"
             ),
-            None => "no answer yet: `tiebeam history` tells whether the job was made\n".to_owned(),
+            None => {
+                "no answer yet: `tiebeam history` shows whether the job was created\n".to_owned()
+            }
         });
     }
 }

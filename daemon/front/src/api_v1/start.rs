@@ -112,6 +112,7 @@ async fn advised_call(
     if row["advice.rule"] == rule && row["advice.call"].is_object() {
         return Ok(row["advice.call"].clone());
     }
-    let error = RpcError::new(ErrorCode::Conflict, "the rule offers you no act on this device now");
+    let error =
+        RpcError::new(ErrorCode::Conflict, "the rule offers you no action on this device now");
     Err(error.field("rule").hint("look at the table again").into())
 }

@@ -9,9 +9,9 @@ pub(crate) static JOB: Job = Job {
         name: "cert_info",
         group: "certificates",
         summary: "Show the certificates in use",
-        description: "Returns the facts of the certificate that clients see, of this node's own, \
-                      and of the cluster's authority: subject, names, validity, fingerprint. \
-                      node_info tells when another node's expires.",
+        description: "Returns the subject, names, validity and fingerprint of three certificates: \
+            the one that clients see, this node's own, and the cluster's CA certificate. \
+            `node_info` reports when another node's certificate expires.",
         ..Declaration::READ
     },
     run: |run| Box::pin(cert_info(run)),

@@ -14,30 +14,37 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "cert_update",
         group: "certificates",
-        summary: "Put another certificate in place for clients",
-        description: "Checks before it switches: the key fits the certificate, it is valid now, \
-                      the chain holds, and it covers every member's advertised address. Links to \
-                      the authority that stand in `ca` are shown to clients, too. All nodes \
-                      then show it to new connections; open ones stay. The key is sealed and \
-                      shown to nobody. Between nodes the cluster's own certificates are used, \
-                      whatever stands here. Returns the certificate's facts.",
+        summary: "Replace the certificate that clients see",
+        description: "Fails unless the key matches the certificate, the certificate is valid now, \
+            its chain verifies, and it covers every node's advertised address. Intermediate \
+            certificates in `ca` are also sent to clients. All nodes then use the \
+            certificate for new connections, and existing connections stay open. The key is \
+            encrypted and never shown. Connections between nodes always use the cluster's \
+            own certificates. Returns the details of the certificate.",
         params: &[
-            Param::mandatory("key", ParamType::Text, "private key, PEM").secret(Secrecy::Secret),
+            Param::mandatory("key", ParamType::Text, "the private key, in PEM format")
+                .secret(Secrecy::Secret),
             Param::mandatory(
                 "cert",
                 ParamType::Text,
-                "certificate, then its chain, PEM; one is fine",
+                "the certificate followed by its chain, if any, in PEM format",
             ),
-            Param::optional("ca", ParamType::Text, "authority that it leads to, PEM"),
+            Param::optional(
+                "ca",
+                ParamType::Text,
+                "the CA certificate that the chain leads to, in PEM format",
+            ),
             Param::optional(
                 "verify_cert",
                 ParamType::Bool,
-                "true: refuse a certificate whose issuer is missing; false: check no chain",
+                "true refuses a certificate whose issuer is missing, and false skips the chain \
+                    check",
             ),
             Param::optional(
                 "force",
                 ParamType::Bool,
-                "true: take it although names are missing; false",
+                "accept the certificate even if it does not cover every node's address (default: \
+                    false)",
             ),
         ],
         examples: &[r#"{"key": "-----BEGIN PRIVATE KEY-----\n…",

@@ -10,13 +10,13 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "cluster_info",
         group: "cluster",
-        summary: "Show the cluster: master, members, revision, health",
+        summary: "Show the cluster's master, nodes, revision and health",
         description: "Returns `{name, id, incarnation, feature_level, master, term, revision, \
-                      members, health, versions, even_voters}`: `members` is each node's role, \
-                      voter or learner, `versions` each node's version where it is known. \
-                      `even_voters` is true for an even number of voters, which tolerates no more \
-                      failures than one voter less and is for a transit only. \
-                      `node_problems` has what the other members report of themselves.",
+            members, health, versions, even_voters}`. `members` gives each node's role \
+            (voter or learner), and `versions` gives each node's version if it is known. \
+            `even_voters` is true if the number of voters is even. An even number tolerates \
+            no more failures than one voter fewer, so use it only temporarily. \
+            `node_problems` lists the problems that the other nodes report about themselves.",
         everyone: true,
         ..Declaration::READ
     },

@@ -10,7 +10,7 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "level_probe",
         group: "cluster",
-        summary: "Show the feature level that brought this job",
+        summary: "Show the feature level that introduced this job",
         everyone: true,
         since_level: level::NEXT,
         ..Declaration::READ

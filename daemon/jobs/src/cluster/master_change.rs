@@ -10,17 +10,17 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "master_change",
         group: "cluster",
-        summary: "Hand the master's place to another node",
-        description: "Another voter becomes the master, within less than a second as a rule; jobs \
-                      that run go on there. `nids` are the nodes that may, in the order in which \
-                      they are tried; without it, it is the voter that is furthest. Nothing \
-                      happens if one of them is the master already. A node with a higher affinity \
-                      gets the place back by itself: for maintenance, lower that one first. \
-                      Returns `{master, was}`.",
+        summary: "Make another node the master",
+        description: "Makes another voter the master, usually in less than a second. Running jobs \
+            continue on the new master. `nids` lists the candidates in the order in which \
+            they are tried. Without it, the most up-to-date voter is chosen. Nothing happens \
+            if a candidate is already the master. A node with a higher affinity \
+            automatically becomes the master again, so lower its affinity before \
+            maintenance. Returns `{master, was}`.",
         params: &[Param::optional(
             "nids",
             ParamType::Nodes,
-            "who may become the master; else any voter",
+            "the nodes that may become the master (default: any voter)",
         )],
         examples: &[r#"{"nids": [12]}"#, r#"{}"#],
         deadline_s: Some(60),

@@ -17,24 +17,29 @@ use tiebeam_core::proposal::Write;
 use tiebeam_proto::RpcError;
 
 const NID: Param =
-    Param::optional("nid", ParamType::Int, "the node's id, 1 to 65535; the next free one");
+    Param::optional("nid", ParamType::Int, "the node's id, 1 to 65535 (default: the next free id)");
 const NAME: Param =
     Param::mandatory("name", ParamType::Line, "the node's name: letters, digits, - and .");
-const ADDRESS: Param =
-    Param::mandatory("address", ParamType::Line, "HOST:PORT at which clients and members reach it");
-const ROLE: Param = Param::optional("role", ParamType::Line, "voter or learner; as the token says");
+const ADDRESS: Param = Param::mandatory(
+    "address",
+    ParamType::Line,
+    "the HOST:PORT at which clients and other nodes reach the node",
+);
+const ROLE: Param =
+    Param::optional("role", ParamType::Line, "voter or learner (default: the role in the token)");
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "node_add",
         group: "cluster",
         summary: "Add a node that has presented a token",
-        description: "Runs by itself, in the name of the token's issuer, when a node joins: make \
-                      a token with `node_token` and run `tiebeamd join` on the new machine. \
-                      Started by hand it fails, because a node's key comes from the node alone. \
-                      The node is a learner at first and votes, if that is its role, when it has \
-                      caught up. By joining alone a cluster gets 3 voters; further nodes stay \
-                      learners unless the role says otherwise. Returns `{nid, role}`.",
+        description: "Runs automatically, on behalf of the token's issuer, when a node joins. To \
+            add a node, create a token with `node_token` and run `tiebeamd join` on the new \
+            machine. The job fails if you start it yourself, because only the node can \
+            supply its key. The node starts as a learner and, if its role is voter, begins \
+            to vote once it has caught up. Unless a role is given, joining nodes become \
+            voters until there are 3, and further nodes stay learners. Returns `{nid, \
+            role}`.",
         params: &[NID, NAME, ADDRESS.with_substitutes(&["priv_net"]), quorum::PRIV_NET, ROLE],
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003"}"#],
         deadline_s: Some(60),
@@ -55,7 +60,11 @@ pub static NODE_JOIN: Job = Job {
             ADDRESS,
             ROLE,
             Param::mandatory("token_id", ParamType::Line, "the id of the token that was presented"),
-            Param::mandatory("key_hash", ParamType::Line, "SHA-256 of the node's public key"),
+            Param::mandatory(
+                "key_hash",
+                ParamType::Line,
+                "the SHA-256 hash of the node's public key",
+            ),
         ],
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003",
             "token_id": "0a1b2c3d4e5f", "key_hash": "sha256:00"}"#],

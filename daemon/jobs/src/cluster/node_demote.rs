@@ -11,12 +11,12 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "node_demote",
         group: "cluster",
-        summary: "Make a voter a learner",
-        description: "The node gets the role learner: it follows and serves, and votes no more. \
-                      Refused if the voters that would be left could not decide anything, because \
-                      too few of them answer. If the node is the master, another voter becomes it \
-                      first. Returns `{nid, voters}`.",
-        params: &[Param { about: "which voter: its id or name", ..quorum::NODE_PARAM }],
+        summary: "Demote a voter to a learner",
+        description: "Gives the node the role learner: it still replicates and serves requests, \
+            but no longer votes. The job is refused if too few of the remaining voters \
+            respond to form a quorum. If the node is the master, another voter takes over \
+            first. Returns `{nid, voters}`.",
+        params: &[Param { about: "the id or name of the voter", ..quorum::NODE_PARAM }],
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(60),
         locks: quorum::membership_lock,

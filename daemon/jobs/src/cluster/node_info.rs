@@ -10,12 +10,12 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "node_info",
         group: "cluster",
-        summary: "Show everything known of a node",
-        description: "Returns what the configuration says of the node (id, name, address, role, \
-                      labels, affinity), its state, and what it last reported: applied index and \
-                      revision, lag, version, uptime, load, disk, expiry of its certificate. Of a \
-                      node that is offline it is what was known last. With several nodes: one \
-                      such entry each, by id.",
+        summary: "Show everything that is known about a node",
+        description: "Returns the node's configuration (id, name, address, role, labels, \
+            affinity), its state, and its last report: applied index and revision, lag, \
+            version, uptime, load, disk and certificate expiry. For an offline node, these \
+            are the last known values. For several nodes, it returns one entry per node, by \
+            id.",
         params: &[Param::mandatory("nid", ParamType::Nodes, node_selector::REQUIRED_NODES_HELP)],
         examples: &[r#"{"nid": 11}"#, r#"{"nid": ["n11", "n12"]}"#],
         ..Declaration::READ

@@ -18,15 +18,20 @@ pub(crate) static JOB: Job = Job {
         name: "node_label",
         group: "cluster",
         summary: "Set and delete labels of a node",
-        description: "Labels select nodes in every job that takes nodes: `rack=a`. The label \
-                      `group` lists the groups of a node, separated by commas: `db,web` lets both \
-                      `group:db` and `group:web` select it. A value is one line; numbers and true \
-                      or false are kept as text. A label that is deleted and is not there is no \
-                      error. Returns the node's labels.",
+        description: "Labels such as `rack=a` select nodes in every job that takes nodes. The \
+            label `group` lists a node's groups, separated by commas: with `db,web`, both \
+            `group:db` and `group:web` select the node. A value is a single line. Numbers \
+            and booleans are stored as strings. Deleting a label that does not exist is not \
+            an error. Returns the node's labels.",
         params: &[
             quorum::NODE_PARAM,
-            Param::optional("set", ParamType::Dict, "labels to set: {rack: a}").strings_at(&[""]),
-            Param::optional("delete", ParamType::Lines, "names of labels to delete: [rack]"),
+            Param::optional("set", ParamType::Dict, "the labels to set, such as {rack: a}")
+                .strings_at(&[""]),
+            Param::optional(
+                "delete",
+                ParamType::Lines,
+                "the names of the labels to delete, such as [rack]",
+            ),
         ],
         examples: &[
             r#"{"nid": 12, "set": {"rack": "b", "slot": 7}}"#,

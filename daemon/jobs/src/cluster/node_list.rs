@@ -11,7 +11,7 @@ pub(crate) static JOB: Job = Job {
         group: "cluster",
         summary: "List the nodes of the cluster",
         description: "Returns one entry per node, by node id: `{id, name, address, role, labels, \
-                      affinity, added}`. Whether a node is online is the business of `node_state`.",
+            affinity, added}`. Use `node_state` to see whether a node is online.",
         everyone: true,
         ..Declaration::READ
     },

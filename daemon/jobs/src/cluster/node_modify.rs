@@ -16,18 +16,27 @@ pub(crate) static JOB: Job = Job {
         name: "node_modify",
         group: "cluster",
         summary: "Change a node's address or its affinity",
-        description: "`affinity`: the voter with the highest one that has caught up is preferred \
-                      in elections and hand-overs, and gets the master's place once it has been \
-                      steady for 20 election timeouts (20 s); 1 from the start. With 0 a node \
-                      never becomes the master, and hands it over if it is. At least one voter \
-                      must have more than 0. `address` is where clients and members reach the \
-                      node: change its own settings file first, so that it listens there, and see \
-                      that its certificate covers the host. Returns the node's entry.",
+        description: "Among the voters that have caught up, the one with the highest `affinity` \
+            is preferred in elections and handovers. It becomes the master once it has been \
+            stable for 20 election timeouts (20 s). The initial affinity is 1. A node with \
+            affinity 0 never becomes the master, and hands over if it is the master. At \
+            least one voter must have an affinity above 0. `address` is where clients and \
+            other nodes reach the node. Before you change it, edit the node's settings file \
+            so that it listens there, and make sure that its certificate covers the host. \
+            Returns the node's entry.",
         params: &[
             quorum::NODE_PARAM,
-            Param::optional("affinity", ParamType::Int, "0 to 1000; 0: never the master"),
-            Param::optional("address", ParamType::Line, "HOST:PORT at which others reach it")
-                .with_substitutes(&["priv_net"]),
+            Param::optional(
+                "affinity",
+                ParamType::Int,
+                "the node's priority as master, 0 to 1000; with 0 it never becomes the master",
+            ),
+            Param::optional(
+                "address",
+                ParamType::Line,
+                "the HOST:PORT at which clients and other nodes reach the node",
+            )
+            .with_substitutes(&["priv_net"]),
             quorum::PRIV_NET,
         ],
         examples: &[

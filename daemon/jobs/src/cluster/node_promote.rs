@@ -17,12 +17,12 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "node_promote",
         group: "cluster",
-        summary: "Make a learner a voter",
-        description: "The node gets the role voter and votes from then on. It must be online and \
-                      have caught up with the master; the job waits up to a minute for that. At \
-                      most 7 nodes vote; an odd number is best, because an even one tolerates no \
-                      more failures than one voter less. Returns `{nid, voters}`.",
-        params: &[Param { about: "which learner: its id or name", ..quorum::NODE_PARAM }],
+        summary: "Promote a learner to a voter",
+        description: "Gives the node the role voter. The node must be online and have caught up \
+            with the master, and the job waits up to a minute for that. A cluster has at \
+            most 7 voters. An odd number is best, because an even number tolerates no more \
+            failures than one voter fewer. Returns `{nid, voters}`.",
+        params: &[Param { about: "the id or name of the learner", ..quorum::NODE_PARAM }],
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(120),
         locks: quorum::membership_lock,

@@ -25,27 +25,26 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "node_remove",
         group: "cluster",
-        summary: "Take nodes out of the cluster",
-        description: "The node loses its seat and its entry in the configuration, and cannot \
-                      connect any more; what it has on its disk stays there. A voter stays if the \
-                      voters that would be left could not decide anything, because too few of \
-                      them answer: `force` removes it all the same, as long as those that are \
-                      there now can decide it. If the node is the master, another voter becomes \
-                      it first. The node may join again, with an empty data folder and a new \
-                      token. The cluster key changes, so everybody who logged in with `user_login` \
-                      logs in again. Returns `{nid, voters}`.\n\nSeveral nodes, or a selector that \
-                      may name several, are removed one after the other, the master last, each by \
-                      a job of its own; before the first one it is checked that the voters left \
-                      after each step can decide. The first one that is not removed ends it, and \
-                      so do cancel and deadline: nodes that were removed stay removed. Returns for \
-                      each node `{result, job, voters}`, with `not_run` for those that were not \
-                      tried.",
+        summary: "Remove nodes from the cluster",
+        description: "The node loses its role and its entry in the configuration, and can no \
+            longer connect. The data on its disk is kept. A voter is not removed if too few \
+            of the remaining voters respond to form a quorum. `force` removes it anyway, \
+            provided that the current voters have a quorum. If the node is the master, \
+            another voter takes over first. The node can join again with an empty data \
+            directory and a new token. The cluster key changes, so everyone who logged in \
+            with `user_login` must log in again. Returns `{nid, voters}`.\n\nIf you give \
+            several nodes, or a selector that can match several, they are removed one at a \
+            time, each by a child job, and the master last. The job first checks that the \
+            remaining voters have a quorum after each step. It stops at the first node that \
+            is not removed, when it is cancelled, or at its deadline. Nodes that were \
+            removed stay removed. Returns `{result, job, voters}` for each node, with \
+            `not_run` for nodes that were not tried.",
         params: &[
             Param { about: node_selector::REQUIRED_NODES_HELP, ..quorum::NODE_PARAM },
             Param::optional(
                 "force",
                 ParamType::Bool,
-                "also if too few voters would be left; false",
+                "remove the node even if too few voters would remain (default: false)",
             ),
         ],
         examples: &[

@@ -23,15 +23,20 @@ pub(crate) static JOB: Job = Job {
         name: "node_restart",
         group: "cluster",
         summary: "Restart the daemon on nodes, one by one and the master last",
-        description: "Each node begins when the one before is ready. Commands that run there go \
-                      on. Needs systemd. Declined where it would cost the majority of three or \
-                      more voters. Returns `{node: {result, version}}`.",
+        description: "Restarts each node once the previous one is ready. Commands that are \
+            running on a node continue. The job requires systemd. It is declined if a \
+            restart would cost a cluster of three or more voters its majority. Returns \
+            `{node: {result, version}}`.",
         params: &[
-            Param::mandatory("nodes", ParamType::Nodes, "ids, names, `label=value`, `all`"),
+            Param::mandatory(
+                "nodes",
+                ParamType::Nodes,
+                "the nodes to restart: ids, names, `label=value` or `all`",
+            ),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
-                "seconds for each node to be ready again; 300",
+                "seconds to wait for each node to be ready again (default: 300)",
             ),
         ],
         examples: &[r#"{"nodes": "all"}"#],

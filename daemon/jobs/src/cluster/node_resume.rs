@@ -11,10 +11,10 @@ pub(crate) static JOB: Job = Job {
         name: "node_resume",
         group: "cluster",
         summary: "Let nodes run commands again",
-        description: "Ends what node_suspend began. Returns `{suspended: [node]}`: the nodes that \
-                      still are.",
+        description: "Reverses `node_suspend`. Returns `{suspended: [node]}`, the nodes that are \
+            still suspended.",
         params: &[Param {
-            about: "which nodes: ids, names, `label=value`, `group:g`, `all`",
+            about: "the nodes to resume: ids, names, `label=value`, `group:g` or `all`",
             ..quorum::NODE_PARAM
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": "all"}"#],

@@ -12,8 +12,9 @@ pub(crate) static JOB: Job = Job {
         group: "cluster",
         summary: "Show which nodes are online",
         description: "Returns `{\"11\": \"online\", …, \"booted\": {\"11\": time}}` as the master \
-                      sees it: online, offline, joining (no snapshot yet), or suspended (online, \
-                      but runs no commands). node_info tells more of one node.",
+            sees it. A node is online, offline, joining (it has no Raft snapshot yet) or \
+            suspended (it is online, but runs no commands). `node_info` reports more about a \
+            node.",
         everyone: true,
         ..Declaration::READ
     },

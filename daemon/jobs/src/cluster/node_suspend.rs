@@ -12,12 +12,13 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "node_suspend",
         group: "cluster",
-        summary: "Keep commands away from nodes",
-        description: "A suspended node runs no commands of jobs until node_resume: jobs skip it \
-                      and warn of it. It stays a member, votes and serves as before, and commands \
-                      that run there run on. Returns `{suspended: [node]}`, all nodes that are.",
+        summary: "Stop nodes from running new commands",
+        description: "A suspended node runs no commands for jobs until you call `node_resume`. \
+            Jobs skip it with a warning. It stays in the cluster, and votes and serves \
+            requests as before. Commands that are already running continue. Returns \
+            `{suspended: [node]}`, the list of all suspended nodes.",
         params: &[Param {
-            about: "which nodes: ids, names, `label=value`, `group:g`, `all`",
+            about: "the nodes to suspend: ids, names, `label=value`, `group:g` or `all`",
             ..quorum::NODE_PARAM
         }],
         examples: &[r#"{"nid": 12}"#, r#"{"nid": ["n12", "rack=b"]}"#],

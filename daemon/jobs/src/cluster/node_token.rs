@@ -27,24 +27,28 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "node_token",
         group: "cluster",
-        summary: "Make a token with which one node may join",
-        description: "Returns `{id, token, join, expires}`: `join` is the line to run on the new \
-                      machine, with your own words in the place of the capital ones. The token is \
-                      shown to you alone, for 10 minutes; only its hash is kept. It is good for \
-                      one node, once, until it expires, and carries the fingerprint of the \
-                      cluster's authority, so that the node knows whom it joins. The node joins \
-                      as a job `node_add` of yours.",
+        summary: "Create a token that lets one node join",
+        description: "Returns `{id, token, join, expires}`. `join` is the command to run on the \
+            new machine, after you replace the placeholders in capitals. The token is shown \
+            only to you, for 10 minutes, and only its hash is stored. One node can use it \
+            once before it expires. It contains the fingerprint of the cluster's CA \
+            certificate, so that the node can verify which cluster it joins. The join runs \
+            as a `node_add` job in your name.",
         params: &[
             Param::optional(
                 "role",
                 ParamType::Line,
-                "voter or learner; else voter up to 3, then learner",
+                "voter or learner (default: voter until there are 3 voters, then learner)",
             ),
-            Param::optional("ttl_s", ParamType::Int, "seconds it is good, at most 604800; 3600"),
+            Param::optional(
+                "ttl_s",
+                ParamType::Int,
+                "seconds for which the token is valid, at most 604800 (default: 3600)",
+            ),
             Param::optional(
                 "nid",
                 ParamType::Int,
-                "the id that the node must have; any if not given",
+                "the id that the node must have (default: any id)",
             ),
         ],
         examples: &[r#"{}"#, r#"{"nid": 14, "role": "learner", "ttl_s": 600}"#],

@@ -14,9 +14,9 @@ pub(crate) static JOB: Job = Job {
         name: "node_wait_offline",
         group: "cluster",
         summary: "Wait until nodes are offline",
-        description: "A node is offline when the master has heard nothing of it for one election \
-                      timeout. Returns `{offline: [node], pending: [node]}`; if a node still \
-                      answers after `timeout` seconds, the outcome is timeout.",
+        description: "A node is offline when the master has not heard from it for one election \
+            timeout. Returns `{offline: [node], pending: [node]}`. If a node still responds \
+            after `timeout` seconds, the outcome is `timeout`.",
         execution: ExecutionMode::Long,
         params: PARAMS,
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],

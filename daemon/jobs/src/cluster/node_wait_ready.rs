@@ -19,9 +19,9 @@ pub(crate) const PARAMS: &[Param] = &[
     Param::mandatory(
         "nids",
         ParamType::Nodes,
-        "which nodes: ids, names, `label=value`, `group:g`, `all`",
+        "the nodes to wait for: ids, names, `label=value`, `group:g` or `all`",
     ),
-    Param::optional("timeout", ParamType::Int, "seconds, 1 to 3600; 60"),
+    Param::optional("timeout", ParamType::Int, "seconds to wait, 1 to 3600 (default: 60)"),
 ];
 
 pub(crate) static JOB: Job = Job {
@@ -30,9 +30,9 @@ pub(crate) static JOB: Job = Job {
         group: "cluster",
         summary: "Wait until nodes are ready",
         description: "A node is ready when it is online, has caught up with the master, and has \
-                      the seat that its role says: a voter votes. Returns `{ready: [node], \
-                      pending: [node]}`; if a node is not ready after `timeout` seconds, the \
-                      outcome is timeout.",
+            taken up its configured role, so that a voter votes. Returns `{ready: [node], \
+            pending: [node]}`. If a node is not ready after `timeout` seconds, the outcome \
+            is `timeout`.",
         execution: ExecutionMode::Long,
         params: PARAMS,
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],

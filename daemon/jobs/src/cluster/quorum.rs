@@ -31,14 +31,11 @@ const POLL_EVERY_MS: u64 = 200;
 
 /// The parameter that names one node.
 pub(crate) const NODE_PARAM: Param =
-    Param::mandatory("nid", ParamType::Nodes, "which node: its id or name");
+    Param::mandatory("nid", ParamType::Nodes, "the id or name of the node");
 
 /// ConfD's name of the parameter `address`.
-pub(crate) const PRIV_NET: Param = Param::optional(
-    "priv_net",
-    ParamType::Line,
-    "the same as `address`, by the name that ConfD has",
-);
+pub(crate) const PRIV_NET: Param =
+    Param::optional("priv_net", ParamType::Line, "ConfD's name for `address`");
 
 /// The lock that serializes membership changes.
 pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<Lock> {
@@ -51,7 +48,7 @@ pub(crate) fn single_node(run: &Run) -> Result<u32, JobError> {
     match node_selector::find_nodes(run, "nid")?.as_slice() {
         [node] => Ok(*node),
         many => Err(JobError::Failed(format!(
-            "this would change {}: members are changed one after the other, by a job each",
+            "this would change {}: nodes are changed one after the other, by a job each",
             node_selector::format_nodes(many)
         ))),
     }

@@ -137,7 +137,7 @@ fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
 
 fn checked_secret_path(path: &Path) -> Result<Path, JobError> {
     Path::parse(path.as_str())
-        .map_err(|why| JobError::failed(format!("a secret cannot stand there: {why}")))
+        .map_err(|why| JobError::failed(format!("a secret cannot be stored at that path: {why}")))
 }
 
 fn wrong_commitment_error(path: &Path) -> JobError {

@@ -16,12 +16,12 @@ pub(crate) static JOB: Job = Job {
         group: "configuration",
         summary: "Show which job last wrote each value",
         description: "Returns `{path: {revision, job, user, time}}` for each value at or below \
-                      `path`. A value of revision 1 was made by `init` and has no job; of a \
-                      revision that the history no longer keeps, only the number is known.",
+            `path`. Values from revision 1 were created by `init` and have no job. For a \
+            revision that is no longer in the history, only the number is known.",
         params: &[Param::mandatory(
             "path",
             ParamType::Path,
-            "what: app/web; the empty text for everything",
+            "the path to show, such as app/web, or an empty string for everything",
         )],
         examples: &[r#"{"path": "app/web"}"#, r#"{"path": "users/alice"}"#],
         ..Declaration::READ

@@ -9,15 +9,23 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_delete",
         group: "configuration",
-        summary: "Take a path out of the section `app` of the configuration",
-        description: "Removes what is at `path` and everything below it; `app` itself stays as an \
-                      empty map. If there is nothing, nothing is changed and a warning says so. \
-                      With `expect_revision` the job ends in conflict unless the last change at \
-                      or below the path was in that revision. config_rollback brings back what \
-                      was removed, except secrets. Returns the diff.",
+        summary: "Delete a path from the `app` section of the configuration",
+        description: "Deletes the value at `path` and everything below it. `app` itself remains \
+            as an empty map. If the path does not exist, the job changes nothing and gives a \
+            warning. With `expect_revision`, the job ends in `conflict` unless the last \
+            change at or below the path was in that revision. `config_rollback` restores \
+            what was deleted, except secrets. Returns the diff.",
         params: &[
-            Param::mandatory("path", ParamType::Path, "what, below `app`: app/web/port"),
-            Param::optional("expect_revision", ParamType::Int, "revision of the last change there"),
+            Param::mandatory(
+                "path",
+                ParamType::Path,
+                "the path to delete, below `app`, such as app/web/port",
+            ),
+            Param::optional(
+                "expect_revision",
+                ParamType::Int,
+                "the expected revision of the last change at or below the path",
+            ),
         ],
         examples: &[r#"{"path": "app/web/port"}"#],
         locks: write_lock,

@@ -13,12 +13,12 @@ pub(crate) static JOB: Job = Job {
         name: "config_diff",
         group: "configuration",
         summary: "Show what changed between two revisions",
-        description: "Returns a list of `{op, path, old, value}` that leads from revision `from` \
-                      to revision `to`; `op` is add, remove or replace. A map that appears or \
-                      goes is one line. A secret shows as its commitment.",
+        description: "Returns the changes from revision `from` to revision `to` as a list of \
+            `{op, path, old, value}`. `op` is add, remove or replace. A map that was added \
+            or removed is a single entry. A secret is shown as its commitment (a hash).",
         params: &[
             Param::mandatory("from", ParamType::Int, "the earlier revision"),
-            Param::optional("to", ParamType::Int, "the later revision; the newest if not given"),
+            Param::optional("to", ParamType::Int, "the later revision (default: the newest)"),
         ],
         examples: &[r#"{"from": 17}"#, r#"{"from": 17, "to": 20}"#],
         precheck: |params| {

@@ -12,12 +12,20 @@ pub(crate) static JOB: Job = Job {
         group: "configuration",
         summary: "Show the configuration or a part of it",
         description: "Returns the value at `path`, or the whole configuration, as it is now or as \
-                      it was at `revision`. Secrets appear as `{\"secret\": \"sha256:…\"}`: a \
-                      commitment that changes when the secret does and tells nothing else. \
-                      Password hashes are not in the configuration.",
+            it was at `revision`. A secret appears as `{\"secret\": \"sha256:…\"}`. This is \
+            its commitment: a hash that changes when the secret changes and reveals nothing \
+            else. Password hashes are not in the configuration.",
         params: &[
-            Param::optional("path", ParamType::Path, "what: app/web; everything if not given"),
-            Param::optional("revision", ParamType::Int, "a kept revision; the newest if not given"),
+            Param::optional(
+                "path",
+                ParamType::Path,
+                "the path to show, such as app/web (default: everything)",
+            ),
+            Param::optional(
+                "revision",
+                ParamType::Int,
+                "a revision that is still kept (default: the newest)",
+            ),
         ],
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
         precheck: |params| check_range(params, "revision", 1..=i64::MAX),

@@ -18,21 +18,33 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_log",
         group: "configuration",
-        summary: "List the changes of the configuration, newest first",
+        summary: "List configuration changes, newest first",
         description: "Returns a list of `{revision, time, user, job, name, reason, summary}`. \
-                      With `path` only changes at, above or below it. Revision 1 is what `init` \
-                      made. job_info of a line's `job` shows the whole record, config_diff the \
-                      whole change.",
+            With `path`, it lists only changes at, above or below that path. Revision 1 was \
+            created by `init`. Pass an entry's `job` to `job_info` to see the whole record, \
+            or use `config_diff` to see the whole change.",
         params: &[
-            Param::optional("path", ParamType::Path, "only changes of this part: app/web"),
+            Param::optional(
+                "path",
+                ParamType::Path,
+                "list only changes to this path, such as app/web",
+            ),
             Param::optional(
                 "since",
                 ParamType::IntOrLine,
-                "the earliest revision or RFC 3339 time",
+                "the earliest revision to list, or an RFC 3339 time",
             ),
-            Param::optional("limit", ParamType::Int, "lines at most, 1 to 1000; 50 if not given"),
-            Param::optional("values", ParamType::Bool, "a summary has old and new values; false"),
-            Param::optional("before", ParamType::Int, "only revisions below this one"),
+            Param::optional(
+                "limit",
+                ParamType::Int,
+                "the maximum number of entries, 1 to 1000 (default: 50)",
+            ),
+            Param::optional(
+                "values",
+                ParamType::Bool,
+                "include old and new values in each summary (default: false)",
+            ),
+            Param::optional("before", ParamType::Int, "list only revisions before this one"),
         ],
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check_params,

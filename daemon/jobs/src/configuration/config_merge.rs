@@ -15,29 +15,35 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_merge",
         group: "configuration",
-        summary: "Merge a map into the section `app` of the configuration",
-        description: "As RFC 7396 says: maps are merged, `null` removes, everything else replaces \
-                      what is there. What the map does not name stays as it is, secrets included. \
-                      With `expect_revision` the job ends in conflict unless the last change at \
-                      or below the path was in that revision (0: there is nothing). With `nulls: \
-                      keep` a null is a value like any other, as in a file that somebody \
-                      imports. Returns the diff.",
+        summary: "Merge a map into the `app` section of the configuration",
+        description: "Follows RFC 7396: maps are merged, `null` removes a key, and any other \
+            value replaces the existing one. Keys that the map does not name are unchanged, \
+            including secrets. With `expect_revision`, the job ends in `conflict` unless the \
+            last change at or below the path was in that revision (0 means that the path \
+            must not exist). With `nulls: keep`, a null is stored like any other value, as \
+            in an imported file. Returns the diff.",
         params: &[
-            Param::mandatory("path", ParamType::Path, "where, below `app`: app/web"),
+            Param::mandatory(
+                "path",
+                ParamType::Path,
+                "the path to merge into, below `app`, such as app/web",
+            ),
             Param::mandatory(
                 "value",
                 ParamType::Dict,
-                "the map to merge; null as a value removes the key",
+                "the map to merge, in which a null value removes its key",
             ),
             Param::optional(
                 "expect_revision",
                 ParamType::Int,
-                "revision of the last change there; 0: none",
+                "the expected revision of the last change at or below the path, or 0 if the path \
+                    must not exist",
             ),
             Param::optional(
                 "nulls",
                 ParamType::Line,
-                "remove: null removes the key; keep: it is a value",
+                "what a null does: `remove` removes the key, and `keep` stores the null as a \
+                    value",
             ),
         ],
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],

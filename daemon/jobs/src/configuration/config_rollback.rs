@@ -18,24 +18,24 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_rollback",
         group: "configuration",
-        summary: "Make a new revision with the content of an old one",
-        description: "Everything, or what is at `path`, becomes what it was at `revision`; the \
-                      revisions between stay in the history. Never brought back: passwords, \
-                      keys, tokens, secrets and logins that were taken away (a user who comes \
-                      back cannot log in until user_modify and user_passwd). Nodes, devices and \
-                      the cluster's identity are not touched. A section is touched only if the \
-                      caller may use that section's jobs. What was left out is in the warnings. \
-                      Use dry_run to see the diff first. Returns the diff.",
+        summary: "Create a new revision with the content of an old one",
+        description: "Restores the configuration, or only `path`, to its state at `revision`. The \
+            revisions in between stay in the history. Passwords, keys, tokens, secrets and \
+            login rights that were removed are never restored, so a restored user cannot log \
+            in until you run `user_modify` and `user_passwd`. Nodes, devices and the \
+            cluster's identity are not changed. A section is restored only if the caller may \
+            use that section's jobs. The warnings list what was left out. Use `dry_run` to \
+            see the diff first. Returns the diff.",
         params: &[
             Param::mandatory(
                 "revision",
                 ParamType::Int,
-                "the revision to go back to; config_log lists them",
+                "the revision to restore, as listed by config_log",
             ),
             Param::optional(
                 "path",
                 ParamType::Path,
-                "only this part: app/web, users/alice, settings",
+                "restore only this path, such as app/web, users/alice or settings",
             ),
         ],
         examples: &[r#"{"revision": 17, "path": "app/web"}"#, r#"{"revision": 17}"#],

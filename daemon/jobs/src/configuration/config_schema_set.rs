@@ -15,22 +15,26 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_schema_set",
         group: "configuration",
-        summary: "Say what a part of the section `app` may look like",
-        description: "Keeps a JSON Schema (draft 2020-12) for what is at `path`; from then on no \
-                      change is accepted that does not pass it. `null` removes it. Refused if \
-                      what is there now does not pass. `\"secret\": true` (or `\"writeOnly\": \
-                      true`) in a schema marks a value as secret: it is checked and sealed when \
-                      it is set and shows as a commitment. Marks are read at the top of the \
-                      schema and below `properties` and `additionalProperties`. A place that \
-                      holds a value in clear cannot be marked, because the history has the \
-                      value: take it out with config_delete, mark the place, then set a new \
-                      secret. Returns the diff.",
+        summary: "Set the schema for a path in the `app` section",
+        description: "Stores a JSON Schema (draft 2020-12) for the value at `path`. From then on, \
+            changes that violate the schema are refused. `null` removes the schema. The job \
+            is refused if the current value violates it. `\"secret\": true` (or \
+            `\"writeOnly\": true`) marks a value as secret: it is validated and encrypted \
+            when it is set, and is shown as a commitment (a hash). These marks are read at \
+            the top level of the schema and below `properties` and `additionalProperties`. A \
+            path that holds a plaintext value cannot be marked, because the history contains \
+            that value. Delete the value with `config_delete`, mark the path, and then set a \
+            new secret. Returns the diff.",
         params: &[
-            Param::mandatory("path", ParamType::Path, "where, below `app`: app/web"),
+            Param::mandatory(
+                "path",
+                ParamType::Path,
+                "the path that the schema applies to, below `app`, such as app/web",
+            ),
             Param::mandatory(
                 "schema",
                 ParamType::Object,
-                "a JSON Schema; null removes the one there is",
+                "a JSON Schema, or null to remove the current one",
             ),
         ],
         examples: &[
@@ -79,8 +83,8 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
         let clear = plaintext_secrets(&run.config(), &covered, &wanted);
         if let Some(first) = clear.first() {
             return Err(JobError::Failed(format!(
-                "{first} holds a value in clear, and the history keeps it: take it out with \
-                 config_delete, set the schema, then set a new secret"
+                "{first} holds a value in clear, and the history keeps it: remove it with \
+                    config_delete, set the schema, then set a new secret"
             )));
         }
         schema::check_value(&covered, &wanted, &value)?;

@@ -11,23 +11,28 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_set",
         group: "configuration",
-        summary: "Put a value into the section `app` of the configuration",
-        description: "Replaces whatever is at `path`; missing maps above it are made. With \
-                      `expect_revision` the job ends in conflict unless the last change at or \
-                      below the path was in that revision (0: there is nothing). What a schema \
-                      marks as secret is sealed; a secret that is given as its commitment, as \
-                      config_get shows it, stays as it is. Returns the diff.",
+        summary: "Set a value in the `app` section of the configuration",
+        description: "Replaces the value at `path` and creates any missing parent maps. With \
+            `expect_revision`, the job ends in `conflict` unless the last change at or below \
+            the path was in that revision (0 means that the path must not exist). Values \
+            that a schema marks as secret are encrypted. A secret is left unchanged if you \
+            pass its commitment, the hash that `config_get` shows. Returns the diff.",
         params: &[
-            Param::mandatory("path", ParamType::Path, "where, below `app`: app/web/port"),
+            Param::mandatory(
+                "path",
+                ParamType::Path,
+                "the path to set, below `app`, such as app/web/port",
+            ),
             Param::mandatory(
                 "value",
                 ParamType::Object,
-                "any value: 80, true, a text, a list or a map",
+                "any value: 80, true, a string, a list or a map",
             ),
             Param::optional(
                 "expect_revision",
                 ParamType::Int,
-                "revision of the last change there; 0: none",
+                "the expected revision of the last change at or below the path, or 0 if the path \
+                    must not exist",
             ),
         ],
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],

@@ -17,16 +17,16 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "config_undo",
         group: "configuration",
-        summary: "Take back the change of one revision, and keep what came after it",
-        description: "Each place that the revision changed becomes what it was before. If one of \
-                      them was changed again since, the job ends with conflict and does nothing. \
-                      Never brought back is what config_rollback never brings back; the warnings \
-                      name it. Nodes and the cluster's identity are not touched. Use dry_run to \
-                      see the diff first. Returns the diff.",
+        summary: "Undo one revision and keep later changes",
+        description: "Restores each path that the revision changed to its previous value. If one \
+            of those paths has changed again since, the job ends in `conflict` and changes \
+            nothing. It never restores what `config_rollback` never restores, and the \
+            warnings list those items. Nodes and the cluster's identity are not changed. Use \
+            `dry_run` to see the diff first. Returns the diff.",
         params: &[Param::mandatory(
             "revision",
             ParamType::Int,
-            "the revision; config_log lists them",
+            "the revision to undo, as listed by config_log",
         )],
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| section::restorable().map(|(section, _)| Lock::write(section)).collect(),

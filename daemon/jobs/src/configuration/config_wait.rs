@@ -13,19 +13,23 @@ pub(crate) static JOB: Job = Job {
         name: "config_wait",
         group: "configuration",
         summary: "Wait until nodes have published a revision",
-        description: "A change is committed before each node has written its file \
-                      `config/cluster.yaml`. This waits for the file: for programs that read it. \
-                      Returns `{published: [node], pending: [node]}`; if a node has not published \
-                      the revision after `timeout_s`, the outcome is timeout.",
+        description: "A change is committed before every node has written its file \
+            `config/cluster.yaml`. This job waits for that file, which matters to programs \
+            that read it. Returns `{published: [node], pending: [node]}`. If a node has not \
+            published the revision after `timeout_s` seconds, the outcome is `timeout`.",
         execution: ExecutionMode::Long,
         params: &[
             Param::mandatory(
                 "revision",
                 ParamType::Int,
-                "the revision, as result_revision gave it",
+                "the revision to wait for, as returned in result_revision",
             ),
-            Param::optional("nodes", ParamType::Nodes, "which nodes; all if not given"),
-            Param::optional("timeout_s", ParamType::Int, "seconds, 1 to 3600; 30 if not given"),
+            Param::optional("nodes", ParamType::Nodes, "the nodes to wait for (default: all)"),
+            Param::optional(
+                "timeout_s",
+                ParamType::Int,
+                "seconds to wait, 1 to 3600 (default: 30)",
+            ),
         ],
         examples: &[r#"{"revision": 18}"#, r#"{"revision": 18, "nodes": [11], "timeout_s": 5}"#],
         deadline_s: Some(3700),

@@ -13,14 +13,14 @@ pub(crate) static JOB: Job = Job {
         name: "general_settings",
         group: "configuration",
         summary: "Change general settings",
-        description: "`changes` is `{section: {key: value}}`; `null` as a value goes back to the \
-                      default. All or none: one wrong key or value refuses the call and is named. \
-                      settings_list shows every setting with its type, bounds and default. Takes \
-                      effect on every node without a restart. Returns the diff.",
+        description: "`changes` has the form `{section: {key: value}}`. A `null` value restores \
+            the default. If any key or value is invalid, the job changes nothing and the \
+            error names it. `settings_list` shows every setting with its type, limits and \
+            default. Changes take effect on every node without a restart. Returns the diff.",
         params: &[Param::mandatory(
             "changes",
             ParamType::Dict,
-            "what: {jobs: {commit_wait_ms: 500}}",
+            "the settings to change, such as {jobs: {commit_wait_ms: 500}}",
         )],
         examples: &[
             r#"{"changes": {"jobs": {"commit_wait_ms": 500, "deadline_s": 120}}}"#,

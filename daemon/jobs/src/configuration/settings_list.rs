@@ -14,12 +14,12 @@ pub(crate) static JOB: Job = Job {
         group: "configuration",
         summary: "List the general settings",
         description: "Returns `{section: {key: {value, default, type, allowed, description}}}`. \
-                      general_settings changes them. Settings of one node, such as the address \
-                      it listens on, are in that node's own file.",
+            Use `general_settings` to change them. The settings of a single node, such as \
+            the address it listens on, are in that node's settings file.",
         params: &[Param::optional(
             "sections",
             ParamType::Lines,
-            "only these sections: [jobs, ssl]",
+            "list only these sections, such as [jobs, ssl]",
         )],
         examples: &["{}", r#"{"sections": ["jobs"]}"#],
         precheck: check_params,

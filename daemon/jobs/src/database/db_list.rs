@@ -9,8 +9,8 @@ pub(crate) static JOB: Job = Job {
         name: "db_list",
         group: "database",
         summary: "List the databases",
-        description: "Returns an empty list: this version manages no databases. It is here because \
-                      clients written for ConfD call it first.",
+        description: "Returns an empty list, because this version manages no databases. The job \
+            exists because clients written for ConfD call it first.",
         everyone: true,
         ..Declaration::READ
     },

@@ -13,10 +13,10 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "credential_remove",
         group: "devices",
-        summary: "Forget a login for BMCs, ssh or programs",
-        description: "A credential that a device, profile or program names is not removed. No \
-                      rollback brings a secret back.",
-        params: &[Param::mandatory("name", ParamType::Line, "its name")],
+        summary: "Delete a credential for BMCs, ssh or programs",
+        description: "Fails if a device, profile or program refers to the credential. A rollback \
+            cannot restore the secret.",
+        params: &[Param::mandatory("name", ParamType::Line, "the name of the credential")],
         examples: &[r#"{"name": "bmc-old"}"#],
         state_check: |state, _, params| registry_edit::check_edit(state, params, remove_credential),
         ..registry_edit::DECLARATION

@@ -18,10 +18,10 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "credential_set",
         group: "devices",
-        summary: "Store a login for BMCs, ssh or programs",
+        summary: "Store a credential for BMCs, ssh or programs",
         description: "The secret is encrypted before it is logged, and no job shows it again. \
-                      Members try a credential that was set anew at once, also on BMCs that \
-                      denied the old one.",
+            Nodes try an updated credential immediately, even on BMCs that denied the old \
+            one.",
         params: &[
             Param::mandatory("name", ParamType::Line, "the name that devices and profiles use"),
             Param::mandatory("user", ParamType::Line, "the user on the BMC or device"),
@@ -30,7 +30,7 @@ pub(crate) static JOB: Job = Job {
             Param::optional(
                 "ipmi",
                 ParamType::Bool,
-                "allow IPMI, where passwords can be guessed; false",
+                "allow use with IPMI, where passwords can be guessed (default: false)",
             ),
         ],
         examples: &[r#"{"name": "bmc-old", "user": "ops", "secret": "wonderland-9"}"#],

@@ -12,21 +12,27 @@ use tiebeam_proto::RpcError;
 
 /// The parameter that says which kind of definition is meant.
 pub(super) const WHAT_PARAM: Param =
-    Param::mandatory("what", ParamType::Line, "profile, program or advice");
+    Param::mandatory("what", ParamType::Line, "the kind of definition: profile, program or advice");
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_define",
         group: "devices",
-        summary: "Store a profile for devices, a program, or a rule of advice",
-        description: "Replaces the definition as a whole. A profile has fields of device_set; the \
-                      profile `default` lies under all others. A program is `{argv, on, reads, \
-                      timeout_s, credential, acts, rekeys}`: a check of device_status, or with \
-                      `acts` a task of device_run. Advice is `{when, do, with}` or `{when, say}`.",
+        summary: "Store a device profile, a program or an advice rule",
+        description: "Replaces the entire definition. A profile contains fields of `device_set`, \
+            and the profile `default` supplies the fields that other profiles lack. A \
+            program has the form `{argv, on, reads, timeout_s, credential, acts, rekeys}`. \
+            It is a check for `device_status` or, with `acts`, an action for `device_run`. \
+            An advice rule has the form `{when, do, with}` or `{when, say}`.",
         params: &[
             WHAT_PARAM,
-            Param::mandatory("name", ParamType::Line, "letters, digits, `-` and `_`"),
-            Param::mandatory("as", ParamType::Dict, "the fields").strings_at(&STRING_FIELDS),
+            Param::mandatory(
+                "name",
+                ParamType::Line,
+                "the name of the definition: letters, digits, `-` and `_`",
+            ),
+            Param::mandatory("as", ParamType::Dict, "the fields of the definition")
+                .strings_at(&STRING_FIELDS),
         ],
         examples: &[
             r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,

@@ -27,35 +27,48 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_discover",
         group: "devices",
-        summary: "Find Redfish BMCs among addresses",
-        description: "Sends passwords only where Redfish answers over TLS, and none to a \
-                      pinned BMC whose key has changed. Returns host lists \
-                      `{found, refused, changed, silent, failed, why, summary}`, and `systems` \
-                      with a row for each computer.",
+        summary: "Scan addresses for Redfish BMCs",
+        description: "Sends passwords only to addresses where Redfish responds over TLS, and \
+            never to a pinned BMC whose key has changed. Returns the host lists `{found, \
+            refused, changed, silent, failed, why, summary}`, and `systems` with one row per \
+            computer.",
         params: &[
             Param::mandatory(
                 "addresses",
                 ParamType::Lines,
-                "10.2.0.0/24, 10.2.0.[1-40], names; 4096 at most",
+                "up to 4096 addresses to scan: names, or ranges such as 10.2.0.0/24 or \
+                    10.2.0.[1-40]",
             ),
-            Param::mandatory("credentials", ParamType::Lines, "up to three, in the order to try"),
+            Param::mandatory(
+                "credentials",
+                ParamType::Lines,
+                "up to three credentials, in the order in which to try them",
+            ),
             Param::optional(
                 "add",
                 ParamType::Bool,
-                "register the new machines, with their pins; false",
+                "register the new machines and pin their keys (default: false)",
             ),
-            Param::optional("profile", ParamType::Line, "the profile of what is added"),
+            Param::optional("profile", ParamType::Line, "the profile for the added devices"),
             Param::optional(
                 "names",
                 ParamType::Line,
-                "their names, with {ip} or {serial}; bmc-{ip}",
+                "the name pattern for added devices, with {ip} or {serial} (default: bmc-{ip})",
             ),
-            Param::optional("port", ParamType::Int, "for addresses that name none; 443"),
-            Param::optional("at_once", ParamType::Int, "addresses at a time; 20"),
+            Param::optional(
+                "port",
+                ParamType::Int,
+                "the port for addresses that have none (default: 443)",
+            ),
+            Param::optional(
+                "at_once",
+                ParamType::Int,
+                "how many addresses to probe at once (default: 20)",
+            ),
             Param::optional(
                 "via",
                 ParamType::Nodes,
-                "the members that reach the network; the master",
+                "the nodes that can reach the network (default: the master)",
             ),
         ],
         examples: &[r#"{"addresses": "127.0.0.[1-2]", "credentials": ["bmc-a"]}"#],

@@ -18,10 +18,17 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_hold",
         group: "devices",
-        summary: "Keep the acts of everybody else away from devices",
-        description: "A job that runs begins no further rung. `force` does not pass a hold. \
-                      Returns host lists: `{held, summary}`.",
-        params: &[DEVICES, Param::mandatory("why", ParamType::Line, "for those who are declined")],
+        summary: "Block other users' actions on devices",
+        description: "A job that is already running starts no further escalation step. `force` \
+            does not override a hold. Returns the host lists `{held, summary}`.",
+        params: &[
+            DEVICES,
+            Param::mandatory(
+                "why",
+                ParamType::Line,
+                "the explanation shown to users whose jobs are declined",
+            ),
+        ],
         examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
         locks: |_, _| vec![Lock::write("devices")],
         precheck: |params| match params::text(params, "why").trim().len() {

@@ -17,28 +17,29 @@ pub(crate) static JOB: Job = Job {
         name: "device_import",
         group: "devices",
         summary: "Register the machines of an inventory file",
-        description: "Reads CSV, Ansible, slurm.conf, ClusterShell, genders, pdsh, hosts and YAML. \
-                      Adds what is new and removes nothing, so a second import changes nothing. \
-                      Where the file differs from a stored value, the stored value stays and a \
-                      warning says so. Returns host lists: `{added, changed, kept, summary}`. \
-                      `tiebeam devices import FILE` also takes large files and other encodings.",
+        description: "Reads CSV, Ansible, slurm.conf, ClusterShell, genders, pdsh, hosts and YAML \
+            files. The job adds what is new and removes nothing, so a second import changes \
+            nothing. If the file differs from a stored value, the job keeps the stored value \
+            and gives a warning. Returns the host lists `{added, changed, kept, summary}`. \
+            `tiebeam devices import FILE` also accepts large files and other encodings.",
         params: &[
             Param::optional(
                 "format",
                 ParamType::Line,
-                "ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml; recognised",
+                "ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: \
+                    detected automatically)",
             ),
             Param::mandatory(
                 "text",
                 ParamType::Text,
-                "the file's content: '{< FILE}' on the command line",
+                "the content of the file, written as '{< FILE}' on the command line",
             ),
             Param::optional(
                 "only",
                 ParamType::Lines,
-                "which of the file's devices, as in `devices`; all",
+                "which of the file's devices to import, in the syntax of `devices` (default: all)",
             ),
-            Param::optional("profile", ParamType::Line, "the profile of devices that have none"),
+            Param::optional("profile", ParamType::Line, "the profile for devices that have none"),
             Param::optional("groups", ParamType::Lines, "groups to add to each device"),
         ],
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],

@@ -16,10 +16,11 @@ pub(crate) static JOB: Job = Job {
         name: "device_list",
         group: "devices",
         summary: "List the registered devices, or their groups",
-        description: "Asks no machine. Returns `{columns, rows}` with flat rows.",
+        description: "Reads the registry without contacting any machine. Returns `{columns, \
+            rows}` with flat rows.",
         params: &[
             DEVICES_OR_ALL,
-            Param::optional("by", ParamType::Line, "device or group; device"),
+            Param::optional("by", ParamType::Line, "list by device or by group (default: device)"),
         ],
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"by": "group"}"#],

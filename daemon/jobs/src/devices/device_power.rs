@@ -10,14 +10,18 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_power",
         group: "devices",
-        summary: "Switch devices on or off, reset or cycle them by their BMCs",
-        description: "`off` cuts the power at once, and `soft_off` shuts the system down. Both, \
-                      and `on`, are ok once the BMC reports the wanted power. `reset` and `cycle` \
-                      are ok once the machine was seen down and up again. The rules are those of \
-                      device_reboot. Returns `{device: {result, by, …}}`.",
+        summary: "Power devices on or off, reset or cycle them through their BMCs",
+        description: "`off` cuts the power immediately, and `soft_off` shuts the system down. \
+            These two and `on` succeed once the BMC reports the requested power state. \
+            `reset` and `cycle` succeed once probes have seen the machine go down and come \
+            back. The rules of `device_reboot` apply. Returns `{device: {result, by, …}}`.",
         params: &[
             DEVICES,
-            Param::mandatory("to", ParamType::Line, "on, off, soft_off, reset or cycle"),
+            Param::mandatory(
+                "to",
+                ParamType::Line,
+                "the power action: on, off, soft_off, reset or cycle",
+            ),
             BATCH,
             STOP_AFTER_FAILURES,
             BUSY,

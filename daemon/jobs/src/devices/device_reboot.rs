@@ -10,29 +10,34 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_reboot",
         group: "devices",
-        summary: "Restart devices: by ssh, else by reset, cycle or outlets",
-        description: "Ok once the machine was seen down and up again. A device that is held, in \
-                      use or restarted too often is declined. Several devices are a job each; \
-                      members go last and never take the majority away. A dry run tells what \
-                      would be tried. Returns `{device: {result, by, down_after_s, up_after_s, \
-                      attempts}}`.",
+        summary: "Restart devices by ssh, escalating to reset, cycle or outlets",
+        description: "Succeeds once probes have seen the machine go down and come back. A device \
+            is declined if it is held, is in use or was restarted too often. With several \
+            devices, each gets its own child job. Cluster nodes are restarted last, and \
+            never so that the cluster loses its majority. A dry run reports what would be \
+            tried. Returns `{device: {result, by, down_after_s, up_after_s, attempts}}`.",
         params: &[
             DEVICES,
             Param::optional(
                 "ladder",
                 ParamType::Lines,
-                "of ssh, reset, cycle, outlet, program:NAME, tell",
+                "the escalation steps to try, from ssh, reset, cycle, outlet, program:NAME and \
+                    tell",
             ),
             Param::optional(
                 "drain",
                 ParamType::Bool,
-                "drain in Slurm first, and wait for the jobs; false",
+                "drain the machine in Slurm first, and wait for its jobs to end (default: false)",
             ),
-            Param::optional("drain_s", ParamType::Int, "seconds that a drain may take; 14 days"),
+            Param::optional(
+                "drain_s",
+                ParamType::Int,
+                "seconds that a drain may take (default: 14 days)",
+            ),
             Param::optional(
                 "resume",
                 ParamType::Bool,
-                "resume in Slurm once the machine is up; false",
+                "resume the machine in Slurm once it is up (default: false)",
             ),
             BATCH,
             STOP_AFTER_FAILURES,

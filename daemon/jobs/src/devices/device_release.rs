@@ -14,9 +14,9 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_release",
         group: "devices",
-        summary: "End the holds on devices",
-        description: "Also ends the holds of other users. Returns host lists: `{released, kept, \
-                      summary}`.",
+        summary: "Release the holds on devices",
+        description: "Releases the holds of other users as well as your own. Returns the host \
+            lists `{released, kept, summary}`.",
         params: &[DEVICES],
         examples: &[r#"{"devices": "n0017"}"#],
         locks: |_, _| vec![Lock::write("devices")],

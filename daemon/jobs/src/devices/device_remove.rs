@@ -12,9 +12,9 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_remove",
         group: "devices",
-        summary: "Take devices out of the registry",
-        description: "Nothing is done to the machines. Older revisions keep their entries, and \
-                      device_import can bring those back. Returns `{removed, summary}`.",
+        summary: "Remove devices from the registry",
+        description: "The machines themselves are not affected. Older revisions keep their \
+            entries, and `device_import` can restore them. Returns `{removed, summary}`.",
         params: &[DEVICES],
         examples: &[r#"{"devices": "n[0003-0004]"}"#],
         state_check: |state, _, params| registry_edit::check_edit(state, params, remove_devices),

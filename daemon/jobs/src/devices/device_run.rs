@@ -10,12 +10,12 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_run",
         group: "devices",
-        summary: "Run a program for devices: reimage, loan, return",
-        description: "The program is one of device_define with `acts: true`. Exit status 0 is \
-                      ok. Returns `{device: {result, by, output}}`.",
+        summary: "Run a program for devices, such as a reimage, loan or return",
+        description: "The program must have been defined by `device_define` with `acts: true`. \
+            Exit status 0 means success. Returns `{device: {result, by, output}}`.",
         params: &[
             DEVICES,
-            Param::mandatory("program", ParamType::Line, "its name"),
+            Param::mandatory("program", ParamType::Line, "the name of the program"),
             BATCH,
             STOP_AFTER_FAILURES,
             BUSY,

@@ -15,68 +15,108 @@ pub(crate) static JOB: Job = Job {
         name: "device_set",
         group: "devices",
         summary: "Register devices, or change their fields",
-        description: "An unknown name becomes a new device. Maps are merged, and a null in a map \
-                      removes that key; lists are replaced. A device takes missing fields from its \
-                      profile. Returns host lists: `{added, changed, kept, summary}`.",
+        description: "An unknown name creates a new device. Maps are merged, a null in a map \
+            removes that key, and lists are replaced. A device inherits missing fields from \
+            its profile. Returns the host lists `{added, changed, kept, summary}`.",
         params: &[
             DEVICES,
-            Param::optional("profile", ParamType::Line, "a profile of device_define"),
+            Param::optional("profile", ParamType::Line, "a profile stored with device_define"),
             Param::optional(
                 "address",
                 ParamType::Line,
-                "name or IP address; may hold {name} and {label:x}",
+                "the host name or IP address, which may contain {name} and {label:x}",
             ),
             Param::optional(
                 "bmc",
                 ParamType::Dict,
-                "{kind, address, credential, system, authority, answer_s}",
+                "the BMC settings: {kind, address, credential, system, authority, answer_s}",
             )
             .strings_at(&["/address", "/credential", "/system"]),
-            Param::optional("ssh", ParamType::Dict, "{user, port, credential, reboot, boot_id}")
-                .strings_at(&["/boot_id", "/credential", "/reboot", "/user"]),
+            Param::optional(
+                "ssh",
+                ParamType::Dict,
+                "the ssh settings: {user, port, credential, reboot, boot_id}",
+            )
+            .strings_at(&["/boot_id", "/credential", "/reboot", "/user"]),
             Param::optional("groups", ParamType::Lines, "the groups that the device is in"),
-            Param::optional("labels", ParamType::Dict, "texts by name: {rack: r12}")
-                .strings_at(&[""]),
+            Param::optional(
+                "labels",
+                ParamType::Dict,
+                "labels with string values, such as {rack: r12}",
+            )
+            .strings_at(&[""]),
             Param::optional("also", ParamType::Lines, "other names of the device"),
-            Param::optional("node", ParamType::Int, "the id of the member that runs on the device"),
-            Param::optional("scheduler", ParamType::Line, "slurm"),
+            Param::optional(
+                "node",
+                ParamType::Int,
+                "the id of the cluster node that runs on the device",
+            ),
+            Param::optional(
+                "scheduler",
+                ParamType::Line,
+                "the scheduler that manages the device: slurm",
+            ),
             Param::optional(
                 "via",
                 ParamType::Nodes,
-                "the members that reach the device; the master",
+                "the nodes that can reach the device (default: the master)",
             ),
             Param::optional(
                 "checks",
                 ParamType::Lines,
-                "more columns: port:443, df:/scratch, a program",
+                "additional status columns, such as port:443, df:/scratch or a program",
             ),
-            Param::optional("want", ParamType::Dict, "a condition for each check: {load: \"<8\"}"),
-            Param::optional("down_s", ParamType::Int, "seconds that it gets to go down; 60"),
-            Param::optional("up_s", ParamType::Int, "seconds that it gets to come up; 900"),
-            Param::optional("per_day", ParamType::Int, "restarts within 24 hours, at most 8; 2"),
-            Param::optional("ladder", ParamType::Lines, "the rungs of device_reboot"),
-            Param::optional("outlets", ParamType::Lines, "its feeds: pdu7:12"),
+            Param::optional(
+                "want",
+                ParamType::Dict,
+                "a condition for each check, such as {load: \"<8\"}",
+            ),
+            Param::optional(
+                "down_s",
+                ParamType::Int,
+                "seconds to wait for the device to go down (default: 60)",
+            ),
+            Param::optional(
+                "up_s",
+                ParamType::Int,
+                "seconds to wait for the device to come up (default: 900)",
+            ),
+            Param::optional(
+                "per_day",
+                ParamType::Int,
+                "restarts allowed within 24 hours, at most 8 (default: 2)",
+            ),
+            Param::optional("ladder", ParamType::Lines, "the escalation steps for device_reboot"),
+            Param::optional(
+                "outlets",
+                ParamType::Lines,
+                "the outlets that power the device, such as pdu7:12",
+            ),
             Param::optional(
                 "pdu",
                 ParamType::Dict,
-                "if it has outlets: {kind, credential, port, oid, …}",
+                "the settings of a device that has outlets: {kind, credential, port, oid, …}",
             )
             .strings_at(&["/credential"]),
-            Param::optional("host", ParamType::Line, "VCENTER/HOST; see vcenter_sync"),
+            Param::optional(
+                "host",
+                ParamType::Line,
+                "the matching vCenter host, as VCENTER/HOST (see vcenter_sync)",
+            ),
             Param::optional(
                 "look_s",
                 ParamType::Float,
-                "seconds between looks at a firmware update; 30",
+                "seconds between polls during a firmware update (default: 30)",
             ),
             Param::optional(
                 "repin",
                 ParamType::Line,
-                "after_update: take the key that its BMC makes then",
+                "with after_update, accept the new key that the BMC generates after an update",
             ),
             Param::optional(
                 "pins",
                 ParamType::Dict,
-                "{bmc, ssh}: keys that you know; see device_trust",
+                "keys that you already know, as {bmc, ssh} (see device_trust)",
             ),
             Param::optional("unset", ParamType::Lines, "fields to remove"),
         ],

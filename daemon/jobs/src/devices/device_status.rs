@@ -28,33 +28,36 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_status",
         group: "devices",
-        summary: "Look at devices: one table, the worst first",
-        description: "Changes nothing. Returns `{columns, rows, counts, fine}`; the last `fine` \
-                      rows have nothing wrong. A state is up, partly, off, hung or unknown. A cell \
-                      is a value, ok, bad, silent, refused, skipped or failed, and the row's `why` \
-                      explains it. Call with `volatile` from dashboards.",
+        summary: "Probe devices and list them in one table, worst first",
+        description: "Changes nothing. Returns `{columns, rows, counts, fine}`, where the last \
+            `fine` rows have no problems. A state is `up`, `partly` (degraded), `off`, \
+            `hung` or `unknown`. A cell holds a value, or `ok`, `bad`, `silent` (no \
+            response), `refused`, `skipped` or `failed`, and the row's `why` explains it. \
+            Dashboards should call this job with `volatile`.",
         params: &[
             DEVICES_OR_ALL,
             Param::optional(
                 "checks",
                 ParamType::Lines,
-                "state, echo, port:N, bmc, power, health, ssh, boot, uptime, load, users, jobs, \
-                 df:PATH, mount:PATH, slurm, reason, since, a program; all",
+                "the checks to run: state, echo, port:N, bmc, power, health, ssh, boot, uptime, \
+                    load, users, jobs, df:PATH, mount:PATH, slurm, reason, since or a \
+                    program (default: all)",
             ),
             Param::optional(
                 "where",
                 ParamType::Dict,
-                "conditions on rows: {state: hung, load: \">8\"}",
+                "conditions that rows must meet, such as {state: hung, load: \">8\"}",
             ),
             Param::optional(
                 "max_age_s",
                 ParamType::Int,
-                "seconds for which an earlier look counts; 5",
+                "reuse probe results that are at most this many seconds old (default: 5)",
             ),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
-                "seconds for all; 20, with ssh or programs 55",
+                "seconds allowed for all probes together (default: 20, or 55 with ssh or \
+                    programs)",
             ),
         ],
         groups: VIEWER_GROUPS,

@@ -25,15 +25,19 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_trust",
         group: "devices",
-        summary: "Pin the certificates of BMCs and the host keys of ssh",
-        description: "Takes the keys that it sees first, logs in to the BMCs, and notes maker, \
-                      model, serial number and UUID. A key or machine that has changed is only \
-                      reported, and such a key gets no password. Returns host lists: `{pinned, \
-                      kept, changed, silent, refused, failed, why, summary}`. Fails if no device \
-                      could be trusted.",
+        summary: "Pin BMC certificates and ssh host keys",
+        description: "Pins the keys that it sees first, logs in to the BMCs, and records the \
+            vendor, model, serial number and UUID. A changed key or machine is only \
+            reported, and no password is sent to a host whose key has changed. Returns the \
+            host lists `{pinned, kept, changed, silent, refused, failed, why, summary}`. \
+            Fails if no device could be trusted.",
         params: &[
             DEVICES,
-            Param::optional("replace", ParamType::Bool, "take what has changed, too; false"),
+            Param::optional(
+                "replace",
+                ParamType::Bool,
+                "also accept keys and machines that have changed (default: false)",
+            ),
         ],
         examples: &[r#"{"devices": "all"}"#],
         state_check: params::check_devices,

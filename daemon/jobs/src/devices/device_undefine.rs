@@ -13,9 +13,12 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_undefine",
         group: "devices",
-        summary: "Remove a profile, a program or a rule of advice",
-        description: "A definition that a device or a profile needs is not removed.",
-        params: &[WHAT_PARAM, Param::mandatory("name", ParamType::Line, "its name")],
+        summary: "Remove a profile, a program or an advice rule",
+        description: "Fails if a device or a profile needs the definition.",
+        params: &[
+            WHAT_PARAM,
+            Param::mandatory("name", ParamType::Line, "the name of the definition"),
+        ],
         examples: &[r#"{"what": "profile", "name": "r750"}"#],
         state_check: |state, _, params| registry_edit::check_edit(state, params, remove_definition),
         ..registry_edit::DECLARATION

@@ -13,7 +13,8 @@ use tiebeam_proto::RpcError;
 pub(crate) const DEVICES: Param = Param::mandatory(
     "devices",
     ParamType::Lines,
-    "names, ranges such as n[01-20], `all`, `group:g`, `label=value`, `maker=GIGA*`, `!not-these`",
+    "the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`, `maker=GIGA*`, \
+        `!not-these`",
 );
 /// `devices` as an optional parameter, whose default is all devices.
 pub(crate) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };

@@ -26,16 +26,24 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "permit_issue",
         group: "devices",
-        summary: "Let a user or a group do some acts on some devices",
-        description: "The holder logs in as ever, and sees these devices and no others. The \
-                      permit ends with its issuer's rights. Returns `{permit, to, may, devices, \
-                      by, until, uses}`.",
+        summary: "Allow a user or group to run certain actions on certain devices",
+        description: "The holder logs in as usual and sees only these devices. The permit ends \
+            when its issuer loses the necessary rights. Returns `{permit, to, may, devices, \
+            by, until, uses}`.",
         params: &[
             Param::mandatory("to", ParamType::Line, "a user, or group:g for a group of users"),
             Param::mandatory("may", ParamType::Lines, ACTIONS_HELP),
             DEVICES,
-            Param::optional("ttl_s", ParamType::Int, "seconds that it lasts; until it is revoked"),
-            Param::optional("uses", ParamType::Int, "devices that may be acted on; no limit"),
+            Param::optional(
+                "ttl_s",
+                ParamType::Int,
+                "seconds for which the permit is valid (default: until it is revoked)",
+            ),
+            Param::optional(
+                "uses",
+                ParamType::Int,
+                "how many devices the holder may run actions on (default: no limit)",
+            ),
         ],
         examples: &[
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,

@@ -11,8 +11,8 @@ pub(crate) static JOB: Job = Job {
         name: "permit_list",
         group: "devices",
         summary: "List the permits that are valid",
-        description: "Users outside exaadm get their own. Returns `[{permit, to, may, devices, by, \
-                      until, uses}]`; `uses` are those that are left.",
+        description: "Returns `[{permit, to, may, devices, by, until, uses}]`, where `uses` is \
+            the number of uses left. Users outside exaadm see only their own permits.",
         users: &[],
         groups: &[],
         everyone: true,

@@ -12,10 +12,15 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "permit_revoke",
         group: "devices",
-        summary: "End a permit",
-        description: "A device that has got its first request is finished; all others are \
-                      declined. Returns the permit, unless that has ended before.",
-        params: &[Param::mandatory("permit", ParamType::Int, "its number; see permit_list")],
+        summary: "Revoke a permit",
+        description: "An action finishes on devices that have already received their first \
+            request. All other devices are declined. Returns the permit, unless it had \
+            already ended.",
+        params: &[Param::mandatory(
+            "permit",
+            ParamType::Int,
+            "the number of the permit, as listed by permit_list",
+        )],
         examples: &[r#"{"permit": 7}"#],
         locks: |_, _| vec![Lock::write("permits")],
         since_level: level::ACTS,

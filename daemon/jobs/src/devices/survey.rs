@@ -32,7 +32,7 @@ pub(crate) fn online_via_nodes(run: &Run, via: &[String]) -> Result<Vec<u32>, Ch
 
 /// The failure for a device whose `via` nodes are all offline.
 fn no_node_online() -> CheckFailure {
-    CheckFailureKind::Failed.with_reason("no member of `via` is online")
+    CheckFailureKind::Failed.with_reason("no node of `via` is online")
 }
 
 /// Sends the survey to each `via` node in turn, until one of them can run it.

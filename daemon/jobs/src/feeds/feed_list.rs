@@ -11,9 +11,9 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "feed_list",
         group: feed_config::DECLARATION.group,
-        summary: "List the feeds, and how far each is",
+        summary: "List the notification feeds and their progress",
         description: "Returns `[{name, as, to, what, cursor, behind, error}]`. `behind` counts \
-                      records of all kinds, and lags by up to 5 seconds.",
+            records of all kinds, and can be up to 5 seconds out of date.",
         since_level: feed_config::DECLARATION.since_level,
         ..Declaration::READ
     },

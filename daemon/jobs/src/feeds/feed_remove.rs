@@ -10,8 +10,8 @@ use tiebeam_core::path::path;
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "feed_remove",
-        summary: "End a feed",
-        description: "What the feed has not sent yet is never sent.",
+        summary: "Remove a notification feed",
+        description: "Records that the feed has not sent yet are never sent.",
         ..feed_config::DECLARATION
     },
     run: |run| {

@@ -24,32 +24,47 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "feed_set",
         summary: "Send the history to a webhook, a chat, a mailbox or a file",
-        description: "A new feed begins with this job. An existing feed keeps its cursor, and the \
-                      fields that are not given. An empty `secret`, `authority` or `from` is \
-                      removed. Nothing is lost while the receiver is away.",
+        description: "A new feed starts with the record of this job. An existing feed keeps its \
+            cursor and any fields that you do not give. An empty `secret`, `authority` or \
+            `from` removes that field. No records are lost while the receiver is \
+            unreachable.",
         params: &[
             feed_config::NAME,
             Param::optional(
                 "to",
                 ParamType::Line,
-                "a URL, mail addresses with commas, file or syslog",
+                "the destination: a URL, comma-separated mail addresses, file or syslog",
             )
             .secret(Secrecy::Password),
-            Param::optional("as", ParamType::Line, "webhook, slack, teams, mail or lines; webhook"),
+            Param::optional(
+                "as",
+                ParamType::Line,
+                "the format: webhook, slack, teams, mail or lines (default: webhook)",
+            ),
             Param::optional(
                 "what",
                 ParamType::Dict,
-                "lists of {kinds, outcomes, names, users}; no reads",
+                "which records to send, as lists in {kinds, outcomes, names, users} (default: \
+                    everything except reads)",
             )
             .strings_at(&["/users"]),
-            Param::optional("secret", ParamType::Line, "whsec_…: signs a webhook")
-                .secret(Secrecy::Password),
+            Param::optional(
+                "secret",
+                ParamType::Line,
+                "the secret that signs webhook requests, in the form whsec_…",
+            )
+            .secret(Secrecy::Password),
             Param::optional(
                 "authority",
                 ParamType::Text,
-                "who vouches for the URL, PEM; the system's",
+                "the CA certificate for the URL, in PEM format (default: the system's CA \
+                    certificates)",
             ),
-            Param::optional("from", ParamType::Line, "the sender of a mail; what sendmail chooses"),
+            Param::optional(
+                "from",
+                ParamType::Line,
+                "the sender address for mail (default: chosen by sendmail)",
+            ),
         ],
         examples: &[r#"{"name": "ops", "as": "lines", "to": "file"}"#],
         state_check: |state, _, params| validated_fields(state, params).map(drop),

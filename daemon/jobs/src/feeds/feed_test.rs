@@ -12,7 +12,8 @@ pub(crate) static JOB: Job = Job {
         kind: Kind::Act,
         execution: ExecutionMode::Long,
         summary: "Send a test message through a feed",
-        description: "Fails with the receiver's answer. The feed's cursor stays.",
+        description: "If delivery fails, the job fails with the receiver's response. The feed's \
+            cursor does not move.",
         locks: no_locks,
         ..feed_config::DECLARATION
     },

@@ -58,7 +58,7 @@ async fn inventory_by_model(run: &Run) -> Result<Vec<(BmcSystem, Vec<FirmwareIte
         }
     }
     if !unread.is_empty() {
-        let text = "the BMC cannot be read, so nothing is loaded for its parts; see `models`";
+        let text = "the BMC cannot be read, so nothing is loaded for its components; see `models`";
         run.warn(format!("{:.300}: {text}", fold(unread)));
     }
     Ok(by_model.into_values().collect())

@@ -17,8 +17,8 @@ pub(crate) static JOB: Job = Job {
         name: "device_claim",
         params: &[
             DEVICE,
-            Param::mandatory("hold", ParamType::Dict, "the field `held`"),
-            Param::optional("neighbours", ParamType::Lines, "devices that are only held"),
+            Param::mandatory("hold", ParamType::Dict, "the value for the device's `held` field"),
+            Param::optional("neighbours", ParamType::Lines, "other devices that are only held"),
         ],
         locks: |_, params| {
             vec![Lock::write(format!("devices/{}", crate::devices::params::text(params, "device")))]

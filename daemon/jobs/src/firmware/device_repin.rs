@@ -13,7 +13,7 @@ use tiebeam_devices::registry::DeviceRegistry;
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_repin",
-        params: &[DEVICE, Param::mandatory("pin", ParamType::Line, "of the new key")],
+        params: &[DEVICE, Param::mandatory("pin", ParamType::Line, "the pin of the new key")],
         locks: |_, _| vec![Lock::write("devices")],
         ..options::MODIFY
     },

@@ -28,17 +28,21 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_return",
         summary: "Bring a held machine back into service",
-        description: "Waits until the BMC is at rest and the machine is as it was. Then ends its \
-                      maintenance mode, drain, suspension and hold. The master starts this after \
-                      each update. Returns `{result, versions, undone}`.",
+        description: "Waits until the BMC is idle and the machine is back in its previous state. \
+            The job then ends the machine's maintenance mode, drain, suspension and hold. \
+            The master starts it after each update. Returns `{result, versions, undone}`.",
         params: &[
             DEVICE,
             Param::optional(
                 "force",
                 ParamType::Bool,
-                "although it is not at rest; needs a reason; false",
+                "return the machine even if it is not idle; requires a reason (default: false)",
             ),
-            Param::optional("after", ParamType::JobId, "only if the hold is that of this job"),
+            Param::optional(
+                "after",
+                ParamType::JobId,
+                "return the machine only if this job placed the hold",
+            ),
         ],
         examples: &[r#"{"device": "web-04"}"#],
         locks: |state, params| options::service_locks(state, params, Lock::read),

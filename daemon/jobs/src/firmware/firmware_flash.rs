@@ -12,15 +12,24 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_flash",
         summary: "Write one image to one target of a device that you hold",
-        description: "Ok once the machine runs the image's version. The image is written once, \
-                      whichever member dies meanwhile. Returns `{result, from, to, task, \
-                      attempts}`. firmware_update also drains machines and brings them back.",
+        description: "Succeeds once the machine runs the image's version. The image is written \
+            only once, even if a node fails during the job. Returns `{result, from, to, \
+            task, attempts}`. Use `firmware_update` to also drain machines and return them \
+            to service.",
         params: &options::with_inherited::<13>(&[
             DEVICE,
-            Param::mandatory("target", ParamType::IntOrLine, "as firmware_status names it")
-                .strings_at(&[""]),
-            Param::mandatory("image", ParamType::Line, "a stored image"),
-            Param::optional("from", ParamType::Line, "the version that must run now"),
+            Param::mandatory(
+                "target",
+                ParamType::IntOrLine,
+                "the target, as firmware_status names it",
+            )
+            .strings_at(&[""]),
+            Param::mandatory("image", ParamType::Line, "the name of a stored image"),
+            Param::optional(
+                "from",
+                ParamType::Line,
+                "the version that the target must currently run",
+            ),
         ]),
         examples: &[r#"{"device": "web-04", "target": "BIOS", "image": "r750-bios-1.15.2"}"#],
         locks,

@@ -19,18 +19,22 @@ use tiebeam_proto::{Outcome, RpcError};
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_full_update",
-        summary: "Update the targets of one machine; a part of firmware_update",
-        description: "Holds the machine, takes it out of service, and starts a firmware_flash for \
-                      each row. The master brings the machine back afterwards, by device_return. \
-                      Returns `{target: {result, job, why}}`.",
+        summary: "Update one machine's targets, as a child job of firmware_update",
+        description: "Holds the machine, takes it out of service, and starts a `firmware_flash` \
+            job for each row. Afterwards, the master returns the machine to service with \
+            `device_return`. Returns `{target: {result, job, why}}`.",
         params: &options::with_inherited::<12>(&[
             DEVICE,
             Param::mandatory(
                 "rows",
                 ParamType::List,
-                "rows of a plan: {target, image, component, from}",
+                "the rows of a firmware plan, each {target, image, component, from}",
             ),
-            Param::optional("neighbours", ParamType::Lines, "the devices that share a row with it"),
+            Param::optional(
+                "neighbours",
+                ParamType::Lines,
+                "the devices that share a plan row with this machine",
+            ),
         ]),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
         locks: |state, params| options::service_locks(state, params, Lock::write),

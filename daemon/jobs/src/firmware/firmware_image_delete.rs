@@ -11,12 +11,16 @@ use tiebeam_core::path::path;
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_image_delete",
-        summary: "Forget a firmware image",
-        description: "Declined while a live job or a snapshot needs the image. Members remove \
-                      the file two hours later.",
+        summary: "Delete a firmware image",
+        description: "The job is declined while an unfinished job or a firmware snapshot needs \
+            the image. Nodes remove the file two hours after the image is deleted.",
         params: &[
-            Param::mandatory("image", ParamType::Line, "a stored image"),
-            Param::optional("force", ParamType::Bool, "although a snapshot needs it; false"),
+            Param::mandatory("image", ParamType::Line, "the name of a stored image"),
+            Param::optional(
+                "force",
+                ParamType::Bool,
+                "delete the image even if a firmware snapshot needs it (default: false)",
+            ),
         ],
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
         locks: |_, _| vec![Lock::write("firmware/images")],

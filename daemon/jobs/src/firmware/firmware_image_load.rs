@@ -24,42 +24,55 @@ use tiebeam_proto::{Outcome, RpcError};
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_image_load",
-        summary: "Bring firmware images in",
-        description: "Reads Dell's catalog, HPE's fwpkg, a zip, an rpm or a description (json), or \
-                      all of those in a folder. A bare file needs `image` and `fields`. Of a \
-                      catalog it takes what fits a registered device. Returns `{added, known, \
-                      refused}`, and `skipped` for a catalog.",
+        summary: "Load firmware images",
+        description: "Reads a Dell catalog, an HPE fwpkg, a zip file, an rpm or a JSON \
+            description, or all such files in a directory. A bare image file requires \
+            `image` and `fields`. From a catalog, the job loads the packages that fit a \
+            registered device. Returns `{added, known, refused}`, plus `skipped` for a \
+            catalog.",
         params: &[
             Param::mandatory(
                 "from",
                 ParamType::Line,
-                "a path below images.folder, https://…, s3://VOLUME/…",
+                "the source: a path below images.folder, https://… or s3://VOLUME/…",
             ),
-            Param::optional("tag", ParamType::Line, "the tag of what is added"),
-            Param::optional("image", ParamType::Line, "the name for a bare file"),
+            Param::optional("tag", ParamType::Line, "the tag for the added images"),
+            Param::optional("image", ParamType::Line, "the image name for a bare file"),
             Param::optional(
                 "fields",
                 ParamType::Dict,
-                "{component, fits, version, …} of a bare file",
+                "the fields for a bare file: {component, fits, version, …}",
             )
             .strings_at(&STRING_FIELDS),
             Param::optional(
                 "via",
                 ParamType::Nodes,
-                "the members that have or reach the files; any",
+                "the nodes that have or can reach the files (default: any node)",
             ),
-            Param::optional("sha256", ParamType::Line, "the checksum of the file; allows http://"),
+            Param::optional(
+                "sha256",
+                ParamType::Line,
+                "the checksum of the file, which also allows an http:// source",
+            ),
             Param::optional(
                 "models",
                 ParamType::Lines,
-                "of a catalog, also all for these models: [R750]",
+                "from a catalog, also load all packages for these models, such as [R750]",
             ),
-            Param::optional("all", ParamType::Bool, "of a catalog, every package; false"),
-            Param::optional("tools", ParamType::Bool, "also driver packs and diagnostics; false"),
+            Param::optional(
+                "all",
+                ParamType::Bool,
+                "load every package in a catalog (default: false)",
+            ),
+            Param::optional(
+                "tools",
+                ParamType::Bool,
+                "also load driver packs and diagnostics (default: false)",
+            ),
             Param::optional(
                 "download",
                 ParamType::Bool,
-                "fetch missing files from the maker; false",
+                "download missing files from the vendor (default: false)",
             ),
         ],
         supports_dry_run: true,
@@ -93,7 +106,8 @@ fn import_request(state: &State, params: &Params) -> Result<ImportRequest, RpcEr
         }
         Some(("https" | "http", rest)) if rest.contains(['@', '?']) => {
             return reject(
-                "the record would keep a login or token in the URL; use a remote volume",
+                "the record would keep a credential or token in the URL; use a remote \
+                volume",
             );
         }
         Some(("http", _)) if load.sha256.is_none() && (!is_catalog || load.bare.is_some()) => {
@@ -165,7 +179,7 @@ async fn import_on_any(run: &Run, load: &ImportRequest) -> Result<ImportResult, 
             Err(why) => failures.push(format!("node {node}: {why}")),
         }
     }
-    Err(JobError::Failed(format!("no member could read it. {}", failures.join("; "))))
+    Err(JobError::Failed(format!("no node could read it. {}", failures.join("; "))))
 }
 
 /// Imports the files and replicates them to the other nodes. The BMCs are polled only for a
@@ -181,7 +195,7 @@ async fn import_files(run: &Run) -> Result<ImportResult, JobError> {
         loaded = import_on_any(run, &load).await?;
     }
     for (name, fields) in loaded.images.iter().filter(|_| !run.is_preview()) {
-        run.world().progress(50, &format!("members copy {name}"));
+        run.world().progress(50, &format!("nodes copy {name}"));
         image_replicas::ensure_replicated(run, &Image::parse(fields)?.file)
             .await?
             .map_err(JobError::Failed)?;

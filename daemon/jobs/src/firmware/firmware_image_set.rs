@@ -17,20 +17,20 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_image_set",
         summary: "Change the fields of a firmware image",
-        description: "Maps are merged, lists are replaced, and a null removes a field. Declined \
-                      while a live job needs the image.",
+        description: "Maps are merged, lists are replaced, and a null removes a field. The job is \
+            declined while an unfinished job needs the image.",
         params: &[
-            Param::mandatory("image", ParamType::Line, "a stored image"),
+            Param::mandatory("image", ParamType::Line, "the name of a stored image"),
             Param::mandatory(
                 "fields",
                 ParamType::Dict,
-                "{component, fits, version, order, tags, needs, …}",
+                "the fields to change: {component, fits, version, order, tags, needs, …}",
             )
             .strings_at(&STRING_FIELDS),
             Param::optional(
                 "force",
                 ParamType::Bool,
-                "although a snapshot needs this version; false",
+                "change the image even if a firmware snapshot needs this version (default: false)",
             ),
         ],
         examples: &[r#"{"image": "r750-bios-1.15.2", "fields": {"tags": ["tested"]}}"#],

@@ -16,15 +16,17 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_queue_clear",
         summary: "Delete all jobs in the queue of a device's iDRAC",
-        description: "For a job that is stuck and declines every plan. The iDRAC also drops \
-                      settings that wait for a restart. Declined while a job runs there. Returns \
-                      `{result, deleted}`, with the update jobs that were open.",
+        description: "Use this when a stuck iDRAC job causes every firmware plan to be declined. \
+            The iDRAC also discards settings that are waiting for a restart. The job is \
+            declined while an iDRAC job is running. Returns `{result, deleted}`, where \
+            `deleted` lists the update jobs that were open.",
         params: &[
             DEVICE,
             Param::optional(
                 "force",
                 ParamType::Bool,
-                "also a job that runs; restarts the Lifecycle Controller; needs a reason; false",
+                "also delete a running job; restarts the Lifecycle Controller and requires a \
+                    reason (default: false)",
             ),
         ],
         examples: &[r#"{"device": "web-04"}"#],

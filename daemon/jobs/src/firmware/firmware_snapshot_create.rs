@@ -24,13 +24,18 @@ const EXPIRY_S_MAX: i64 = 315_360_000;
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_snapshot_create",
-        summary: "Note the firmware versions that run, to go back to them later",
-        description: "firmware_update with `snapshot` plans the way back. Returns `{rows, \
-                      no_way_back, unread}`.",
+        summary: "Record the running firmware versions for a later rollback",
+        description: "To plan a rollback to these versions, call `firmware_update` with \
+            `snapshot`. Returns `{rows, no_way_back, unread}`, where `no_way_back` lists the \
+            targets that have no rollback image.",
         params: &[
-            Param::mandatory("name", ParamType::Line, "a new name"),
+            Param::mandatory("name", ParamType::Line, "a name for the new snapshot"),
             DEVICES,
-            Param::optional("expires_in_s", ParamType::Int, "seconds until it is deleted; never"),
+            Param::optional(
+                "expires_in_s",
+                ParamType::Int,
+                "seconds until the snapshot is deleted (default: never)",
+            ),
         ],
         examples: &[r#"{"name": "october", "devices": "all"}"#],
         locks: |_, params| {

@@ -10,9 +10,9 @@ use tiebeam_core::path::path;
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_snapshot_delete",
-        summary: "Forget a snapshot of firmware versions",
-        description: "The snapshot's images stay.",
-        params: &[Param::mandatory("name", ParamType::Line, "the snapshot")],
+        summary: "Delete a snapshot of firmware versions",
+        description: "The images that the snapshot refers to are kept.",
+        params: &[Param::mandatory("name", ParamType::Line, "the name of the snapshot")],
         examples: &[r#"{"name": "october"}"#],
         locks: |state, params| (firmware_snapshot_create::JOB.declaration.locks)(state, params),
         state_check: |state, _, params| references::find_snapshot(state, params, "name").map(drop),

@@ -17,9 +17,9 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_status",
         kind: Kind::Read,
-        summary: "Show the firmware that runs, beside the newest images",
-        description: "Returns `{rows}`, each `{target, runs, image, newest, compared, why, \
-                      devices}`. Machines that are alike share a row.",
+        summary: "Compare the running firmware with the newest images",
+        description: "Returns `{rows}`, where each row is `{target, runs, image, newest, \
+            compared, why, devices}`. Machines with the same values share a row.",
         params: &[DEVICES_OR_ALL, TARGETS, TAG],
         examples: &[r#"{"devices": "group:web", "targets": ["BIOS"]}"#],
         groups: rights::VIEWER_GROUPS,

@@ -28,25 +28,49 @@ const ADMIN_PARAMS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "firmware_update",
-        summary: "Plan a firmware update, or do a plan",
-        description: "With `devices` or `snapshot` the job only plans: `{plan, summary, counts, \
-                      rows, next}`. With `plan` it does exactly that, each machine as a job of \
-                      its own, and returns `{plan, summary, counts, rows, held}`.",
+        summary: "Plan a firmware update, or apply a plan",
+        description: "With `devices` or `snapshot`, the job only creates a plan and returns \
+            `{plan, summary, counts, rows, next}`. With `plan`, it applies exactly that \
+            plan, with one child job per machine, and returns `{plan, summary, counts, rows, \
+            held}`.",
         params: &options::with_inherited::<20>(&[
             DEVICES_OR_ALL,
-            Param::optional("snapshot", ParamType::Line, "plan the way back to this snapshot"),
-            Param::optional("plan", ParamType::JobId, "do the plan that this job has made"),
+            Param::optional(
+                "snapshot",
+                ParamType::Line,
+                "plan a rollback to this firmware snapshot",
+            ),
+            Param::optional("plan", ParamType::JobId, "apply the plan that this job created"),
             TARGETS,
-            Param::optional("to", ParamType::Line, "newest, oldest, a version or an image; newest"),
+            Param::optional(
+                "to",
+                ParamType::Line,
+                "what to install: newest, oldest, a version or an image (default: newest)",
+            ),
             TAG,
-            Param { about: "machines at once: a number or \"10%\"; 1", ..batch::BATCH },
             Param {
-                about: "begin no more after so many machines have failed; 1",
+                about: "how many machines to update at once: a number or \"10%\" (default: 1)",
+                ..batch::BATCH
+            },
+            Param {
+                about: "start no more machines after this many have failed (default: 1)",
                 ..batch::STOP_AFTER_FAILURES
             },
-            Param::optional("tell", ParamType::Line, "a program that acts, to run at the end"),
-            Param::optional("unseen", ParamType::Bool, "plan and do in one call; false"),
-            Param::optional("beside", ParamType::Bool, "do not wait for other updates; false"),
+            Param::optional(
+                "tell",
+                ParamType::Line,
+                "a program defined with `acts`, to run at the end",
+            ),
+            Param::optional(
+                "unseen",
+                ParamType::Bool,
+                "create and apply the plan in one call, without review (default: false)",
+            ),
+            Param::optional(
+                "beside",
+                ParamType::Bool,
+                "run without waiting for other updates (default: false)",
+            ),
         ]),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {

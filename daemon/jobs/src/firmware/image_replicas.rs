@@ -8,7 +8,7 @@ use tiebeam_devices::firmware::image::ImageFile;
 use tiebeam_devices::firmware::image_requests::ImageRequest;
 
 /// The error message when no node can serve images to BMCs.
-pub const NO_LISTENER: &str = "no member that is online has the setting images.listen";
+pub const NO_LISTENER: &str = "no node that is online has the setting images.listen";
 /// Maximum number of half-second waits for nodes. A new master has not heard from any node yet.
 const ROUNDS: u32 = 10;
 
@@ -58,7 +58,7 @@ pub async fn ensure_replicated(
         {
             return Ok(match copies {
                 0 => Err(format!("the file {} is gone; run firmware_image_load again", file.name)),
-                _ if copies < needed => Err(format!("only one member has the file {}", file.name)),
+                _ if copies < needed => Err(format!("only one node has the file {}", file.name)),
                 _ => Ok(serving),
             });
         }

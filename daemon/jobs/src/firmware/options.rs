@@ -22,33 +22,57 @@ pub const WEEK_S: u64 = 7 * 86_400;
 /// The parameter that names one device.
 pub const DEVICE: Param = Param::mandatory("device", ParamType::Line, "the device's name");
 /// The parameter that selects firmware targets.
-pub const TARGETS: Param =
-    Param::optional("targets", ParamType::Lines, "such as BIOS or NIC*; all");
+pub const TARGETS: Param = Param::optional(
+    "targets",
+    ParamType::Lines,
+    "the firmware targets, such as BIOS or NIC* (default: all)",
+);
 /// The parameter that selects images by tag.
-pub const TAG: Param = Param::optional("tag", ParamType::Line, "the tag of the images; default");
+pub const TAG: Param =
+    Param::optional("tag", ParamType::Line, "use the images with this tag (default: `default`)");
 
 /// The parameters that `firmware_flash` inherits from its parent jobs.
 const INHERITED: [Param; 9] = [
     Param::optional(
         "no_way_back",
         ParamType::Bool,
-        "also without an image of what runs now; false",
+        "update even if there is no rollback image of the running version (default: false)",
     ),
-    Param::optional("older", ParamType::Bool, "also if the image is older, or has no order; false"),
-    Param::optional("same", ParamType::Bool, "also if the image runs already; false"),
+    Param::optional(
+        "older",
+        ParamType::Bool,
+        "update even if the image is older or its version cannot be ordered (default: false)",
+    ),
+    Param::optional(
+        "same",
+        ParamType::Bool,
+        "update even if the image's version is already running (default: false)",
+    ),
     Param::optional(
         "any_device",
         ParamType::Bool,
-        "also if the named image is for other models; false",
+        "update even if the named image is for other models (default: false)",
     ),
-    Param::optional("unhealthy", ParamType::Bool, "also if the health is critical; false"),
+    Param::optional(
+        "unhealthy",
+        ParamType::Bool,
+        "update even if the machine's health is critical (default: false)",
+    ),
     crate::devices::act::params::BUSY,
-    Param::optional("require", ParamType::Lines, "checks of device_status that must be well"),
-    Param::optional("limit_s", ParamType::Int, "seconds for one image on one target; 5400"),
+    Param::optional(
+        "require",
+        ParamType::Lines,
+        "checks of device_status that must pass before each image and each restart",
+    ),
+    Param::optional(
+        "limit_s",
+        ParamType::Int,
+        "the time limit in seconds for one image on one target (default: 5400)",
+    ),
     Param::optional(
         "when",
         ParamType::Line,
-        "when the BMC applies the image: restart or now; restart",
+        "when the BMC applies the image: restart or now (default: restart)",
     ),
 ];
 

@@ -13,9 +13,9 @@ use tiebeam_proto::RpcError;
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "vcenter_remove",
-        summary: "Forget a vCenter",
-        description: "A vCenter that the field `host` of a device names is not removed.",
-        params: &[Param::mandatory("name", ParamType::Line, "its name")],
+        summary: "Remove a vCenter",
+        description: "Fails if the `host` field of a device refers to the vCenter.",
+        params: &[Param::mandatory("name", ParamType::Line, "the name of the vCenter")],
         examples: &[r#"{"name": "vc1"}"#],
         locks: registry_edit::DECLARATION.locks,
         state_check: |state, _, params| registry_edit::check_edit(state, params, remove),

@@ -15,15 +15,23 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "vcenter_set",
         summary: "Register a vCenter, or change its fields",
-        description: "vcenter_sync then finds its hosts among the devices.",
+        description: "Afterwards, run `vcenter_sync` to match the vCenter's hosts to devices.",
         params: &[
-            Param::mandatory("name", ParamType::Line, "a name for it"),
-            Param::optional("address", ParamType::Line, "name or IP address, perhaps with a port"),
-            Param::optional("credential", ParamType::Line, "a login of credential_set"),
+            Param::mandatory("name", ParamType::Line, "a name for the vCenter"),
+            Param::optional(
+                "address",
+                ParamType::Line,
+                "the host name or IP address, with an optional port",
+            ),
+            Param::optional(
+                "credential",
+                ParamType::Line,
+                "a credential stored with credential_set",
+            ),
             Param::optional(
                 "pin",
                 ParamType::Line,
-                "sha256:… of its public key; the first one seen",
+                "the hash of the vCenter's public key, as sha256:… (default: the first key seen)",
             ),
         ],
         examples: &[r#"{"name": "vc1", "address": "vc1.example", "credential": "vc"}"#],

@@ -18,9 +18,14 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "vcenter_sync",
         summary: "Link the hosts of a vCenter to devices",
-        description: "Compares the UUID, and then the serial number, with what device_trust has \
-                      noted. Returns host lists: `{linked, kept, ambiguous, unknown, summary}`.",
-        params: &[Param::mandatory("vcenter", ParamType::Line, "a name of vcenter_set")],
+        description: "Compares each host's UUID, and then its serial number, with the values that \
+            `device_trust` recorded. Returns the host lists `{linked, kept, ambiguous, \
+            unknown, summary}`.",
+        params: &[Param::mandatory(
+            "vcenter",
+            ParamType::Line,
+            "the name of a vCenter registered with vcenter_set",
+        )],
         examples: &[r#"{"vcenter": "vc1"}"#],
         state_check: |state, _, params| {
             DeviceRegistry::from_config(&state.config)

@@ -8,14 +8,14 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "history_verify",
         group: "history",
-        summary: "Verify the kept history against its chain of hashes",
-        description: "Reads every record that the master keeps and compares its hash with the \
-                      chain that the cluster agreed on: a record that was changed, taken out or \
-                      put in is found and named. Needs no key. `ok` is false if anything \
-                      is wrong. Records that this node still fetches from other members are not \
-                      wrong: `complete` is false then, and `missing` says which and why. It can \
-                      take minutes where there \
-                      are millions of records. `tiebeamd check` does the same offline.",
+        summary: "Verify the stored history against its hash chain",
+        description: "Reads every record that the master stores and compares its hash with the \
+            chain that the cluster agreed on. It reports each record that was changed, \
+            removed or inserted, and needs no key. `ok` is false if anything is wrong. \
+            Records that this node is still fetching from other nodes do not count as \
+            errors: `complete` is then false, and `missing` says which records are missing \
+            and why. With millions of records, the job can take minutes. `tiebeamd check` \
+            does the same offline.",
         execution: ExecutionMode::Long,
         deadline_s: Some(3600),
         ..Declaration::READ

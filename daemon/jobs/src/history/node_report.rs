@@ -95,7 +95,7 @@ fn describe_no_outage(question: &TimelineRequest<'_>, node: u32, coverage: ScanC
     let entry = question.state.config.at(&["nodes", &node.to_string()]);
     let added = entry.and_then(|entry| entry.string_field("added")).and_then(Time::parse);
     match added {
-        None if entry.is_none() => format!("{name} is no member any more."),
+        None if entry.is_none() => format!("{name} is no longer in the cluster."),
         Some(added) if added > question.to => format!("{name} joined only later, at {added}."),
         _ if coverage != ScanCoverage::Complete => {
             format!("The records that were read have no outage of {name}.")

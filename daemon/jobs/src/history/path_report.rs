@@ -144,7 +144,7 @@ fn describe_unchanged(
         return answers::of_path(path.as_str(), value.as_deref(), &[]).concat();
     }
     let value = value.as_deref().unwrap_or("nothing");
-    format!("{path} is {value} now. The records that were read do not tell since when.")
+    format!("{path} is {value} now. The records that were read do not show since when.")
 }
 
 fn describe_hand_edits(

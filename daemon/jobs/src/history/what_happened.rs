@@ -22,32 +22,35 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "what_happened",
         group: "history",
-        summary: "Tell what happened, the answer first, then everything in order",
-        description: "Returns `{answers, rows, left_out, from, to}`. A row is `{time, kind, who, \
-                      what, text, job, reason, count, log, record}`; successful reads have none. \
-                      `about` is a path (`app/web`), a node, a device, a user or a job's id; if a \
-                      name is several of them, write `user:eve`, `node:n12`, `device:n12` or \
-                      `path:app`. Without `since` \
-                      it looks back an hour, and for a path as far as the history goes. It reads \
-                      200,000 records at most, and says so if there are more. `off_s` \
-                      says by how much the clock was ahead that a time was corrected from. Who may \
-                      not see all jobs gets their own.",
+        summary: "Show what happened: a summary first, then every event in order",
+        description: "Returns `{answers, rows, left_out, from, to}`. Each row is `{time, kind, \
+            who, what, text, job, reason, count, log, record}`. Successful reads are not \
+            listed. `about` is a path (`app/web`), a node, a device, a user or a job id. If \
+            a name is ambiguous, write `user:eve`, `node:n12`, `device:n12` or `path:app`. \
+            Without `since`, the job covers the last hour or, for a path, the entire \
+            history. It reads at most 200,000 records, and reports if there are more. If a \
+            time was corrected, `off_s` says how far ahead the clock was. Users who may not \
+            see all jobs see only their own.",
         params: &[
             Param::optional(
                 "about",
                 ParamType::Line,
-                "a path, node, user or job: app/web, n12, 11.951",
+                "a path, node, user or job, such as app/web, n12 or 11.951",
             ),
-            Param::optional("since", ParamType::Line, "only what happened then or later, RFC 3339"),
+            Param::optional(
+                "since",
+                ParamType::Line,
+                "show only what happened at or after this RFC 3339 time",
+            ),
             Param::optional(
                 "until",
                 ParamType::Line,
-                "only what happened then or before, RFC 3339",
+                "show only what happened at or before this RFC 3339 time",
             ),
             Param::optional(
                 "limit",
                 ParamType::Int,
-                "rows at most, the newest, 1 to 1000; 200 if not given",
+                "how many of the newest rows to return, 1 to 1000 (default: 200)",
             ),
         ],
         users: &[],
@@ -153,10 +156,10 @@ fn explain_device(
 
 fn describe_last_act(state: &State, device: &str) -> String {
     let Some(PastAct { job, user, aim, outcome, time, .. }) = state.acts_on(device).last() else {
-        return format!("No act on {device} is known.");
+        return format!("No action on {device} is known.");
     };
     format!(
-        "The last act on {device} was {} by {user} at {time} ({job}): {}.",
+        "The last action on {device} was {} by {user} at {time} ({job}): {}.",
         aim.verb,
         outcome.name()
     )

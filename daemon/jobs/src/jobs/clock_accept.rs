@@ -9,15 +9,16 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "clock_accept",
         group: "jobs",
-        summary: "Take the master's wall clock as right",
-        description: "The wall clock of the master is suspect if it differs by more than 60 s \
-                      from the median of the voters' or, with fewer than 3 voters, stepped by so \
-                      much while the daemon ran. Certificates are not renewed meanwhile. If that \
-                      clock is the right one and the others are wrong, or the step was meant, \
-                      this ends it: the clock is believed until it moves by another 60 s, or is \
-                      right by itself and then off again. `/health` names whose clock is suspect; \
-                      for another node's, make that node the master first, or better put the \
-                      clock right. Returns `{node, off_s}`.",
+        summary: "Accept the master's wall clock as correct",
+        description: "The master's wall clock is suspect if it differs by more than 60 s from the \
+            median of the voters' clocks or, with fewer than 3 voters, if it jumped by that \
+            much while the daemon was running. Certificates are not renewed while it is \
+            suspect. Run this job if that clock is correct and the others are wrong, or if \
+            the jump was intended. The clock is then trusted until it moves by another 60 s, \
+            or until it becomes correct and then deviates again. `/health` reports which \
+            node's clock is suspect. To accept another node's clock, make that node the \
+            master first, although it is better to correct the clock. Returns `{node, \
+            off_s}`.",
         params: &[],
         examples: &[r#"{}"#],
         ..Declaration::MODIFY

@@ -19,20 +19,21 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "job_retention",
         group: "jobs",
-        summary: "Say how much of the history is kept",
-        description: "Records of reads are kept for `keep_days` days and up to `keep_count` of \
-                      them, whichever is less. All other records are kept for ever, unless the \
-                      history grows beyond `keep_bytes` on the master: then the oldest go, \
-                      together, on all nodes. A node's own `history.bytes_max` holds there if it \
-                      is less; 0 leaves it to that alone. What is gone does not come back. \
-                      Without parameters it changes nothing. Returns the values that hold.",
+        summary: "Set how much of the history is kept",
+        description: "Records of reads are kept for `keep_days` days, up to a maximum of \
+            `keep_count` records. All other records are kept indefinitely, unless the \
+            history on the master exceeds `keep_bytes`. The oldest records are then deleted \
+            on all nodes together. A node's own `history.bytes_max` applies on that node if \
+            it is lower, and is the only limit if `keep_bytes` is 0. Deleted records cannot \
+            be restored. Without parameters, the job changes nothing. Returns the values in \
+            effect.",
         params: &[
-            Param::optional("keep_days", ParamType::Int, "days that records of reads are kept"),
-            Param::optional("keep_count", ParamType::Int, "records of reads that are kept"),
+            Param::optional("keep_days", ParamType::Int, "how many days to keep records of reads"),
+            Param::optional("keep_count", ParamType::Int, "how many records of reads to keep"),
             Param::optional(
                 "keep_bytes",
                 ParamType::Int,
-                "bytes of the whole history; 0: no bound here",
+                "the maximum size of the history in bytes, or 0 for no cluster-wide limit",
             ),
         ],
         examples: &[r#"{"keep_days": 30, "keep_count": 500000}"#, r#"{}"#],

@@ -10,10 +10,10 @@ pub(crate) static JOB: Job = Job {
         name: "lock_list",
         group: "jobs",
         summary: "Show who holds or waits for which locks",
-        description: "Returns a list of `{job, name, user, locks, state, since}` in the order of \
-                      the jobs. `state` is `running`, `waiting`, or `in_doubt`: a job that ended \
-                      indeterminate holds its locks until the node reports the end of its \
-                      commands or lock_release lets go of them.",
+        description: "Returns a list of `{job, name, user, locks, state, since}` in job order. \
+            `state` is `running`, `waiting` or `in_doubt`. `in_doubt` means that the job \
+            ended as `indeterminate`. Such a job holds its locks until the node reports that \
+            its commands have ended, or until `lock_release` releases them.",
         ..Declaration::READ
     },
     run: |run| Box::pin(lock_list(run)),

@@ -10,19 +10,23 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "lock_release",
         group: "jobs",
-        summary: "Let go of locks that a job left in doubt",
-        description: "A job that ended indeterminate holds its locks, because a command of it may \
-                      still run somewhere. If you know that nothing of it runs any more (the node \
-                      was reinstalled, the process is gone), say why and let go. Look at \
-                      lock_list and job_info first. The record keeps the reason. Returns the \
-                      locks; a job that held none is let go of all the same, and its commands' \
-                      late ends are not recorded any more.",
+        summary: "Release the locks that a job left in doubt",
+        description: "A job that ended as `indeterminate` keeps its locks, because one of its \
+            commands may still be running. Check `lock_list` and `job_info` first. If you \
+            know that none is running (for example, the node was reinstalled or the process \
+            is gone), release the locks and give a reason, which is kept in the record. \
+            Returns the locks. A job that held no locks is released too, and commands of the \
+            job that end later are no longer recorded.",
         params: &[
-            Param::mandatory("job_id", ParamType::JobId, "the job that holds them, from lock_list"),
+            Param::mandatory(
+                "job_id",
+                ParamType::JobId,
+                "the job that holds the locks, as listed by lock_list",
+            ),
             Param::mandatory(
                 "reason",
                 ParamType::Line,
-                "how you know that nothing of it runs any more",
+                "how you know that none of the job's commands is still running",
             ),
         ],
         examples: &[r#"{"job_id": "11.89", "reason": "n12 was reinstalled, ticket 4711"}"#],

@@ -16,63 +16,62 @@ pub(crate) static JOB: Job = Job {
         name: "command_run",
         group: "nodes",
         summary: "Run a program on nodes",
-        description: "Runs `argv` on each node, never through a shell, and waits for the end. Only \
-                      programs that `exec.allow` names, as users that `exec.users` names, in each \
-                      node's own settings file. With `batch` the nodes are done in groups, one \
-                      group after the other; once `stop_after_failures` nodes have failed, no \
-                      further group is begun. A node that is offline is waited for, `timeout_s` at \
-                      most. Processes that outlive the program are ended, and a warning names \
-                      them, unless `leave` is given. Returns `{node: {result, status, output, \
-                      output_bytes, truncated}}`; a node that was not reached has the result \
-                      `not_run`. If one node fails, the job fails and its text names the node. \
-                      `env` and `stdin` are kept as commitments only, and what comes back of them \
-                      in the output is withheld, but for words such as `true`, short numbers, and \
-                      what `env_public` names; `argv` is kept in clear, so give secrets by \
-                      `stdin`. A program never gains rights (`sudo` fails): `user: root` is the \
-                      way. The whole job ends an hour after it was submitted, whatever `timeout_s` \
-                      says, unless `deadline_s`, beside `params`, says otherwise.",
+        description: "Runs `argv` on each node, never through a shell, and waits for it to end. \
+            Each node's settings file must list the program in `exec.allow` and the user in \
+            `exec.users`. With `batch`, the nodes run in groups, one after another, and no \
+            further group starts once `stop_after_failures` nodes have failed. The job waits \
+            up to `timeout_s` for an offline node. Unless `leave` is given, processes that \
+            outlive the program are terminated and listed in a warning. Returns `{node: \
+            {result, status, output, output_bytes, truncated}}`. A node that was not reached \
+            has the result `not_run`. If any node fails, the job fails and its message names \
+            the node. `env` and `stdin` are recorded only as commitments (hashes). Their \
+            values are withheld from the output, except for words such as `true`, short \
+            numbers, and the variables in `env_public`. `argv` is recorded in plaintext, so \
+            pass secrets through `stdin`. A program cannot gain privileges (`sudo` fails), \
+            so use `user: root` instead. Regardless of `timeout_s`, the job ends one hour \
+            after it was submitted, unless you set `deadline_s` next to `params`.",
         params: &[
             Param::mandatory(
                 "argv",
                 ParamType::Texts,
-                "program and arguments; the program by its full path",
+                "the full path of the program, followed by its arguments",
             ),
             Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
             Param::optional(
                 "user",
                 ParamType::Name,
-                "OS user; the first of exec.users if not given",
+                "the operating system user to run as (default: the first in exec.users)",
             ),
-            Param::optional("cwd", ParamType::Line, "working folder, by its full path"),
+            Param::optional("cwd", ParamType::Line, "the full path of the working directory"),
             Param::optional(
                 "env",
                 ParamType::TextDict,
-                "variables added to a clean environment, as texts",
+                "variables to add to a clean environment, with string values",
             )
             .secret(Secrecy::Secret),
             Param::optional(
                 "env_public",
                 ParamType::Lines,
-                "names in env whose values are no secrets",
+                "the names of variables in env whose values are not secret",
             ),
-            Param::optional("stdin", ParamType::Text, "what the program reads")
+            Param::optional("stdin", ParamType::Text, "the standard input of the program")
                 .secret(Secrecy::Secret),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
-                "seconds per node, 1 to 86400; 300 if not given",
+                "the time limit per node in seconds, 1 to 86400 (default: 300)",
             ),
             Param::optional(
                 "output_bytes_max",
                 ParamType::Int,
-                "bytes of output that are kept per node; 0: none",
+                "how many bytes of output to keep per node, or 0 to keep none",
             ),
             batch::BATCH,
             batch::STOP_AFTER_FAILURES,
             Param::optional(
                 "leave",
                 ParamType::Bool,
-                "let processes run on that the program leaves behind; false: they are ended",
+                "leave processes running that outlive the program, instead of terminating them",
             ),
         ],
         examples: &[
@@ -115,7 +114,7 @@ fn is_allowed_env_name(name: &str) -> bool {
 async fn command_run(run: Run) -> Result<Value, JobError> {
     let leave = run.bool_param("leave", false);
     if leave && run.state().feature_level < level::PER_NODE {
-        let text = "`leave` is possible once every member has this version: see cluster_info";
+        let text = "`leave` is possible once every node has this version: see cluster_info";
         return Err(JobError::Declined(text.to_owned()));
     }
     let nodes = node_selector::select_active_nodes(&run, "nodes")?;

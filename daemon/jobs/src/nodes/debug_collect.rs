@@ -17,25 +17,29 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "debug_collect",
         group: "nodes",
-        summary: "Gather one archive for whoever looks for a fault",
-        description: "Writes one archive (tar, zstd) into the folder `debug` of the master's data \
-                      folder, with a folder for each node: what it knows of itself, its metrics, \
-                      its settings file, the last lines of its daemon's log, and its view of the \
-                      configuration and of live jobs; from the master also the records of jobs of \
-                      that time, 4 MiB at most, newest first. Secrets are in none of it: records \
-                      and configuration have commitments in their place, keys are left out. The \
-                      last five archives are kept. Returns `{file, node, bytes, nodes: {node: \
-                      \"ok\" or why not}}`; if a node does not answer, the job fails and the \
-                      archive is written without it.",
+        summary: "Collect diagnostic data in one archive",
+        description: "Writes one archive (tar, zstd) to `debug` in the master's data directory. \
+            The archive has a directory for each node, with the node's status, metrics and \
+            settings file, the last lines of its daemon's log, and its view of the \
+            configuration and of unfinished jobs. The master adds up to 4 MiB of job records \
+            from the period, newest first. The archive contains no secrets: records and \
+            configuration have commitments (hashes) in their place, and keys are left out. \
+            The last five archives are kept. Returns `{file, node, bytes, nodes: {node: \
+            \"ok\" or why not}}`. If a node does not respond, the job fails and the archive \
+            is written without that node.",
         params: &[
             Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
             Param::optional(
                 "start_date",
                 ParamType::Line,
-                "from then on: 2026-11-20T06:00:00Z; a day ago",
+                "the start of the period, such as 2026-11-20T06:00:00Z (default: one day ago)",
             ),
-            Param::optional("end_date", ParamType::Line, "up to then; now if not given"),
-            Param::optional("timeout", ParamType::Int, "seconds per node, 1 to 600; 60"),
+            Param::optional("end_date", ParamType::Line, "the end of the period (default: now)"),
+            Param::optional(
+                "timeout",
+                ParamType::Int,
+                "the time limit per node in seconds, 1 to 600 (default: 60)",
+            ),
         ],
         examples: &[r#"{}"#, r#"{"nodes": [11], "start_date": "2026-11-20 06:00:00"}"#],
         deadline_s: Some(1800),

@@ -16,44 +16,48 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "log_collect",
         group: "nodes",
-        summary: "Gather what services wrote to the journal",
-        description: "Asks each node's journal (`journalctl`). Times are `2026-11-20 04:05:06`, in \
-                      UTC, or RFC 3339. Without `start_time` it looks back `default_interval`: \
-                      seconds, or `1w 2d 3h 4m 5s`. `error_level` is the least severity: ERR, \
-                      WARN, NOTICE, INFO, or systemd's own names. Returns `{node: {lines, \
-                      truncated}}`, the newest 5,000 lines at most; of more than 64 KiB the lines \
-                      in the middle are left out, and a warning says where they are. Always \
-                      leaves a record.",
+        summary: "Collect service logs from the journal",
+        description: "Queries each node's journal with `journalctl`. Give times as `2026-11-20 \
+            04:05:06` in UTC, or in RFC 3339 format. Without `start_time`, the job goes back \
+            by `default_interval`, given in seconds or as `1w 2d 3h 4m 5s`. `error_level` is \
+            the minimum severity: ERR, WARN, NOTICE, INFO or one of systemd's own names. \
+            Returns `{node: {lines, truncated}}` with at most the newest 5,000 lines. Above \
+            64 KiB, the lines in the middle are left out, and a warning says where to find \
+            them. The job is always recorded in the history.",
         execution: ExecutionMode::Long,
         params: &[
-            Param::mandatory("services", ParamType::Lines, "units: [sshd, chronyd]"),
+            Param::mandatory(
+                "services",
+                ParamType::Lines,
+                "the systemd units, such as [sshd, chronyd]",
+            ),
             Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
-            Param::optional("start_time", ParamType::Line, "the earliest time"),
-            Param::optional("stop_time", ParamType::Line, "the latest time"),
+            Param::optional("start_time", ParamType::Line, "the earliest time to include"),
+            Param::optional("stop_time", ParamType::Line, "the latest time to include"),
             Param::optional(
                 "default_interval",
                 ParamType::IntOrLine,
-                "how far back; 1h if not given",
+                "how far back to go without start_time (default: 1h)",
             ),
             Param::optional(
                 "error_level",
                 ParamType::Line,
-                "the least severity: ERR, WARN, NOTICE, INFO",
+                "the minimum severity: ERR, WARN, NOTICE or INFO",
             ),
             Param::optional(
                 "identifier",
                 ParamType::Line,
-                "only lines with this syslog identifier",
+                "return only lines with this syslog identifier",
             ),
             Param::optional(
                 "tag",
                 ParamType::Line,
-                "to go on behind the last call: not in this version",
+                "continue after the previous call (not supported in this version)",
             ),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
-                "seconds per node, 1 to 3600; 60 if not given",
+                "the time limit per node in seconds, 1 to 3600 (default: 60)",
             ),
             batch::BATCH,
             batch::STOP_AFTER_FAILURES,

@@ -13,16 +13,16 @@ pub(crate) static JOB: Job = Job {
         name: "service_list",
         group: "nodes",
         summary: "List the services of nodes",
-        description: "Returns `{node: [{unit, load, active, sub, description}]}`: every service \
-                      that systemd has loaded, running or not. A list too long for a record is \
-                      cut in its middle, with a warning.",
+        description: "Returns `{node: [{unit, load, active, sub, description}]}` with every \
+            service that systemd has loaded, whether or not it is running. If a list is too \
+            long for a record, its middle is left out and the job gives a warning.",
         execution: ExecutionMode::Long,
         params: &[
             Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
             Param::optional(
                 "timeout_s",
                 ParamType::Int,
-                "seconds per node, 1 to 3600; 60 if not given",
+                "the time limit per node in seconds, 1 to 3600 (default: 60)",
             ),
             batch::BATCH,
             batch::STOP_AFTER_FAILURES,

@@ -9,13 +9,13 @@ pub(crate) static JOB: Job = Job {
         name: "service_restart",
         group: "nodes",
         summary: "Restart a service on nodes",
-        description: "Stops it if it runs, starts it, waits for both, and `settle_s` longer: a \
-                      service that has failed by then is a failure. Returns, for each node, the \
-                      state of the service after: `{node: {unit, load, active, sub, pid, \
-                      exit_status, enabled, since, restarts}}`. If one node fails, the job fails \
-                      and its text names the node. All nodes restart it at once, unless `batch` \
-                      says how many; with `batch: 1` and `stop_after_failures: 1` the first node \
-                      that fails is the last one.",
+        description: "Stops the service if it is running, starts it, waits for both steps, and \
+            then waits another `settle_s` seconds. A service that has failed by then counts \
+            as a failure. Returns the resulting state of the service on each node: `{node: \
+            {unit, load, active, sub, pid, exit_status, enabled, since, restarts}}`. If any \
+            node fails, the job fails and its message names the node. All nodes restart the \
+            service at once, unless `batch` limits how many do. With `batch: 1` and \
+            `stop_after_failures: 1`, the job stops at the first node that fails.",
         params: systemctl::START_PARAMS,
         examples: &[
             r#"{"service": "chronyd", "nodes": [11, 12]}"#,

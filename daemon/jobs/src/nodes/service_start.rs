@@ -9,11 +9,12 @@ pub(crate) static JOB: Job = Job {
         name: "service_start",
         group: "nodes",
         summary: "Start a service on nodes",
-        description: "Waits until systemd has started it, and `settle_s` longer: a service that \
-                      has failed by then is a failure. One that ended well, such as a oneshot, \
-                      has started. Returns, for each node, the state of the service after: \
-                      `{node: {unit, load, active, sub, pid, exit_status, enabled, since, \
-                      restarts}}`. If one node fails, the job fails and its text names the node.",
+        description: "Waits until systemd has started the service, and then another `settle_s` \
+            seconds. A service that has failed by then counts as a failure. A service that \
+            exited successfully, such as a oneshot, counts as started. Returns the resulting \
+            state of the service on each node: `{node: {unit, load, active, sub, pid, \
+            exit_status, enabled, since, restarts}}`. If any node fails, the job fails and \
+            its message names the node.",
         params: systemctl::START_PARAMS,
         examples: &[
             r#"{"service": "chronyd", "nodes": [11, 12]}"#,

@@ -12,9 +12,9 @@ pub(crate) static JOB: Job = Job {
         name: "service_state",
         group: "nodes",
         summary: "Show the state of a service on nodes",
-        description: "Returns `{node: {unit, load, active, sub, pid, exit_status, enabled, \
-                      since, restarts}}` as systemd tells it. A service that a node does not know \
-                      is a failure, with the other nodes' states in the output.",
+        description: "Returns `{node: {unit, load, active, sub, pid, exit_status, enabled, since, \
+            restarts}}` as systemd reports it. If a node does not know the service, the job \
+            fails, and the output still has the states from the other nodes.",
         execution: ExecutionMode::Long,
         params: systemctl::PARAMS,
         examples: &[

@@ -9,10 +9,10 @@ pub(crate) static JOB: Job = Job {
         name: "service_stop",
         group: "nodes",
         summary: "Stop a service on nodes",
-        description: "Waits until systemd has stopped it. Returns, for each node, the state \
-                      of the service after: `{node: {unit, load, active, sub, pid, \
-                      exit_status, enabled, since, restarts}}`. If one node fails, the job fails \
-                      and its text names the node.",
+        description: "Waits until systemd has stopped the service. Returns the resulting state of \
+            the service on each node: `{node: {unit, load, active, sub, pid, exit_status, \
+            enabled, since, restarts}}`. If any node fails, the job fails and its message \
+            names the node.",
         params: systemctl::PARAMS,
         examples: &[
             r#"{"service": "chronyd", "nodes": [11, 12]}"#,

@@ -35,15 +35,18 @@ const SUFFIXES: [&str; 11] = [
 const SERVICE: Param = Param::mandatory(
     "service",
     ParamType::Line,
-    "the unit: sshd, or sshd.service, or any other suffix",
+    "the systemd unit, such as sshd, sshd.service or a name with any other suffix",
 );
 const NODES: Param = Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP);
-const TIMEOUT: Param =
-    Param::optional("timeout_s", ParamType::Int, "seconds per node, 1 to 3600; 60 if not given");
+const TIMEOUT: Param = Param::optional(
+    "timeout_s",
+    ParamType::Int,
+    "the time limit per node in seconds, 1 to 3600 (default: 60)",
+);
 const SETTLE: Param = Param::optional(
     "settle_s",
     ParamType::Int,
-    "seconds after which the service must still be up, 0 to 3600; 3 if not given",
+    "seconds after which the service must still be up, 0 to 3600 (default: 3)",
 );
 
 /// Parameters of a job about one service.

@@ -37,26 +37,36 @@ const SINGLE_VOLUME: Declaration = Declaration {
 pub(crate) static ADD: Job = Job {
     declaration: Declaration {
         name: "remote_volume_add",
-        summary: "Add a store of files: a bucket of S3, or a folder",
-        description: "firmware_image_load reads from volume://NAME/…. Returns `{name, id}`.",
+        summary: "Add a remote volume: an S3 bucket or a directory",
+        description: "`firmware_image_load` can then read from `volume://NAME/…`. Returns `{name, \
+            id}`.",
         params: &[
-            Param::mandatory("vol_type", ParamType::Line, "s3 or file"),
+            Param::mandatory("vol_type", ParamType::Line, "the type of the volume: s3 or file"),
             Param::mandatory(
                 "url",
                 ParamType::Line,
-                "https://HOST/BUCKET, https://BUCKET.HOST, file:///…",
+                "the URL of the volume: https://HOST/BUCKET, https://BUCKET.HOST or file:///…",
             ),
-            Param::optional(NAME, ParamType::Line, "a new name; r and its number"),
-            Param::optional(ID, ParamType::Int, "a new number, from 10000"),
-            Param::optional("credential", ParamType::Line, "has the access key and the secret key"),
+            Param::optional(NAME, ParamType::Line, "a new name (default: r plus its number)"),
+            Param::optional(ID, ParamType::Int, "an unused number for the volume, from 10000"),
+            Param::optional(
+                "credential",
+                ParamType::Line,
+                "the credential that holds the access key and the secret key",
+            ),
             Param::optional("username", ParamType::Line, "the access key, for a new credential"),
-            Param::optional("password", ParamType::Line, "the secret key for that")
+            Param::optional("password", ParamType::Line, "the secret key, for a new credential")
                 .secret(Secrecy::Password),
-            Param::optional("region", ParamType::Line, "for signatures; us-east-1"),
+            Param::optional(
+                "region",
+                ParamType::Line,
+                "the region used to sign requests (default: us-east-1)",
+            ),
             Param::optional(
                 "authority",
                 ParamType::Text,
-                "who vouches for the server, PEM; the system's",
+                "the CA certificate for the server, in PEM format (default: the system's CA \
+                    certificates)",
             ),
         ],
         examples: &[r#"{"vol_type": "s3", "url": "https://s3.example/fw"}"#],
@@ -90,7 +100,7 @@ pub(crate) static LIST: Job = Job {
         group: SINGLE_VOLUME.group,
         kind: Kind::Read,
         summary: "List the remote volumes",
-        description: "Returns their names.",
+        description: "Returns the names of the remote volumes.",
         ..MODIFY
     },
     run: |run| {
@@ -103,8 +113,8 @@ pub(crate) static LIST: Job = Job {
 pub(crate) static REMOVE: Job = Job {
     declaration: Declaration {
         name: "remote_volume_remove",
-        summary: "Forget a remote volume",
-        description: "The volume's files and its credential stay.",
+        summary: "Remove a remote volume",
+        description: "The volume's files and its credential are kept.",
         ..SINGLE_VOLUME
     },
     run: |run| {
@@ -157,7 +167,7 @@ fn volume_from_params(state: &State, params: &Params) -> Result<(String, RemoteV
         (
             is_valid_url(&kind, &url),
             "url",
-            "give https://HOST/BUCKET without a login, or file:///…",
+            "give https://HOST/BUCKET without credentials, or file:///…",
         ),
         (!volumes.contains_key(&name), NAME, "a remote volume has this name already"),
         (volumes.values().all(|other| other.id != id), ID, "a remote volume has this number"),

@@ -341,7 +341,7 @@ fn leftover_processes_are_reported_as_a_warning() {
     assert_eq!(ended.warnings, [format!("node 11: {remark}")]);
     assert!(cluster.world.take_requests()[0].leave);
     cluster.state.feature_level = 1;
-    cluster.exec("root", "command_run", run).assert_outcome(Declined, "once every member");
+    cluster.exec("root", "command_run", run).assert_outcome(Declined, "once every node");
 }
 
 #[test]

@@ -12,16 +12,16 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "group_create",
         group: "users",
-        summary: "Make a group",
-        description: "A group of your own gives no rights by itself: jobs name the built-in groups \
-                      (group_list shows them).",
+        summary: "Create a group",
+        description: "A new group grants no rights by itself, because jobs refer to the built-in \
+                      groups. `group_list` shows those groups.",
         params: &[
             Param::mandatory(
                 "groupname",
                 ParamType::Name,
-                "small letters, digits, _ and -; 32 at most",
+                "the group's name: up to 32 lowercase letters, digits, _ and -",
             ),
-            Param::mandatory("groupid", ParamType::Int, "numeric id that no other group has"),
+            Param::mandatory("groupid", ParamType::Int, "a numeric id that no other group has"),
         ],
         examples: &[r#"{"groupname": "operators", "groupid": 2001}"#],
         locks: |_, params| {

@@ -15,13 +15,13 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "group_delete",
         group: "users",
-        summary: "Take a group away",
-        description: "Refused while a user is in the group (user_modify takes users out), and for \
-                      the groups that are built in.",
+        summary: "Delete a group",
+        description: "The job is refused for built-in groups, and while any user is in the group. \
+            Use `user_modify` to remove users from it.",
         params: &[
-            Param::mandatory("groupname", ParamType::Name, "which, by name")
+            Param::mandatory("groupname", ParamType::Name, "the name of the group")
                 .with_substitutes(&["groupid"]),
-            Param::optional("groupid", ParamType::Int, "which, by numeric id"),
+            Param::optional("groupid", ParamType::Int, "the numeric id of the group"),
         ],
         examples: &[r#"{"groupname": "operators"}"#, r#"{"groupid": 2001}"#],
         locks: |_, params| match params.get("groupname").and_then(Value::as_str) {

@@ -10,12 +10,12 @@ pub(crate) static JOB: Job = Job {
         name: "group_info",
         group: "users",
         summary: "Show a group and who is in it",
-        description: "Returns `{name, id, users}`; `users` are those that have it as their first \
-                      or an additional group.",
+        description: "Returns `{name, id, users}`. `users` lists the users who have it as their \
+            primary group or as an additional group.",
         params: &[
-            Param::mandatory("groupname", ParamType::Name, "which, by name")
+            Param::mandatory("groupname", ParamType::Name, "the name of the group")
                 .with_substitutes(&["groupid"]),
-            Param::optional("groupid", ParamType::Int, "which, by numeric id"),
+            Param::optional("groupid", ParamType::Int, "the numeric id of the group"),
         ],
         examples: &[r#"{"groupname": "exaadm"}"#, r#"{"groupid": 499}"#],
         ..Declaration::READ

@@ -10,9 +10,10 @@ pub(crate) static JOB: Job = Job {
         name: "group_list",
         group: "users",
         summary: "List the groups",
-        description: "Returns one entry per group, by name: `{id}`. root and exaadm administer; \
-                      monitor reads /metrics; auditor sees every job's record; exadbadm, \
-                      exastoradm, exabfsadm and exausers are kept for the jobs of later versions.",
+        description: "Returns one entry per group, by name: `{id}`. The groups root and exaadm \
+            administer the cluster, monitor can read /metrics, and auditor can see every \
+            job's record. The groups exadbadm, exastoradm, exabfsadm and exausers are \
+            reserved for jobs in later versions.",
         ..Declaration::READ
     },
     run: |run| Box::pin(group_list(run)),

@@ -11,18 +11,14 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "right_check",
         group: "users",
-        summary: "Tell whether a user may run a job, and why",
-        description: "Returns `{allowed: true, rule}` or `{allowed: false, why}`. `params` matter \
-                      where a user may do something for themself, or by a permit. It is the same \
-                      check that a call goes through. About somebody else only root and members of \
-                      exaadm may ask.",
+        summary: "Check whether a user may run a job, and why",
+        description: "Runs the same check as a real call, and returns `{allowed: true, rule}` or \
+            `{allowed: false, why}`. `params` matters when users may run a job only for \
+            themselves or under a permit. Only root and members of exaadm may ask about \
+            another user.",
         params: &[
             Param::mandatory("job", ParamType::Name, "the job's name"),
-            Param::optional(
-                "username",
-                ParamType::Name,
-                "whom it is about; the caller if not given",
-            ),
+            Param::optional("username", ParamType::Name, "the user to check (default: the caller)"),
             // The parameters may contain a password.
             Param::optional("params", ParamType::Dict, "the job's parameters")
                 .secret(Secrecy::Secret),

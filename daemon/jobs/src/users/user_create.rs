@@ -17,35 +17,51 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "user_create",
         group: "users",
-        summary: "Make a user",
-        description: "Without `password` it returns `{one_time_secret, expires}`: give the secret \
-                      to the user, who sets a password with it (method user_init) within 72 \
-                      hours; it is shown once. With an empty password or `*` the user cannot log \
-                      in by password. With `encode_passwd: false` the password is a ready hash: an \
-                      argon2id PHC string, or a $5$, $6$ or $y$ crypt hash, as in /etc/shadow, \
-                      which is replaced at the first login; one that begins with `!` is locked, as \
-                      `*` is. What the user may do is decided by the groups.",
+        summary: "Create a user",
+        description: "Without `password`, the job returns `{one_time_secret, expires}`. The \
+            secret is shown only once. Give it to the user, who must set a password with it \
+            (method `user_init`) within 72 hours. With an empty password or `*`, the user \
+            cannot log in by password. With `encode_passwd: false`, the password is an \
+            existing hash: either an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash as \
+            in /etc/shadow, which is replaced at the first login. A hash that begins with \
+            `!` is locked, like `*`. The user's groups determine what the user may do.",
         params: &[
             Param::mandatory(
                 "username",
                 ParamType::Name,
-                "small letters, digits, _ and -; 32 at most",
+                "the user's name: up to 32 lowercase letters, digits, _ and -",
             ),
-            Param::mandatory("userid", ParamType::Int, "numeric id that no other user has: 1001"),
-            Param::mandatory("group", ParamType::IntOrLine, "first group, by name or id: exausers"),
+            Param::mandatory(
+                "userid",
+                ParamType::Int,
+                "a numeric id that no other user has, such as 1001",
+            ),
+            Param::mandatory(
+                "group",
+                ParamType::IntOrLine,
+                "the name or id of the primary group, such as exausers",
+            ),
             Param::optional(
                 "password",
                 ParamType::Line,
-                "password, or a hash with encode_passwd: false",
+                "the password, or its hash with encode_passwd: false",
             )
             .secret(Secrecy::Password),
-            Param::optional("login_enabled", ParamType::Bool, "whether the user may log in; true"),
-            Param::optional("additional_groups", ParamType::Lines, "further groups: [monitor]"),
-            Param::optional("authorized_keys", ParamType::Lines, "public keys, one text each"),
+            Param::optional(
+                "login_enabled",
+                ParamType::Bool,
+                "whether the user may log in (default: true)",
+            ),
+            Param::optional(
+                "additional_groups",
+                ParamType::Lines,
+                "additional groups, such as [monitor]",
+            ),
+            Param::optional("authorized_keys", ParamType::Lines, "public keys, one string each"),
             Param::optional(
                 "encode_passwd",
                 ParamType::Bool,
-                "false: `password` is a ready hash; true",
+                "set to false if `password` is already a hash (default: true)",
             ),
         ],
         examples: &[

@@ -10,12 +10,13 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "user_delete",
         group: "users",
-        summary: "Take a user away",
-        description: "The user's password and tokens end at once; the jobs in the history keep \
-                      the name. Jobs of the user that run go on, waiting ones are declined. The \
-                      last user who can administer and the user root cannot be deleted. \
-                      user_modify with login_enabled: false locks a user out and keeps the entry.",
-        params: &[Param::mandatory("username", ParamType::Name, "whom")],
+        summary: "Delete a user",
+        description: "The user's password and tokens stop working immediately. Jobs in the \
+            history keep the user's name. The user's running jobs continue, and waiting jobs \
+            are declined. The user root and the last administrator cannot be deleted. To \
+            lock a user out but keep the entry, use `user_modify` with `login_enabled: \
+            false`.",
+        params: &[Param::mandatory("username", ParamType::Name, "the name of the user")],
         examples: &[r#"{"username": "alice"}"#],
         locks: users::write_lock,
         ..Declaration::MODIFY

@@ -11,12 +11,12 @@ pub(crate) static JOB: Job = Job {
         group: "users",
         summary: "Show a user",
         description: "Returns `{name, id, group, additional_groups, login_enabled, \
-                      authorized_keys, has_password}`. Every user may see themself, by \
-                      `username`. Passwords are shown to nobody.",
+            authorized_keys, has_password}`. All users may see their own entry by \
+            `username`. Passwords are never shown.",
         params: &[
-            Param::mandatory("username", ParamType::Name, "whom, by name")
+            Param::mandatory("username", ParamType::Name, "the name of the user")
                 .with_substitutes(&["userid"]),
-            Param::optional("userid", ParamType::Int, "whom, by numeric id"),
+            Param::optional("userid", ParamType::Int, "the numeric id of the user"),
         ],
         self_param: Some("username"),
         examples: &[r#"{"username": "alice"}"#, r#"{"userid": 1001}"#],

@@ -17,9 +17,10 @@ pub static USER_INIT: Job = Job {
         name: "user_init",
         group: "users",
         summary: "Set the first password of a user",
-        description: "Uses the one-time secret that user_create returned, once, within 72 hours.",
+        description: "Requires the one-time secret that `user_create` returned. The secret works \
+            only once, and only within 72 hours.",
         params: &[
-            Param::mandatory("name", ParamType::Name, "whose"),
+            Param::mandatory("name", ParamType::Name, "the name of the user"),
             Param::mandatory(
                 "one_time_secret",
                 ParamType::Line,

@@ -12,21 +12,33 @@ pub(crate) static JOB: Job = Job {
         name: "user_modify",
         group: "users",
         summary: "Change a user's groups, keys or login",
-        description: "What is not given stays as it is; a list replaces the whole list. Any change \
-                      ends the user's bearer tokens at once; jobs that run already go on, waiting \
-                      ones are declined if the right is gone. The last user who can administer \
-                      cannot be disabled or taken out of exaadm, and only root changes root. \
-                      Returns the diff.",
+        description: "Fields that you do not give are unchanged, and a list replaces the entire \
+            stored list. Any change revokes the user's bearer tokens immediately. Running \
+            jobs continue, and waiting jobs are declined if the user no longer has the right \
+            to run them. The last administrator cannot be disabled or removed from exaadm, \
+            and only root can change root. Returns the diff.",
         params: &[
-            Param::mandatory("username", ParamType::Name, "whom"),
-            Param::optional("group", ParamType::IntOrLine, "the new first group, by name or id"),
-            Param::optional("login_enabled", ParamType::Bool, "false locks the user out"),
+            Param::mandatory("username", ParamType::Name, "the name of the user"),
+            Param::optional(
+                "group",
+                ParamType::IntOrLine,
+                "the name or id of the new primary group",
+            ),
+            Param::optional(
+                "login_enabled",
+                ParamType::Bool,
+                "whether the user may log in; false locks the user out",
+            ),
             Param::optional(
                 "additional_groups",
                 ParamType::Lines,
-                "all further groups; [] for none",
+                "the complete list of additional groups, or [] for none",
             ),
-            Param::optional("authorized_keys", ParamType::Lines, "all public keys; [] for none"),
+            Param::optional(
+                "authorized_keys",
+                ParamType::Lines,
+                "the complete list of public keys, or [] for none",
+            ),
         ],
         examples: &[
             r#"{"username": "alice", "login_enabled": false}"#,

@@ -10,19 +10,20 @@ pub(crate) static JOB: Job = Job {
         name: "user_passwd",
         group: "users",
         summary: "Set a user's password",
-        description: "Every user may set their own. It ends the user's bearer tokens and one-time \
-                      secret at once. The password is hashed (argon2id) before it is kept \
-                      anywhere; records show it as withheld. With `encode_passwd: false` it is a \
-                      ready hash: an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash, which \
-                      is replaced at the first login. Only root sets the password of root.",
+        description: "All users may set their own password, and only root may set root's. The job \
+            revokes the user's bearer tokens and one-time secret immediately. The password \
+            is hashed with argon2id before it is stored anywhere, and records show it as \
+            withheld. With `encode_passwd: false`, the password is an existing hash: either \
+            an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash, which is replaced at \
+            the first login.",
         params: &[
-            Param::mandatory("username", ParamType::Name, "whose"),
+            Param::mandatory("username", ParamType::Name, "the name of the user"),
             Param::mandatory("password", ParamType::Line, "the new password")
                 .secret(Secrecy::Password),
             Param::optional(
                 "encode_passwd",
                 ParamType::Bool,
-                "false: `password` is a ready hash; true",
+                "set to false if `password` is already a hash (default: true)",
             ),
         ],
         self_param: Some("username"),

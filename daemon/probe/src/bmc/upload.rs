@@ -74,7 +74,7 @@ async fn file_payload(
     (before, after): (String, String),
 ) -> Result<RequestPayload, CheckFailure> {
     let lacking =
-        || CheckFailureKind::Failed.with_reason("the member has no whole copy of the file");
+        || CheckFailureKind::Failed.with_reason("the node has no complete copy of the file");
     let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;
     let pieces = stream::try_unfold(file.map_err(|_| lacking())?, |mut file| async {
         let mut piece = Vec::with_capacity(CHUNK_BYTES);

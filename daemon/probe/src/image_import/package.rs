@@ -22,7 +22,7 @@ pub type PackageEntries = BTreeMap<String, Result<ImageFile, String>>;
 /// Rejects a name that escapes its directory.
 pub fn check_relative_path(name: &str) -> Result<(), String> {
     match name.starts_with('/') || name.split('/').any(|part| part == "..") {
-        true => Err(format!("{name:.200} leads out of its folder")),
+        true => Err(format!("{name:.200} leads out of its directory")),
         false => Ok(()),
     }
 }

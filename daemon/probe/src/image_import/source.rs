@@ -90,7 +90,7 @@ impl ImageSource {
             ImageSource::Folder(folder) => {
                 let path = Some(resolve_within(folder, name)?).filter(|path| path.is_file());
                 let path =
-                    path.ok_or_else(|| format!("{name} is no file; end a folder with `/`"))?;
+                    path.ok_or_else(|| format!("{name} is not a file; end a directory with `/`"))?;
                 return SpoolWriter::copy(name, &mut std::fs::File::open(path).map_err(failed)?)
                     .map_err(failed);
             }
@@ -126,7 +126,7 @@ impl ImageSource {
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, String> {
         match self {
             ImageSource::Empty | ImageSource::Web(_) | ImageSource::Zip(_) => {
-                Err("a web server lists no folder; name a file".to_owned())
+                Err("a directory on a web server cannot be listed; name a file".to_owned())
             }
             ImageSource::Folder(folder) => {
                 let entries = resolve_within(folder, prefix)?
@@ -175,7 +175,7 @@ async fn list_keys(
             break;
         }
     }
-    Err("the folder has more than 100,000 files; name a smaller one".to_owned())
+    Err("the directory has more than 100,000 files; name a smaller one".to_owned())
 }
 
 /// Resolves `name` inside `folder`. A path outside it gets the same error as a missing file, so

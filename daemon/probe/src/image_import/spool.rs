@@ -56,7 +56,7 @@ impl Write for SpoolWriter {
             return Err(io::Error::other("a file has at most 1 GiB"));
         }
         if self.bytes > self.bytes_max {
-            return Err(io::Error::other("less than 1 GiB would be left on the member's disk"));
+            return Err(io::Error::other("less than 1 GiB would be left on the node's disk"));
         }
         self.hash.update(bytes);
         self.file.write_all(bytes).and(Ok(bytes.len()))

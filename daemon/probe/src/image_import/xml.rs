@@ -56,7 +56,9 @@ pub fn for_each_child(
         if reader.get_ref().limit() == 0 {
             return Err("one component of the catalog has more than 8 MiB".to_owned());
         }
-        let text = match event.map_err(|error| format!("it is no whole XML file: {error}"))? {
+        let text = match event
+            .map_err(|error| format!("it is not a complete, valid XML file: {error}"))?
+        {
             Event::Start(start) if open_elements.len() < DEPTH_MAX => {
                 open_elements.push(element(&start));
                 if open_elements[0].name != root_name {
@@ -76,7 +78,7 @@ pub fn for_each_child(
             }
             Event::Text(text) => text.xml10_content(),
             Event::CData(text) => text.xml10_content(),
-            Event::Eof => return Err("it is no whole XML file: it ends too early".to_owned()),
+            Event::Eof => return Err("it is not a complete XML file: it ends too early".to_owned()),
             _ => continue,
         };
         if let [_root, .., innermost] = &mut open_elements[..] {

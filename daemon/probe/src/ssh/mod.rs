@@ -148,7 +148,8 @@ fn login_failure(ended: &SubprocessOutput) -> CheckFailure {
     let printed = ended.output.trim();
     if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
         let message = if printed.is_empty() { ended.last_error_line() } else { printed };
-        return CheckFailureKind::Refused.with_reason(format!("the login runs no `sh`: {message}"));
+        return CheckFailureKind::Refused
+            .with_reason(format!("the ssh account cannot run `sh`: {message}"));
     }
     match MESSAGES.iter().find(|(message, ..)| ended.errors.contains(message)) {
         Some((_, fault, why)) => fault.with_reason(why),

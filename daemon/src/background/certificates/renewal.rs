@@ -51,22 +51,25 @@ pub struct RenewalRequest {
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
     /// A certificate or key cannot be read, made or written.
-    #[error("a certificate cannot be made or kept")]
+    #[error("a certificate cannot be created or stored")]
     Certificate(#[source] CaError),
     /// The current or the new certificate is unparsable, or does not belong to this node.
     #[error("the {0} certificate is none of this node")]
     Foreign(&'static str),
     /// This node does not have the CA key.
-    #[error("this node does not have the authority's key yet")]
+    #[error("this node does not have the CA key yet")]
     NoAuthority,
     /// State has no member with the requester's key.
-    #[error("the request is not by the member's own key")]
+    #[error("the request was not made with the node's own key")]
     NotAMember,
     /// The wall clock is suspect, so the validity dates could be wrong.
     #[error("the wall clock of this node is suspect: put it right, or accept it with clock_accept")]
     ClockSuspect,
     /// The wall clock is earlier than the start of the CA certificate's validity.
-    #[error("the wall clock is behind: the cluster's authority begins at {0}; put it right")]
+    #[error(
+        "the wall clock is behind: the cluster's CA certificate is valid from {0}; correct \
+        the clock"
+    )]
     ClockBehind(Time),
     /// The request to the master failed.
     #[error("the master was asked in vain")]

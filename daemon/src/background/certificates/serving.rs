@@ -203,8 +203,8 @@ pub async fn watch_ssl_section(engine: Arc<Engine>, mut served: Option<u64>) {
 }
 
 /// The warning for a certificate from another CA.
-const FOREIGN_CA_WARNING: &str = "clients that trust only the cluster's ca.crt refuse this certificate: give \
-                       them its authority";
+const FOREIGN_CA_WARNING: &str = "clients that trust only the cluster's ca.crt refuse this certificate: give them its CA \
+    certificate";
 
 /// Validates a certificate that a user has submitted for serving.
 ///
@@ -221,8 +221,8 @@ pub fn validate_certificate(
         let text = format!("`{}`: {}", error.field(), report::chain(&error));
         JobError::Failed(match error {
             CertError::Issuer { .. } => format!(
-                "{text}; put the whole chain into `cert` (fullchain.pem), or its authority into \
-                 `ca`; without `verify_cert` it is taken, with a warning"
+                "{text}; put the whole chain into `cert` (fullchain.pem), or its CA certificate \
+                    into `ca`; without `verify_cert` it is accepted, with a warning"
             ),
             _ => text,
         })
@@ -363,8 +363,8 @@ fn coverage_warning(state: &State) -> Option<String> {
     let missing = certificate::uncovered_names(certificate.as_str()?, &hosts).ok()?;
     (!missing.is_empty()).then(|| {
         format!(
-            "the certificate `clients` does not cover {}: clients refuse these members; \
-             cert_update with one that covers all",
+            "the certificate `clients` does not cover {}: clients refuse these nodes; run \
+                cert_update with one that covers all",
             missing.join(", ")
         )
     })

@@ -63,13 +63,17 @@ fn atomic_counters(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     if let Some(peers) = engine.cluster.peers() {
         let peers = peers.counters();
         let of_peers = [
-            ("peer_refused", "Connections of members refused", &peers.refused),
-            ("peer_dates_wrong", "Certificates of members out of their time", &peers.dates_wrong),
-            ("peer_streams", "Streams to members that were connected", &peers.streams_dialled),
-            ("peer_frames_sent", "Frames written to members", &peers.frames_sent),
+            ("peer_refused", "Refused connections from other nodes", &peers.refused),
+            (
+                "peer_dates_wrong",
+                "Node certificates that were expired or not yet valid",
+                &peers.dates_wrong,
+            ),
+            ("peer_streams", "Streams to other nodes that were connected", &peers.streams_dialled),
+            ("peer_frames_sent", "Frames sent to other nodes", &peers.frames_sent),
             ("peer_bytes_sent", "Their bytes, before TLS", &peers.bytes_sent),
             ("peer_frames_dropped", "Frames that found no way", &peers.frames_dropped),
-            ("peer_frames_received", "Frames of members", &peers.frames_received),
+            ("peer_frames_received", "Frames received from other nodes", &peers.frames_received),
             ("peer_bytes_received", "Their bytes", &peers.bytes_received),
         ];
         counted.extend(of_peers.map(|(name, help, n)| (name, help, n.load(Ordering::Relaxed))));
@@ -82,7 +86,7 @@ fn certificate_gauges(engine: &Engine) -> impl Iterator<Item = (&'static str, &'
     let gauge = |(name, end)| match name {
         "node" => ("certificate_node_end_seconds", "End of the node's certificate, Unix time", end),
         "clients" => ("certificate_clients_end_seconds", "End of the one that clients see", end),
-        _ => ("certificate_authority_end_seconds", "End of the authority's certificate", end),
+        _ => ("certificate_authority_end_seconds", "Expiry of the CA certificate", end),
     };
     crate::background::certificates::renewal::expiry_times(engine).into_iter().map(gauge)
 }
@@ -170,8 +174,8 @@ fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         ),
         ("job_files_lag_records", "Records whose job file is not written", job_files_lag),
         ("job_files_skipped", "Job files left out because there were newer ones", skipped),
-        ("disk_free_bytes", "Free bytes below the data folder", free),
+        ("disk_free_bytes", "Free bytes on the file system of the data directory", free),
         ("disk_reserve_bytes", "Bytes that the reserve file holds", engine.space.reserve_bytes()),
-        ("disk_bytes", "All bytes below the data folder", total),
+        ("disk_bytes", "Total bytes on the file system of the data directory", total),
     ]
 }

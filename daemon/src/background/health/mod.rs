@@ -79,7 +79,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
 fn removal_problem(engine: &Engine) -> Option<String> {
     let is_member = engine.applied.state().members.contains_key(&engine.identity.node_id);
     let deniers = engine.cluster.peers().map(|peers| peers.denying_nodes()).unwrap_or_default();
-    let remedy = "`tiebeamd join` with an empty data folder and a new token brings it back";
+    let remedy = "`tiebeamd join` with an empty data directory and a new token brings it back";
     match (is_member, deniers.as_slice()) {
         (false, _) => Some(format!("this node was removed from the cluster: {remedy}")),
         (true, []) => None,
@@ -129,7 +129,7 @@ pub fn problems(engine: &Engine) -> Vec<Problem> {
         add("held", format!("not back in service after an update: {names:.500}. {first}: {why}"));
     }
     for (feed, why) in engine.retry_errors.by_kind("feed_stuck") {
-        add("feed", format!("nobody has taken the feed {feed} for an hour: {why}"));
+        add("feed", format!("delivery of the feed {feed} has failed for an hour: {why}"));
     }
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
@@ -245,8 +245,8 @@ pub fn describe_gap(from: u64, to: u64, only_voter: bool) -> String {
     match only_voter {
         true => format!("records {from} to {to} are missing, and there is no other voter to ask"),
         false => format!(
-            "records {from} to {to} are not here: this node went on behind a snapshot and fetches \
-             them from other members"
+            "records {from} to {to} are not here: this node caught up from a snapshot and fetches \
+                them from other nodes"
         ),
     }
 }

@@ -164,14 +164,14 @@ async fn node_bundle(
         return bundle.map_err(|_| "it failed here".to_owned());
     }
     let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
-    let member = member.ok_or("it is no member")?;
+    let member = member.ok_or("the node is not in the cluster")?;
     let bundle = fetch_bundle(&engine.cluster, member, (from, to), limit).await;
     bundle.map_err(|error| tiebeam_proto::report::chain(&error))
 }
 
 #[derive(Debug, thiserror::Error)]
 enum ArchiveError {
-    #[error("the folder of the archives cannot be made")]
+    #[error("the directory for the archives cannot be created")]
     Folder(#[source] DurableError),
     #[error("{} cannot be written", .0.display())]
     Write(PathBuf, #[source] std::io::Error),
@@ -254,7 +254,7 @@ async fn fetch_bundle(
         .await?;
     serde_json::from_slice(&body).map_err(|_| RemoteError::Status {
         status: 200,
-        text: "what it told cannot be read".to_owned(),
+        text: "the node's response cannot be read".to_owned(),
     })
 }
 

@@ -217,7 +217,7 @@ fn store_batch(handle: &HistoryHandle, request: BackfillRequest, bytes: &[u8]) -
 }
 
 fn on_local_failure(error: &HistoryError) -> Duration {
-    tracing::warn!(error = %chain(error), "missing history cannot be kept");
+    tracing::warn!(error = %chain(error), "missing history cannot be stored");
     DISK_ERROR_DELAY
 }
 
@@ -231,7 +231,13 @@ fn on_member_failure(
     if should_log {
         let (from, to) = (request.from, request.to);
         let why = chain(error);
-        tracing::warn!(member, from, to, why, "missing history did not come from this member");
+        tracing::warn!(
+            member,
+            from,
+            to,
+            why,
+            "missing history could not be fetched from this node"
+        );
     }
     pause
 }

@@ -103,7 +103,9 @@ async fn fetch_and_store(engine: &Engine, shared_key: &SharedKey) {
         };
     match stored {
         Ok(true) => tracing::info!(number = shared_key.number, "the new cluster key is here"),
-        Ok(false) => tracing::warn!(number = shared_key.number, "a member gave another key"),
+        Ok(false) => {
+            tracing::warn!(number = shared_key.number, "a node sent a different key than expected")
+        }
         Err(error) => log_key_error(&error),
     }
 }
@@ -124,7 +126,7 @@ pub fn activate_key(engine: &Engine, shared_key: &SharedKey) {
 }
 
 fn log_key_error(error: &KeyError) {
-    tracing::error!(error = %tiebeam_proto::report::chain(error), "a cluster key is not kept");
+    tracing::error!(error = %tiebeam_proto::report::chain(error), "a cluster key cannot be stored");
 }
 
 /// Whether a new key is due, or has been created but not activated.

@@ -339,14 +339,14 @@ fn store_ca_key(engine: &Engine, key: &[u8]) {
     let key = crate::local::secret::Secret::new(String::from_utf8_lossy(key).into_owned());
     let certificate = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).unwrap_or_default();
     if !ca::key_matches_cert(&key, &certificate) {
-        tracing::warn!("a member gave a key that is not the authority's");
+        tracing::warn!("a node sent a key that is not the CA key");
         return;
     }
     match engine.keys.store_ca_key(&engine.data, key) {
-        Ok(()) => tracing::info!("this voter has the authority's key"),
+        Ok(()) => tracing::info!("this voter has the CA key"),
         Err(error) => {
             let why = tiebeam_proto::report::chain(&error);
-            tracing::warn!(why, "the authority's key is not kept");
+            tracing::warn!(why, "the CA key cannot be stored");
         }
     }
 }
@@ -393,7 +393,7 @@ async fn propose_step(engine: &Engine, step: MemberStep) {
 /// Raises the cluster to a feature level that every member supports.
 async fn raise_feature_level(engine: &Engine, level: u32) {
     match engine.proposer.propose(Body::Raise(RaiseLevel { level })).await {
-        Ok(_) => tracing::info!(level, "every member supports it: the feature level is raised"),
+        Ok(_) => tracing::info!(level, "every node supports it: the feature level is raised"),
         Err(error) => tracing::debug!(level, %error, "to be tried again"),
     }
 }

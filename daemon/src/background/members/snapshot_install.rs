@@ -52,11 +52,11 @@ impl DownloadStall {
 
 #[derive(Debug, thiserror::Error)]
 enum InstallError {
-    #[error("no member has it")]
+    #[error("no node has it")]
     Remote(#[source] RemoteError),
     #[error("cannot write {}", .0.display())]
     Write(PathBuf, #[source] std::io::Error),
-    #[error("what was fetched is no whole snapshot")]
+    #[error("what was fetched is not a complete snapshot")]
     Damaged(#[source] snapshot::SnapshotError),
     #[error("what was fetched is no State")]
     State(#[source] tiebeam_core::snapshot::SnapshotError),

@@ -136,7 +136,7 @@ async fn review_blobs(engine: &Arc<Engine>, retries: &mut RepairSchedule) {
 fn collect_garbage(engine: &Engine) -> BTreeMap<String, BlobRefs> {
     let blobs = engine.host.blobs();
     let failed = |error: &tiebeamd_store::blobs::BlobError| {
-        tracing::warn!(why = report::chain(error), "an output cannot be looked after");
+        tracing::warn!(why = report::chain(error), "maintenance of a stored command output failed");
     };
     let listed = |list: Result<Vec<String>, tiebeamd_store::blobs::BlobError>| {
         list.inspect_err(failed).unwrap_or_default().into_iter()

@@ -42,10 +42,10 @@ pub enum BlobFetchError {
     #[error("there is too little room on the disk")]
     DiskFull,
     /// The request to the holder failed.
-    #[error("the member does not give it")]
+    #[error("the node did not send it")]
     Remote(#[source] RemoteError),
     /// The blob cannot be stored.
-    #[error("it cannot be kept")]
+    #[error("it cannot be stored")]
     Blob(#[source] BlobError),
     /// The fetch timed out, or this node is stopping.
     #[error("it was given up")]
@@ -55,7 +55,7 @@ pub enum BlobFetchError {
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
     /// No reachable member has the output.
-    #[error("the whole output is missing: no member that answers has it ({0})")]
+    #[error("the whole output is missing: no node that answers has it ({0})")]
     Missing(String),
     /// The output is too long for one response.
     #[error("the whole output is longer than the {RESPONSE_BYTES_MAX} bytes of an answer")]
@@ -165,7 +165,7 @@ pub(super) async fn request_replica(
     let result = send_store_request(&engine.cluster, member, digest, refs, limit).await;
     if let Err(error) = &result {
         let (node, why) = (RaftId(member).node(), report::chain(error));
-        tracing::warn!(digest, node, why, "a member does not keep a copy");
+        tracing::warn!(digest, node, why, "a node did not store a copy");
     }
     result.is_ok()
 }

@@ -58,7 +58,7 @@ pub enum DialError {
         #[source]
         source: GreetingError,
     },
-    #[error("the member has no address")]
+    #[error("the node has no address")]
     NoAddress,
 }
 
@@ -142,7 +142,7 @@ async fn tls_handshake(
         // The verifier's refusal is more informative than the resulting TLS error.
         (_, Some(Err(refusal))) => Err(failed(refusal.into())),
         (Err(error), _) => Err(failed(error.into())),
-        (Ok(_), None) => Err(failed("the member showed no certificate".into())),
+        (Ok(_), None) => Err(failed("the node presented no certificate".into())),
     }
 }
 

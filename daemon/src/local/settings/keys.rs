@@ -47,23 +47,24 @@ pub const KEYS: &[SettingKey] = &[
         SettingKind::Text,
         false,
         &[
-            "ADDRESS:PORT where clients and peers connect: TLS, everything on one port.",
-            "0.0.0.0 and [::] mean every address; then `advertise` must be given.",
+            "ADDRESS:PORT where clients and other nodes connect. All traffic uses TLS on this \
+                port.",
+            "0.0.0.0 and [::] mean every address, and require `advertise` to be set.",
         ],
     ),
     key(
         "advertise",
         SettingKind::Optional,
         false,
-        &["HOST:PORT that clients and peers are told, if it is not what `listen` says."],
+        &["HOST:PORT announced to clients and other nodes, if it differs from `listen`."],
     ),
     key(
         "rpc.on_follower",
         SettingKind::Text,
         true,
         &[
-            "What this node does with a call while it is not the master: `redirect` answers 302",
-            "with the master's address, `forward` passes the call on to it.",
+            "How this node handles a call while it is not the master: `redirect` answers 302",
+            "with the master's address, and `forward` passes the call on to the master.",
         ],
     ),
     key(
@@ -71,21 +72,22 @@ pub const KEYS: &[SettingKey] = &[
         SettingKind::List,
         true,
         &[
-            "Origins (SCHEME://HOST[:PORT]) from which pages in a browser may call. None by",
-            "default: a request that a browser sends for a page is then refused.",
+            "Origins (SCHEME://HOST[:PORT]) whose web pages may call this node. By default there",
+            "are none, so requests that a browser sends for such pages are refused.",
         ],
     ),
     key(
         "rpc.hosts",
         SettingKind::List,
         true,
-        &["Names, without port, that `Host` may have beside the members' addresses and names."],
+        &["Names, without a port, accepted in `Host` besides the nodes' addresses and names."],
     ),
     key(
         "metrics.listen",
         SettingKind::Optional,
         false,
-        &["ADDRESS:PORT of a plain HTTP listener for /metrics without login; loopback only."],
+        &["ADDRESS:PORT of a plain HTTP listener for /metrics. It has no login, so use loopback \
+            only."],
     ),
     key(
         "console.enabled",
@@ -97,7 +99,7 @@ pub const KEYS: &[SettingKey] = &[
         "console.idle_s",
         SettingKind::Number,
         true,
-        &["Seconds without a click or a key after which a session of the console ends."],
+        &["Seconds without a click or a key press after which a console session ends."],
     ),
     key(
         "images.listen",
@@ -109,13 +111,13 @@ pub const KEYS: &[SettingKey] = &[
         "images.advertise",
         SettingKind::Optional,
         true,
-        &["IP:PORT that BMCs are told, if they reach that listener through NAT."],
+        &["IP:PORT announced to BMCs, if they reach that listener through NAT."],
     ),
     key(
         "images.folder",
         SettingKind::Optional,
         true,
-        &["The only folder of this machine from which firmware_image_load reads."],
+        &["The only directory on this machine from which firmware_image_load may read."],
     ),
     key(
         "exec.enabled",
@@ -134,7 +136,7 @@ pub const KEYS: &[SettingKey] = &[
         SettingKind::List,
         true,
         &[
-            "The operating system's users that they may run as. The first one is the default.",
+            "The operating system users that programs may run as. The first one is the default.",
             "Nothing runs as uid 0 unless `root` is named here.",
         ],
     ),
@@ -142,94 +144,98 @@ pub const KEYS: &[SettingKey] = &[
         "exec.output_bytes_max",
         SettingKind::Text,
         true,
-        &["Output that is kept of one command; what comes after it is dropped and counted."],
+        &["Maximum output kept per command. Further output is dropped and counted."],
     ),
     key(
         "log.level",
         SettingKind::Text,
         true,
-        &["The least level of the daemon's own log: error, warn, info, debug or trace."],
+        &["The minimum level of the daemon's own log: error, warn, info, debug or trace."],
     ),
     key(
         "log.format",
         SettingKind::Text,
         false,
-        &["The form of its lines on standard error: `text` or `json`."],
+        &["The format of log lines on standard error: `text` or `json`."],
     ),
     key(
         "history.bytes_max",
         SettingKind::Text,
         true,
-        &["Bytes that the history may use; a warning at 80 %, beyond it the oldest records go."],
+        &["Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are \
+            deleted."],
     ),
     key(
         "disk.free_bytes_min",
         SettingKind::Text,
         true,
         &[
-            "With less free space than this below the data folder, jobs that change something are",
-            "refused as too_busy; reading and finishing go on.",
+            "If the data directory has less free space than this, jobs that change something are",
+            "refused as too_busy. Reads still work, and running jobs can finish.",
         ],
     ),
     key(
         "disk.free_percent_min",
         SettingKind::Number,
         true,
-        &["The same in percent of the file system. The larger of both holds."],
+        &["The same limit as a percentage of the file system. The larger of the two applies."],
     ),
     key(
         "disk.reserve_bytes",
         SettingKind::Text,
         true,
         &[
-            "Room that the file `reserve` holds below the data folder. When less than half of",
-            "it is free besides, it is given back, to finish and to cut the log; 0: none.",
+            "Size of the file `reserve` in the data directory, or 0 for none. When free space \
+                falls",
+            "below half this size, the reserve is released to finish work and truncate the log.",
         ],
     ),
     key(
         "unix_socket.group",
         SettingKind::Text,
         false,
-        &["The operating system's group that may connect to tiebeam.sock."],
+        &["The operating system group that may connect to tiebeam.sock."],
     ),
     key(
         "unix_socket.remote_root",
         SettingKind::Bool,
         true,
-        &["Whether root at another member's socket counts as the cluster's `root` here."],
+        &["Whether root on another node's socket counts as the cluster's `root` on this node."],
     ),
     key(
         "peer.listen",
         SettingKind::Optional,
         false,
-        &["ADDRESS:PORT of a second port, for members only. (Not in this version.)"],
+        &["ADDRESS:PORT of a second port, for nodes only. (Not supported in this version.)"],
     ),
     key(
         "peer.addresses",
         SettingKind::List,
         false,
         &[
-            "NODE=HOST:PORT of members that have moved, for when no master is left who could run",
-            "node_modify. Take the entries out again once the configuration has the new addresses.",
+            "NODE=HOST:PORT of nodes that have moved, for use when there is no master to run",
+            "node_modify. Remove the entries once the configuration has the new addresses.",
         ],
     ),
     key(
         "raft.tick_ms",
         SettingKind::Number,
         false,
-        &["One tick of the replicated log in milliseconds. The same on all members."],
+        &["Length of one tick of the replicated log in milliseconds. Must be the same on all \
+            nodes."],
     ),
     key(
         "raft.election_ticks",
         SettingKind::Number,
         false,
-        &["Ticks without a word of the master until a member campaigns; at least 3 heartbeats."],
+        &["Ticks without hearing from the master before a node starts an election. At least 3 \
+            heartbeats."],
     ),
     key(
         "raft.heartbeat_ticks",
         SettingKind::Number,
         false,
-        &["Ticks between two words of the master."],
+        &["Ticks between two heartbeats from the master."],
     ),
 ];
 

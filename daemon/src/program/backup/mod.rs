@@ -51,7 +51,7 @@ pub struct BackupOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The data directory failed its ownership, mode or lock check.
-    #[error("the folder cannot be used")]
+    #[error("the directory cannot be used")]
     Folder(#[source] HardeningError),
     /// The directory has no valid node identity.
     #[error("this is no node's data folder")]
@@ -63,7 +63,10 @@ pub enum BackupError {
     #[error("the history cannot be read")]
     History(#[source] HistoryError),
     /// The history is damaged, has gaps, or does not match State.
-    #[error("the history of this node is not whole ({0}): see `tiebeamd check`, back another up")]
+    #[error(
+        "the history of this node is not intact ({0}): see `tiebeamd check`, and back up \
+        another node"
+    )]
     IncompleteHistory(String),
     /// The keys cannot be read.
     #[error("the keys cannot be read")]

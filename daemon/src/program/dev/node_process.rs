@@ -219,7 +219,7 @@ pub fn wait_for_shutdown(
             if let Some(status) = node.exit_status()?
                 && ended.insert(node.id)
             {
-                println!("node {} ended: {status}; its last words:", node.id);
+                println!("node {} ended: {status}; its last output:", node.id);
                 print_log_tail(&node.log);
                 println!("start it again by: tiebeamd run --data {}", node.data.display());
             }

@@ -72,16 +72,16 @@ pub enum JoinError {
     #[error("{} is not empty: join makes a new node and destroys nothing", .0.display())]
     NotEmpty(PathBuf),
     /// The folder cannot be used.
-    #[error("cannot use the folder {}", .0.display())]
+    #[error("cannot use the directory {}", .0.display())]
     Folder(PathBuf, #[source] std::io::Error),
     /// Another process uses the directory, or its owner or permissions are wrong.
-    #[error("the folder cannot be used now")]
+    #[error("the directory cannot be used now")]
     Lock(#[source] HardeningError),
     /// A key cannot be generated or stored.
-    #[error("the keys cannot be kept")]
+    #[error("the keys cannot be created or stored")]
     Keys(#[source] KeyError),
     /// A certificate cannot be requested or stored.
-    #[error("the certificates cannot be kept")]
+    #[error("the certificates cannot be requested or stored")]
     Certificates(#[source] CaError),
     /// The cluster was not reached.
     #[error("the cluster cannot be asked")]
@@ -94,8 +94,9 @@ pub enum JoinError {
     NoMaster(String),
     /// An earlier join added the node with a different id, name or address.
     #[error(
-        "an earlier join from this folder added the node as {node}, named {name}, at {address}: \
-         join with the same words, or node_remove it and begin with an empty folder"
+        "an earlier join from this directory added the node as {node}, named {name}, at \
+            {address}: join with the same arguments, or node_remove it and begin with an \
+            empty directory"
     )]
     AlreadyAdded {
         /// The id from the earlier join.
@@ -125,7 +126,9 @@ pub enum JoinError {
 pub async fn join(options: &JoinOptions) -> Result<JoinReport, JoinError> {
     validate_options(options)?;
     let token = ParsedJoinToken::parse(options.token.expose()).ok_or_else(|| {
-        JoinError::Argument("the token is none: it is the text that node_token returned".to_owned())
+        JoinError::Argument(
+            "the token is malformed: give the string that node_token returned".to_owned(),
+        )
     })?;
     let settings = Settings {
         listen: options.listen,
@@ -283,7 +286,7 @@ fn verify_response(
     };
     let authority = chain_from_pem(&answer.ca, "ca").map_err(|_| wrong("no authority"))?;
     if !authority.first().is_some_and(|one| token.pin.matches(one.as_ref())) {
-        return Err(wrong("its authority is not the one of the token"));
+        return Err(wrong("its CA certificate does not match the token"));
     }
     let chain = chain_from_pem(&answer.certificate, "cert");
     let chain = chain.map_err(|_| wrong("no certificate"))?;

@@ -58,7 +58,7 @@ pub struct OnlyVoterOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     /// A daemon is using the data directory, or another user owns it.
-    #[error("the folder cannot be used now")]
+    #[error("the directory cannot be used now")]
     Folder(#[source] HardeningError),
     /// The node's identity cannot be read or written.
     #[error("this is no node's data folder")]
@@ -67,7 +67,10 @@ pub enum RecoverError {
     #[error("the State of this node cannot be had")]
     Replay(#[source] OfflineStateError),
     /// This node is not a member in its own State.
-    #[error("this node is no member in its own State: it was removed, or joined again elsewhere")]
+    #[error(
+        "this node's own state does not list it in the cluster: it was removed, or joined \
+        again elsewhere"
+    )]
     NoMember,
     /// This node is already the only voter, so it has a quorum.
     #[error("this node is the only voter already: nothing is lost, start it with tiebeamd run")]
@@ -75,7 +78,7 @@ pub enum RecoverError {
     /// The history has records whose entries are missing from the log.
     #[error(
         "the log has lost its end: the history has records up to {history}, snapshot and log only \
-         up to {chain}; copy the folder away and see `tiebeamd check`"
+            up to {chain}; copy the directory elsewhere and see `tiebeamd check`"
     )]
     LogLost {
         /// The newest record of the history.
@@ -274,11 +277,10 @@ fn confirmation_text(
         .collect();
     let known = offline.known_committed();
     format!(
-        "node {} ({}) becomes the only member of cluster {:?}.\n\
-         kept: entries up to {} (up to {known} known to be committed), revision {}, {} records\n\
-         dropped for good: {}\n\
-         What only the dropped members had is lost. None of them may ever run again on its old\n\
-         folder; empty it and join it anew.\n",
+        "node {} ({}) becomes the only member of cluster {:?}.\nkept: entries up to {} (up to \
+            {known} known to be committed), revision {}, {} records\ndropped for good: \
+            {}\nWhat only the dropped nodes had is lost. None of them may ever run again on \
+            its old\ndata directory; empty it and join the node again.\n",
         identity.node_id,
         identity.name,
         state.cluster.name,

@@ -33,7 +33,7 @@ pub struct SkipOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum SkipError {
     /// A daemon is using the data directory, or another user owns it.
-    #[error("the folder cannot be used now")]
+    #[error("the directory cannot be used now")]
     Folder(#[source] HardeningError),
     /// The directory has no readable node identity.
     #[error("this is no node's data folder")]
@@ -63,7 +63,7 @@ pub enum SkipError {
     )]
     InHistory(u64),
     /// The entry is a membership change or is empty.
-    #[error("entry {0} changes the members or is empty: it cannot be skipped")]
+    #[error("entry {0} changes the cluster's membership or is empty: it cannot be skipped")]
     NotSkippable(u64),
     /// The operator did not agree.
     #[error("nothing was changed")]
@@ -78,7 +78,7 @@ pub enum SkipError {
     #[error("the new log cannot be put in the place of the old one")]
     Exchange(#[source] std::io::Error),
     /// The folder cannot be made durable.
-    #[error("the folder cannot be synced")]
+    #[error("the directory cannot be synced")]
     Sync(#[source] DurableError),
 }
 
@@ -133,8 +133,8 @@ pub fn skip_entry(options: &SkipOptions) -> Result<SkipOutcome, SkipError> {
     let name = offline.cluster_name().map_err(SkipError::Read)?;
     confirm(&name, options.cluster.as_deref(), || {
         format!(
-            "node {} passes over entry {index} of term {}: {}\nsha256:{digest}\n\
-             Do the same on all members before one of them starts, or their States differ.\n",
+            "node {} passes over entry {index} of term {}: {}\nsha256:{digest}\nDo the same on \
+                all nodes before one of them starts, or their states will differ.\n",
             identity.node_id,
             entry.term,
             describe(&decoded),

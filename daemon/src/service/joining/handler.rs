@@ -103,12 +103,11 @@ async fn join(engine: &Arc<Engine>, call: JoinCall) -> Result<JoinResponse, Join
     };
     // Read everything that the response needs before changing anything.
     let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
-    let ca =
-        ca.map_err(|_| JoinRefusal::Unavailable("the authority's certificate cannot be read"))?;
+    let ca = ca.map_err(|_| JoinRefusal::Unavailable("the CA certificate cannot be read"))?;
     let key = engine.keys.ca_private_key();
-    let key = key.ok_or(JoinRefusal::Unavailable("this master has no key of the authority yet"))?;
+    let key = key.ok_or(JoinRefusal::Unavailable("this master does not have the CA key yet"))?;
     let authority = CertificateAuthority::new(&ca, key);
-    let authority = authority.map_err(|_| JoinRefusal::Unavailable("the authority cannot sign"))?;
+    let authority = authority.map_err(|_| JoinRefusal::Unavailable("the CA cannot sign"))?;
     if member_by_key(&engine.applied.state(), &verified.key_hash).is_none() {
         run_node_add(engine, call, &verified).await?;
     }

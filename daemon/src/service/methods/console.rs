@@ -18,8 +18,8 @@ pub(super) const CONSOLE_CODE: Method = Method {
     right: MethodAccess::LoggedIn,
     arguments: &["id", "command"],
     signatures: &[&["struct"], &["struct", "string", "string"]],
-    help: "console_code([id, command]): {code, url, fingerprint}; the code is good once on this \
-           member, for a login to the console or for the download of that command's output",
+    help: "console_code([id, command]): {code, url, fingerprint}; the code is valid once on this \
+        node, for a login to the console or for the download of that command's output",
     run: |engine, call, arguments| Box::pin(async move { console_code(&engine, call, &arguments) }),
 };
 
@@ -30,7 +30,7 @@ pub(super) const CONSOLE_VALUE: Method = Method {
     arguments: &["text", "strings"],
     signatures: &[&["struct", "string"], &["struct", "string", "array"]],
     help: "console_value(text[, strings]): {value, warnings}; reads a value as the command line \
-           does. Words at and below the JSON pointers in `strings` stay texts",
+        does. Words at and below the JSON pointers in `strings` stay strings",
     run: |_, _, arguments| Box::pin(async move { console_value(&arguments) }),
 };
 
@@ -52,7 +52,7 @@ fn console_value(a: &Arguments) -> Result<Value, RpcError> {
     let mut warnings = node.ambiguous_numbers(text, &strings);
     let first_line = text.lines().next().unwrap_or_default();
     if value == text && first_line.split_once(": ").is_some_and(|(key, _)| !key.contains(' ')) {
-        warnings.push("this is kept as a text; write a map in braces: {key: value}".to_owned());
+        warnings.push("this is kept as a string; write a map in braces: {key: value}".to_owned());
     }
     Ok(json!({"value": value, "warnings": warnings}))
 }

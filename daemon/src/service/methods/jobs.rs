@@ -100,8 +100,8 @@ pub(super) const JOB_FILE: Method = Method {
     right: MethodAccess::LoggedIn,
     arguments: &["id", "command"],
     signatures: &[&["string", "string"], &["string", "string", "string"]],
-    help: "job_file(id): everything that is kept of the job, as YAML; job_file(id, command): what \
-           that command printed, whole, from whichever member has it",
+    help: "job_file(id): everything that is kept of the job, as YAML; job_file(id, command): the \
+        complete output of that command, from whichever node has it",
     run: |engine, call, arguments| Box::pin(job_file(engine, call, arguments)),
 };
 

@@ -232,7 +232,7 @@ fn run(options: ProjectionOptions, metrics: &JobFileMetrics, stop_signal: &Proje
             match JobFileWorker::open(taken, metrics) {
                 Ok(opened) => worker = Some(opened),
                 Err((back, error)) => {
-                    tracing::warn!(%error, "the folder of job files cannot be used");
+                    tracing::warn!(%error, "the directory of job files cannot be used");
                     metrics.failed.fetch_add(1, Relaxed);
                     options = Some(*back);
                 }

@@ -8,10 +8,10 @@ use crate::cli::output::screen::{Screen, Tone};
 use crate::cli::session::Session;
 use serde_json::{Value, json};
 
-/// Print for each value who set it, by which job, in which revision, when
+/// Print who set each value, with the job, revision and time
 #[derive(clap::Args, Clone, Debug)]
 pub struct Blame {
-    /// Where, e.g. users/alice; everything unless given
+    /// The path, e.g. users/alice (default: everything)
     #[arg(value_name = "PATH")]
     path: Option<String>,
 }

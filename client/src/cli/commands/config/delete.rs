@@ -7,16 +7,16 @@ use crate::cli::output::failure::Failure;
 use crate::cli::session::Session;
 use serde_json::json;
 
-/// Take a path below `app` out: shows the diff, asks, then changes exactly that
+/// Delete a path below `app`: show the diff, ask, then apply exactly that diff
 #[derive(clap::Args, Clone, Debug)]
 pub struct Delete {
-    /// What, e.g. app/web/port
+    /// The path to delete, e.g. app/web/port
     #[arg(value_name = "PATH")]
     path: String,
-    /// Why; kept in the record
+    /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }

@@ -7,7 +7,7 @@ use crate::cli::output::failure::Failure;
 use crate::cli::session::Session;
 use serde_json::{Value, json};
 
-/// Print what changed between two revisions; without any, the last change
+/// Print what changed between two revisions (default: the last change)
 ///
 /// `+ path: value`, `- path: value`, `~ path: old → new`; with -j a list of changes.
 #[derive(clap::Args, Clone, Debug)]
@@ -16,7 +16,7 @@ pub struct Diff {
     /// The older revision
     #[arg(value_name = "FROM")]
     from: Option<u64>,
-    /// The newer revision; the current one unless given
+    /// The newer revision (default: the current one)
     #[arg(value_name = "TO")]
     to: Option<u64>,
 }

@@ -15,15 +15,15 @@ use tiebeam_proto::{jobfile, yaml};
 
 /// Edit a part of the configuration: opens $VISUAL or $EDITOR, shows the diff, asks
 ///
-/// Secrets stand there as `{secret: …}`; left as they are, they stay. If the text cannot be read
-/// afterwards, or you say no, the file stays and is named.
+/// Secrets appear as `{secret: …}` and are kept unless you edit them. If the text cannot be parsed
+/// afterwards, or you answer no, the file is kept and its path is printed.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct Edit {
-    /// Which part, e.g. app/web; all of `app` unless given
+    /// The path to edit, e.g. app/web (default: all of `app`)
     #[arg(value_name = "PATH", default_value = "app")]
     path: String,
-    /// Why; kept in the record
+    /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

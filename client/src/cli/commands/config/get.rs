@@ -9,14 +9,14 @@ use serde_json::json;
 
 /// Print the configuration or a part of it
 ///
-/// Secrets are shown as commitments. YAML; JSON with -j.
+/// Secrets are shown as commitments (hashes). Prints YAML, or JSON with -j.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct Get {
-    /// What to print, e.g. users/alice; everything unless given
+    /// The path to print, e.g. users/alice (default: everything)
     #[arg(value_name = "PATH")]
     path: Option<String>,
-    /// As it was at this revision
+    /// Print it as it was at this revision
     #[arg(long, value_name = "NUMBER")]
     revision: Option<u64>,
 }

@@ -10,25 +10,25 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use tiebeam_proto::yaml::{self, YamlError};
 
-/// Merge a file below `app`: shows the diff, asks, then changes exactly that
+/// Merge a file below `app`: show the diff, ask, then apply exactly that diff
 ///
 /// FILE is YAML or JSON: the published cluster.yaml after an edit (a daemon keeps such an edit as
 /// config/edited-TIME.yaml), or any mapping with --path; `-` is standard input. Only its section
-/// `app` is taken, other sections have jobs of their own. A key without a value is kept as null.
-/// If the configuration changes between diff and answer, nothing is done (`conflict`).
+/// `app` is imported; other sections have their own jobs. A key without a value is kept as null.
+/// If the configuration changes before you confirm, nothing is applied (`conflict`).
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct Import {
     /// The file
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Merge the whole file here, e.g. app/web, instead of its section `app` there
+    /// Merge the whole file at this path, e.g. app/web, instead of only its `app` section
     #[arg(long, value_name = "PATH")]
     path: Option<String>,
-    /// Why; kept in the record
+    /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }

@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 /// Print the revisions, the newest first: time, user, job, reason, what changed
 #[derive(clap::Args, Clone, Debug)]
 pub struct Log {
-    /// Only revisions that changed something here
+    /// Only revisions that changed something at this path
     #[arg(value_name = "PATH")]
     path: Option<String>,
     /// The earliest revision, or a time: 2h, yesterday, "2026-12-22 14:30", or RFC 3339
     #[arg(long, value_name = "REVISION|TIME")]
     since: Option<String>,
-    /// At most so many
+    /// The maximum number of revisions
     #[arg(long, short = 'n', value_name = "NUMBER")]
     limit: Option<u64>,
 }

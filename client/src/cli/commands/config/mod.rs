@@ -23,7 +23,7 @@ use crate::{Error, StartOptions};
 use serde_json::{Map, Value};
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
-/// Look at the configuration, its history, and change it
+/// Show or change the configuration, and show its history
 ///
 /// Paths are written `users/alice`; a `/` within a name is `~1`. `set` and `import` write below
 /// `app` only: users, nodes and settings have jobs of their own (`tiebeam jobs`).

@@ -7,25 +7,25 @@ use crate::cli::output::failure::Failure;
 use crate::cli::session::Session;
 use serde_json::json;
 
-/// Make a new revision with the content of an old one
+/// Create a new revision with the content of an old one
 ///
-/// Shows what would change, and asks. If that is no longer the same when you have answered, nothing
-/// is done; what others change in the very moment of the rollback goes with it, and stands in the
-/// diff that is printed at the end. Passwords, keys, tokens and enabled logins never come back;
+/// Shows the diff and asks for confirmation. If the diff has changed when you answer, nothing
+/// is applied. Changes that others make during the rollback are reverted too, and appear in the
+/// diff that is printed at the end. Passwords, keys, tokens and enabled logins are never restored;
 /// warnings say what was left out.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct Rollback {
-    /// The revision whose content is wanted
+    /// The revision to restore
     #[arg(value_name = "REVISION")]
     revision: u64,
-    /// Only this part
+    /// Restore only this path
     #[arg(value_name = "PATH")]
     path: Option<String>,
-    /// Why; kept in the record
+    /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }

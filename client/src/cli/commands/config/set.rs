@@ -14,23 +14,23 @@ use tiebeam_proto::ResultObject;
 
 /// Set a value below `app`, and print the diff
 ///
-/// VALUE is YAML: `5`, `true`, `text`, `[a, b]`, `{a: 1}`; '"5"' is a text. `{< FILE}` is the
+/// VALUE is YAML: `5`, `true`, `text`, `[a, b]`, `{a: 1}`; '"5"' is a string. `{< FILE}` is the
 /// file's content.
 ///
 ///   tiebeam config set app/limits/connections 500 --reason 'ticket 4711'
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct Set {
-    /// Where, e.g. app/limits/connections
+    /// The path to set, e.g. app/limits/connections
     #[arg(value_name = "PATH")]
     path: String,
     /// The value
     #[arg(value_name = "VALUE", required = true, allow_negative_numbers = true)]
     value: Vec<String>,
-    /// Only if the last change there was in this revision; 0: only if there is nothing
+    /// Set it only if its last change was in this revision, or with 0 only if it does not exist
     #[arg(long, value_name = "NUMBER")]
     expect_revision: Option<u64>,
-    /// Why; kept in the record
+    /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Only show the diff

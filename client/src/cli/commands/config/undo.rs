@@ -7,10 +7,10 @@ use crate::cli::output::failure::Failure;
 use crate::cli::session::Session;
 use serde_json::json;
 
-/// Take one change back, and keep what came after it
+/// Undo one change and keep later changes
 ///
-/// Shows what would change, and asks. If one of its places was changed again since, nothing is
-/// done. Passwords, keys, tokens and enabled logins never come back; warnings say what was left
+/// Shows the diff and asks for confirmation. If one of its paths has changed since, nothing is
+/// done. Passwords, keys, tokens and enabled logins are never restored; warnings say what was left
 /// out.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
@@ -18,10 +18,10 @@ pub struct Undo {
     /// The job that made the change, 11.982, or its revision, 41
     #[arg(value_name = "JOB|REVISION")]
     change: String,
-    /// Why; kept in the record
+    /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }

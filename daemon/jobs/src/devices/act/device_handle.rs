@@ -233,7 +233,7 @@ impl<'a> DeviceHandle<'a> {
         let own = self.device.entry.node.filter(|_| self.call.is_disruptive());
         let found = || self.reaching_nodes().into_iter().find(|node| Some(*node) != own);
         self.wait_briefly_until(|| found().is_some()).await;
-        found().ok_or_else(|| JobError::failed("no other member of `via` is online"))
+        found().ok_or_else(|| JobError::failed("no other node of `via` is online"))
     }
 
     /// Sends a request at most once. `choose` selects the sending node, and is awaited only if the

@@ -167,7 +167,7 @@ impl<'a> FleetRun<'a> {
         let mut warnings = self.results.iter().flat_map(|(_, end)| &end.warnings);
         warnings.by_ref().take(REPORTED_MAX).for_each(|warning| self.run.warn(warning));
         if let more @ 1.. = warnings.count() {
-            self.run.warn(format!("the parts have {more} more warnings"));
+            self.run.warn(format!("the child jobs have {more} more warnings"));
         }
         let bad = Vec::from_iter(self.results.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
         let count_of = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();

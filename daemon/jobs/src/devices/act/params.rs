@@ -21,22 +21,29 @@ use tiebeam_proto::RpcError;
 pub(crate) const DURATION_MAX_S: u64 = 14 * 86_400;
 
 /// The size of the sliding window of child jobs.
-pub(crate) const BATCH: Param =
-    Param { about: "devices at once: a number or \"5%\"; 50, at most 200", ..batch::BATCH };
+pub(crate) const BATCH: Param = Param {
+    about: "how many devices to handle at once, at most 200: a number or \"5%\" (default: \
+        50)",
+    ..batch::BATCH
+};
 /// The parameter that stops starting further devices after a number of failures.
 pub(crate) const STOP_AFTER_FAILURES: Param = Param {
-    about: "begin no more after so many failures; 5 for a restart of more than 10 devices",
+    about: "start no more devices after this many failures (default: 5 for a restart of more than \
+        10 devices)",
     ..batch::STOP_AFTER_FAILURES
 };
 /// The parameter that overrides the check for machines in use.
-pub(crate) const BUSY: Param =
-    Param::optional("busy", ParamType::Bool, "also if the machine has jobs or users; false");
+pub(crate) const BUSY: Param = Param::optional(
+    "busy",
+    ParamType::Bool,
+    "proceed even if the machine has jobs or users (default: false)",
+);
 /// The parameter that overrides the checks against mistakes. It never overrides the checks that
 /// protect other users.
 pub(crate) const FORCE: Param = Param::optional(
     "force",
     ParamType::Bool,
-    "also beyond per_day, and while the BMC is at work; needs a reason; false",
+    "proceed even if per_day is exceeded or the BMC is busy; requires a reason (default: false)",
 );
 
 /// The base of the declarations of actions.

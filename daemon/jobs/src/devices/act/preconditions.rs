@@ -135,7 +135,9 @@ pub(crate) async fn in_use_reason(machine: &DeviceHandle<'_>) -> Result<Option<S
     };
     let is_up = report.state == Some(DeviceState::Up);
     let without_slurm = |why: &str| match has_scheduler && !report.value(&Check::Jobs).is_u64() {
-        true => Some(format!("it may be in use: no login counts its jobs, and {why}")),
+        true => {
+            Some(format!("it may be in use: its jobs could not be counted over ssh, and {why}"))
+        }
         false => counted(Check::Jobs),
     };
     let jobs_reason = match drain::slurm_state(machine, 0).await {

@@ -41,7 +41,7 @@ pub(crate) fn check_node_declared(
         let facts = machine.run.cluster().node_facts(*node);
         if let Some(sign) = matching_attribute(machine.device, report, &member, &facts["machine"]) {
             return Err(JobError::Declined(format!(
-                "by its {sign} it is a member of this cluster; run device_set with `node: {node}`"
+                "by its {sign} it is a node of this cluster; run device_set with `node: {node}`"
             )));
         }
     }
@@ -98,10 +98,11 @@ pub(crate) fn check_majority(machine: &DeviceHandle<'_>, gone: &[u32]) -> Result
         return Ok(());
     }
     let verb = if online == 1 { "answers" } else { "answer" };
-    let notes = unsure.iter().map(|node| format!("; node {node} may still go down after an act"));
+    let notes =
+        unsure.iter().map(|node| format!("; node {node} may still go down after an action"));
     Err(JobError::Declined(format!(
-        "it is a member, and of the {left} voters that would be left {online} {verb}, which is no \
-         majority{}",
+        "it is a cluster node, and of the {left} voters that would be left {online} {verb}, which \
+            is no majority{}",
         String::from_iter(notes)
     )))
 }
@@ -137,7 +138,7 @@ pub(crate) async fn prepare_node_outage(machine: &DeviceHandle<'_>) -> Result<()
         if machine.now_s() >= began_s + LOCK_TIMEOUT_S
             || machine.current_job()?.act_target().is_none()
         {
-            let why = "it is a member, and the lock `nodes` is taken; see lock_list";
+            let why = "it is a cluster node, and the lock `nodes` is taken; see lock_list";
             return Err(JobError::Declined(why.to_owned()));
         }
         match world.latest_state().locks_held.conflicts(&lock) {
@@ -178,7 +179,9 @@ pub(crate) async fn await_member_state(machine: &DeviceHandle<'_>) -> Result<(),
                 since_s = machine.now_s();
                 if since_s >= began_s + STEADY_S + machine.device.entry.up_s() {
                     let how = if is_off { "still answers; check `node`" } else { "is not ready" };
-                    return Err(JobError::Failed(format!("the act worked, but node {node} {how}")));
+                    return Err(JobError::Failed(format!(
+                        "the action worked, but node {node} {how}"
+                    )));
                 }
             }
             machine.backoff(machine.now_s()).await?;

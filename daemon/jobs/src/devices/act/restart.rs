@@ -91,7 +91,7 @@ impl Escalation<'_> {
                 break;
             }
         }
-        let text = format!("no rung worked. {}", self.failures.join(". "));
+        let text = format!("no escalation step worked. {}", self.failures.join(". "));
         if rungs.contains(&LadderStep::Tell) {
             self.notify_failure(&text).await?;
         }

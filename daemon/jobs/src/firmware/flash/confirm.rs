@@ -99,7 +99,9 @@ fn check_node_downtime(
     let machine = operation.machine;
     let is_late = downtime.has_lasted_s(machine.device.entry.up_s());
     match is_late && operation.was_down && quorum_guard::affected_node(machine).is_some() {
-        true => Err(JobError::Indeterminate(format!("it is a member, and up_s is over: {why}"))),
+        true => {
+            Err(JobError::Indeterminate(format!("it is a cluster node, and up_s is over: {why}")))
+        }
         false => Ok(()),
     }
 }

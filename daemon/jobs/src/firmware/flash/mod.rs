@@ -126,7 +126,7 @@ async fn abort_flash(
             )
         }
         false if is_stopped => {
-            format!("{why}; the BMC goes on, and device_return tells what came of it")
+            format!("{why}; the BMC goes on, and device_return reports the result")
         }
         false => why,
     }))

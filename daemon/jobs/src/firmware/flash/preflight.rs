@@ -46,7 +46,8 @@ pub async fn first_poll(machine: &DeviceHandle<'_>) -> Result<FirmwareStatus, Jo
 /// Polls the machine. Declines unless the image is already running or may be written.
 pub async fn preflight(machine: &DeviceHandle<'_>, image: &Image) -> Result<Preflight, JobError> {
     let run = machine.run;
-    let unheld = || "nobody holds it; run device_hold first, or use firmware_update".to_owned();
+    let unheld =
+        || "the device is not on hold; run device_hold first, or use firmware_update".to_owned();
     decline_if(machine.device.entry.held.is_none().then(unheld)).and(acts::check_hold(machine))?;
     let seen = first_poll(machine).await?;
     let item = find_target(&seen, run.str_param("target").unwrap_or_default())

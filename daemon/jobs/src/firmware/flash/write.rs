@@ -109,7 +109,7 @@ fn check_can_activate(operation: &FlashOperation<'_>, tasks: &[BmcTask]) -> Resu
 
 /// The error for a task whose outcome cannot be determined.
 pub fn unclear_task_error(task: &BmcTask) -> JobError {
-    let text = "the BMC's words do not tell how the update ended, so nothing is restarted";
+    let text = "the BMC's response does not show how the update ended, so nothing is restarted";
     JobError::Indeterminate(format!("{text}: {}", task.said))
 }
 
@@ -128,7 +128,7 @@ async fn build_request(
         machine.memoize(&format!("ready-{}", attempt.nth), ready).await?;
         let name = machine.name();
         let target = &operation.before.item.target;
-        machine.run.world().progress(5, &format!("{name} {target}: a member uploads the image"));
+        machine.run.world().progress(5, &format!("{name} {target}: a node uploads the image"));
         let upload = ImageUpload { file: operation.image.file.clone(), item, at_once, copy: None };
         return Ok((UpdateRequest::Upload(upload), None));
     }
