@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::crash::SplitMixRng;
 use tiebeam_tests::crash::ledger::Ledger;
@@ -12,6 +13,7 @@ use tiebeam_tests::crash::load::{Call, Writer};
 use tiebeam_tests::crash::rpc::{Login, Rpc, RpcTimeouts};
 use tiebeam_tests::failover::downtime::DowntimeMeter;
 use tiebeam_tests::failover::writer::{FailoverWriter, timeouts};
+use tiebeam_tests::{Options, TestNode};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
@@ -83,7 +85,29 @@ impl Load {
              without an answer {silence:?}",
             tally.acknowledged, tally.sent_again, tally.had_run, tally.jobs
         );
-        assert_eq!(self.ledger.findings, Vec::<String>::new(), "{what}");
+        assert!(self.ledger.findings.is_empty(), "{what}: {:?}", self.ledger.findings);
         assert!(tally.acknowledged > 0, "{what}: nobody was served");
     }
+}
+
+#[test]
+fn ledger_ignores_earlier_jobs_when_the_newest_record_is_a_login() {
+    let cluster = TestCluster { nodes: vec![TestNode::start(Options::default())] };
+    let node = &cluster.nodes[0];
+    node.output("config_set", json!({"path": "app/earlier", "value": 1}));
+    let is_newest = |kind: &str| {
+        let page = cluster.call(&cluster.admin(), "job_history", json!([{"limit": 1}])).ok()?;
+        let record = &page["records"][0];
+        (record["kind"] == kind && record["index"].is_u64()).then_some(())
+    };
+    eventually("the job's record", || is_newest("modify"));
+    let _ = cluster.call(&cluster.admin(), "user_login", json!(["admin", "a wrong password"]));
+    eventually("the login's record", || is_newest("audit"));
+    let load = Load::start(&cluster, 1);
+    let read = json!(["config_get", {"params": {"path": "app/rounds"}, "volatile": true}]);
+    eventually("a write", || {
+        let result = cluster.call(&cluster.admin(), "job_exec", read.clone()).ok()?;
+        (result["result_code"] == 0).then_some(())
+    });
+    load.stop_and_verify("a login before the load");
 }

@@ -87,8 +87,7 @@ impl Ledger {
     /// # Errors
     /// The node does not answer.
     pub async fn open(rpc: &Rpc, marks: PathBuf) -> Result<Ledger, Failure> {
-        let page = rpc.call("job_history", json!([{"limit": 1}])).await?;
-        let newest = page["records"][0]["job"].as_str().map(sequence).unwrap_or_default();
+        let newest = newest(rpc).await?;
         let revision = revision(rpc).await?;
         Ok(Ledger { marks, newest, revision, ..Ledger::default() })
     }
@@ -412,9 +411,12 @@ async fn revision(rpc: &Rpc) -> Result<u64, Failure> {
     cluster["revision"].as_u64().ok_or_else(|| "cluster_info has no revision".into())
 }
 
+/// The highest job number. The newest record may be a login or an event, which has no job, and jobs
+/// are listed by their ends. So this reads a whole page.
 async fn newest(rpc: &Rpc) -> Result<u64, Failure> {
-    let page = rpc.call("job_history", json!([{"limit": 1}])).await?;
-    Ok(page["records"][0]["job"].as_str().map(sequence).unwrap_or_default())
+    let page = rpc.call("job_history", json!([{"limit": PAGE}])).await?;
+    let records = page["records"].as_array().into_iter().flatten();
+    Ok(records.filter_map(|record| record["job"].as_str()).map(sequence).max().unwrap_or_default())
 }
 
 /// Like [`history_after`], but waits for the expected jobs. An acknowledged change enters the

@@ -41,7 +41,8 @@ def feed(cluster):
 
     yield set_feed
     for row in cluster.output("feed_list"):
-        cluster.output("feed_remove", name=row["name"])
+        # A record that became final later would be the first message of the next test's feed.
+        _recorded(cluster, cluster.exec("feed_remove", name=row["name"]).check().job_id)
 
 
 @pytest.fixture

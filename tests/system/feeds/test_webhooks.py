@@ -139,7 +139,8 @@ def test_an_empty_secret_is_removed_and_nothing_is_lost(cluster, feed, receiver,
     receiver.status = 200
     receiver.about(jobs[-1])
     assert list(dict.fromkeys(receiver.jobs())) == jobs
-    assert "webhook-signature" not in receiver.posts[-1].headers
+    about_removal = [post for post in receiver.posts if post.message["data"]["job"] == jobs[-1]]
+    assert all("webhook-signature" not in post.headers for post in about_removal)
 
 
 def test_a_changed_address_gets_everything_from_the_change_on(feed, receiver):
