@@ -1,5 +1,6 @@
 //! `device_discover`: finds Redfish BMCs among addresses.
 
+use super::register::{DiscoveredSystem, Discovery};
 use super::summary::ResultSummary;
 use super::{params, register, survey};
 use crate::error::check_range;
@@ -119,17 +120,17 @@ fn check_params(state: &State, params: &Params) -> Result<(), RpcError> {
 
 async fn device_discover(run: Run) -> Result<Value, JobError> {
     if !run.bool_param("add", false) {
-        return scan_addresses(run).await;
+        return Ok(json!(scan_addresses(run).await?));
     }
     // Memoize the scan. The function runs again if the registry changes meanwhile, and must not
     // send the passwords again.
     let mut output = run.memoize("found", scan_addresses(run.clone())).await?;
     run.acquire(Lock::write("devices")).await?;
     register::register_systems(&run, &mut output)?;
-    Ok(output)
+    Ok(json!(output))
 }
 
-async fn scan_addresses(run: Run) -> Result<Value, JobError> {
+async fn scan_addresses(run: Run) -> Result<Discovery, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let devices = resolved_devices(&run, &registry).await?;
     let addresses = parse_addresses(run.params())?;
@@ -160,9 +161,12 @@ async fn scan_addresses(run: Run) -> Result<Value, JobError> {
             );
         }
     }
-    let mut output = tally.output();
-    output["systems"] = rows.into();
-    Ok(output)
+    Ok(Discovery {
+        summary: tally.summary(),
+        systems: rows,
+        added: None,
+        addresses: tally.host_lists(),
+    })
 }
 
 /// The registered devices, plus a copy of each for every IP address that its BMC's host name
@@ -221,7 +225,7 @@ fn system_row(
     finding: &DeviceReport,
     system: &BmcSystem,
     devices: &[Device],
-) -> Value {
+) -> DiscoveredSystem {
     let here = Address::parse(address)
         .ok()
         .map(|a| a.with_default_port(Some(BmcProtocol::Redfish.default_port())));
@@ -232,11 +236,12 @@ fn system_row(
         (is_trusted || here.as_ref() == Some(&bmc.address))
             && (bmc.system.is_none() || bmc.system == system.system)
     };
-    let mut row = json!(system);
-    row["address"] = json!(address);
-    row["pin"] = json!(finding.pins.bmc);
-    row["credential"] = json!(finding.credential);
-    row["device"] =
-        json!(devices.iter().map(|one| &one.target).find(is_same_device).map(|one| &one.name));
-    row
+    let device = devices.iter().map(|one| &one.target).find(is_same_device);
+    DiscoveredSystem {
+        address: address.to_owned(),
+        pin: finding.pins.bmc.clone(),
+        credential: finding.credential.clone(),
+        device: device.map(|one| one.name.clone()),
+        details: system.clone(),
+    }
 }

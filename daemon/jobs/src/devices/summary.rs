@@ -50,16 +50,23 @@ impl ResultSummary {
         if counts.is_empty() { "nothing to do".to_owned() } else { counts.join(", ") }
     }
 
-    /// The job's output.
-    pub fn output(&self) -> Value {
-        let mut output = json!({"summary": self.summary()});
+    /// A host list for each result, and under `why` one for each reason.
+    pub fn host_lists(&self) -> Map<String, Value> {
+        let mut lists = Map::new();
         for (result, names) in &self.results {
-            output[*result] = to_hostlist(names);
+            lists.insert((*result).to_owned(), to_hostlist(names));
         }
         if !self.reasons.is_empty() {
             let reasons = self.reasons.iter().map(|(why, names)| (why.clone(), to_hostlist(names)));
-            output["why"] = Map::from_iter(reasons).into();
+            lists.insert("why".to_owned(), Map::from_iter(reasons).into());
         }
-        output
+        lists
+    }
+
+    /// The job's output.
+    pub fn output(&self) -> Value {
+        let mut output = self.host_lists();
+        output.insert("summary".to_owned(), json!(self.summary()));
+        output.into()
     }
 }

@@ -1,6 +1,7 @@
 //! `firmware_update`: plans an update of many machines, or applies such a plan.
 
 use super::options::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
+use super::plan_format::UpdateReport;
 use super::references::{self, PLAN_KEY};
 use super::{plan, plan_format, preconditions, rollout};
 use crate::batch;
@@ -152,19 +153,15 @@ fn scope(state: &State, caller: Principal<'_>, params: &Params) -> DeviceScope {
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
     if !applies_plan(run.params()) || run.is_preview() {
-        return match run.str_param("plan") {
-            Some(id) => {
-                Ok(plan_format::to_output(&plan_format::unfold_rows(&load_plan(&run, id).await?.0)))
-            }
-            None => plan::build_plan(&run).await,
-        };
+        return Ok(json!(match run.str_param("plan") {
+            Some(id) => UpdateReport::from_rows(&load_plan(&run, id).await?.0.unfold_rows()),
+            None => plan::build_plan(&run).await?,
+        }));
     }
     // Memoize the outcome. The `tell` program runs only once, so a rerun must not end differently.
     let ended = async {
         Ok(match apply_plan(&run).await {
-            Ok(output) => {
-                (Outcome::Ok, output["summary"].as_str().unwrap_or_default().to_owned(), output)
-            }
+            Ok(report) => (Outcome::Ok, report.summary.clone(), json!(report)),
             Err(error) => (error.outcome(), error.to_string(), json!(error.output())),
         })
     };
@@ -194,7 +191,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
     }
 }
 
-async fn apply_plan(run: &Run) -> Result<Value, JobError> {
+async fn apply_plan(run: &Run) -> Result<UpdateReport, JobError> {
     let planned = async {
         rollout::wait_for_orphans(run).await?;
         let (mut plan, mut params) = match run.str_param("plan") {
@@ -202,14 +199,14 @@ async fn apply_plan(run: &Run) -> Result<Value, JobError> {
             None => (plan::build_plan(run).await?, Params::new()),
         };
         params.extend(run.params().clone());
-        let all = plan_format::unfold_rows(&plan);
+        let all = plan.unfold_rows();
         let ready = all.iter().filter(|(_, rows)| rows.iter().any(plan_format::PlanRow::is_ready));
         let permits = rollout::caller_permits(run, &Vec::from_iter(ready.map(|(name, _)| name)));
         if permits.is_some_and(|permits| permits.is_empty() || !has_no_admin_params(&params)) {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
         }
         let older = params.contains_key("snapshot").then(|| json!({"older": true}));
-        plan["params"] = json!(options::child_params(&params, older.unwrap_or_default()));
+        plan.params = Some(options::child_params(&params, older.unwrap_or_default()));
         Ok(plan)
     };
     rollout::run_rollout(run, &run.memoize(PLAN_KEY, planned).await?).await
@@ -217,7 +214,7 @@ async fn apply_plan(run: &Run) -> Result<Value, JobError> {
 
 /// Loads the plan of an earlier job and checks that it is still valid. Also returns that job's
 /// parameters.
-async fn load_plan(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
+async fn load_plan(run: &Run, id: &str) -> Result<(UpdateReport, Params), JobError> {
     let state = run.state();
     let record = references::find_plan_record(run, id)
         .filter(|plan| run.viewer().can_see(&plan.user, &plan.job));
@@ -229,8 +226,9 @@ async fn load_plan(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
             "the plan {id} is more than a day old; plan again"
         )));
     }
-    let mut plan = json!(record.result.result_output);
-    let mut all = plan_format::unfold_rows(&plan);
+    let mut plan: UpdateReport =
+        serde_json::from_value(json!(record.result.result_output)).unwrap_or_default();
+    let mut all = plan.unfold_rows();
     for name in all.values().flatten().filter(|row| row.is_ready()).flat_map(|row| &row.image) {
         let stored = state.config.at(&["firmware", "images", name]);
         if stored.is_none_or(|image| image.revision() > record.scheduling.base_revision) {
@@ -243,9 +241,9 @@ async fn load_plan(run: &Run, id: &str) -> Result<(Value, Params), JobError> {
         all.values().flatten().zip(before.values().flatten()).find(|(a, b)| a != b)
     {
         let text = row.why.clone().unwrap_or_default();
-        let output = plan_format::to_output(&all);
+        let output = json!(UpdateReport::from_rows(&all));
         return Err(JobError::Partly { outcome: Outcome::Declined, text, output });
     }
-    plan["plan"] = json!(id);
+    plan.plan = Some(id.to_owned());
     Ok((plan, (*record.parameters).clone()))
 }

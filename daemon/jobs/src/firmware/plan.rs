@@ -2,12 +2,12 @@
 
 use super::inventory::{self, FirmwareStatus};
 use super::options::{self, WEEK_S};
-use super::plan_format::{self, ANY_TARGET, PlanRow, PlanRows};
+use super::plan_format::{self, ANY_TARGET, PlanRow, PlanRows, UpdateReport};
 use super::{image_replicas, preconditions, references};
 use crate::devices::{params, rights, survey};
 use crate::firmware::row_result::RowResult;
 use crate::{JobError, Run};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_devices::check::Check;
 use tiebeam_devices::device_config::Device;
@@ -26,7 +26,7 @@ const CLOCK_SKEW_MAX_S: u64 = 300;
 type SnapshotVersions = BTreeMap<String, BTreeMap<String, Value>>;
 
 /// Polls the devices and returns the plan as job output.
-pub async fn build_plan(run: &Run) -> Result<Value, JobError> {
+pub async fn build_plan(run: &Run) -> Result<UpdateReport, JobError> {
     let state = run.state();
     let params = run.params();
     let registry = rights::visible_registry(&state, run.principal());
@@ -263,13 +263,13 @@ async fn warn_of_users(
     }
 }
 
-fn plan_output(run: &Run, all: &PlanRows) -> Value {
-    let mut output = plan_format::to_output(all);
+fn plan_output(run: &Run, all: &PlanRows) -> UpdateReport {
+    let mut output = UpdateReport::from_rows(all);
     let id = run.job_id();
     let count = |matches: fn(&PlanRow) -> bool| {
         all.values().flatten().filter(|row| matches(row)).count() as u64
     };
-    let mut summary = vec![output["summary"].as_str().unwrap_or_default().to_owned()];
+    let mut summary = vec![output.summary];
     if let lacking @ 1.. =
         count(|row| row.why.as_ref().is_some_and(|why| why.contains("`no_way_back")))
     {
@@ -283,12 +283,12 @@ fn plan_output(run: &Run, all: &PlanRows) -> Value {
     summary.extend(
         (seconds > WEEK_S).then(|| format!("7 days need `batch: {}`", seconds.div_ceil(WEEK_S))),
     );
-    output["summary"] = json!(summary.join("; "));
-    output["next"] = json!(match seconds {
+    output.summary = summary.join("; ");
+    output.next = Some(match seconds {
         0 => "nothing is ready".to_owned(),
         _ => format!("tiebeam exec firmware_update plan: {id}"),
     });
-    output["plan"] = json!(id);
-    run.param("snapshot").into_iter().for_each(|name| output["snapshot"] = name.clone());
+    output.plan = Some(id);
+    output.snapshot = run.str_param("snapshot").map(str::to_owned);
     output
 }

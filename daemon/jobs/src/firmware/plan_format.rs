@@ -6,6 +6,7 @@ use crate::firmware::row_result::RowResult;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use tiebeam_core::declaration::Params;
 use tiebeam_core::tree::merge_patch;
 use tiebeam_devices::firmware::image::Component;
 use tiebeam_devices::hostlist;
@@ -72,29 +73,65 @@ pub fn devices_of(row: &Value) -> Vec<String> {
     hostlist::expand(row["devices"].as_str().unwrap_or_default()).unwrap_or_default()
 }
 
-/// Expands the folded `rows` of a job's output into rows for each device.
-pub fn unfold_rows(output: &Value) -> PlanRows {
-    let mut rows = PlanRows::new();
-    for folded in output["rows"].as_array().into_iter().flatten() {
-        for device in devices_of(folded) {
-            rows.entry(device).or_default().extend(PlanRow::deserialize(folded));
-        }
-    }
-    rows
+/// The output of `firmware_update`: a plan, or the result of applying one. A running update also
+/// memoizes its plan in this form.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UpdateReport {
+    pub summary: String,
+    /// The number of rows with each result.
+    pub counts: BTreeMap<String, usize>,
+    /// The rows, as [`fold_rows`] returns them.
+    pub rows: Vec<Value>,
+    /// The id of the job that made the plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    /// The firmware snapshot that the plan restores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<String>,
+    /// The command that applies the plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// The parameters for the child jobs, in a memoized plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub params: Option<Params>,
+    /// The reason for each machine that is not back in service, in a result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held: Option<BTreeMap<String, String>>,
 }
 
-/// Builds the job output `{summary, counts, rows}`.
-pub fn to_output(rows: &PlanRows) -> Value {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    rows.values().flatten().for_each(|row| *counts.entry(row.result.as_str()).or_default() += 1);
-    let summary =
-        Vec::from_iter(counts.iter().rev().map(|(word, count)| format!("{word} {count}")));
-    let each = rows.iter().flat_map(|(device, rows)| rows.iter().map(|row| (device.as_str(), row)));
-    json!({"summary": summary.join(", "), "counts": counts, "rows": fold_rows(each)})
+impl UpdateReport {
+    pub fn from_rows(rows: &PlanRows) -> UpdateReport {
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        for row in rows.values().flatten() {
+            *counts.entry(row.result.as_str().to_owned()).or_default() += 1;
+        }
+        let summary =
+            Vec::from_iter(counts.iter().rev().map(|(word, count)| format!("{word} {count}")));
+        let each =
+            rows.iter().flat_map(|(device, rows)| rows.iter().map(|row| (device.as_str(), row)));
+        UpdateReport {
+            summary: summary.join(", "),
+            counts,
+            rows: fold_rows(each),
+            ..UpdateReport::default()
+        }
+    }
+
+    /// Expands the folded rows into rows for each device.
+    pub fn unfold_rows(&self) -> PlanRows {
+        let mut rows = PlanRows::new();
+        for folded in &self.rows {
+            for device in devices_of(folded) {
+                rows.entry(device).or_default().extend(PlanRow::deserialize(folded));
+            }
+        }
+        rows
+    }
 }
 
 /// Returns the value, or an error if it is too large for a history record.
-pub fn check_size(value: Value) -> Result<Value, JobError> {
+pub fn check_size<T: Serialize>(value: T) -> Result<T, JobError> {
     let why = "the rows have more than 256 KB; take the devices in groups, or name `targets`";
-    if value.to_string().len() > BYTES_MAX { Err(JobError::failed(why)) } else { Ok(value) }
+    if json!(value).to_string().len() > BYTES_MAX { Err(JobError::failed(why)) } else { Ok(value) }
 }

@@ -2,7 +2,7 @@
 
 use super::blades;
 use super::options::{self, ACT_PARAMS, WEEK_S};
-use super::plan_format::{self, PlanRow, PlanRows};
+use super::plan_format::{self, PlanRow, PlanRows, UpdateReport};
 use crate::batch::BatchPolicy;
 use crate::devices::act::device_handle::DeviceHandle;
 use crate::devices::act::drain;
@@ -91,9 +91,9 @@ pub async fn wait_for_orphans(run: &Run) -> Result<(), JobError> {
 }
 
 /// Applies the recorded plan.
-pub async fn run_rollout(run: &Run, plan: &Value) -> Result<Value, JobError> {
+pub async fn run_rollout(run: &Run, plan: &UpdateReport) -> Result<UpdateReport, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
-    let rows = plan_format::unfold_rows(plan);
+    let rows = plan.unfold_rows();
     let known = registry
         .devices
         .keys()
@@ -106,7 +106,7 @@ pub async fn run_rollout(run: &Run, plan: &Value) -> Result<Value, JobError> {
         Ok(<[_; 2]>::from(order_devices(run, &ACT_PARAMS, ready)).map(names))
     };
     let [others, members] = run.memoize("order", order).await?;
-    let params = plan["params"].as_object().cloned().unwrap_or_default();
+    let params = plan.params.clone().unwrap_or_default();
     let count = others.len() + members.len();
     let carriers = blades::bmc_updaters(&devices, &rows);
     let term = run.term();
@@ -316,7 +316,11 @@ impl Rollout<'_> {
         Ok(None)
     }
 
-    fn build_result(mut self, plan: &Value, outcomes: &MachineResults) -> Result<Value, JobError> {
+    fn build_result(
+        mut self,
+        plan: &UpdateReport,
+        outcomes: &MachineResults,
+    ) -> Result<UpdateReport, JobError> {
         let mut results = Vec::new();
         for (name, rows) in &mut self.rows {
             for row in rows.iter_mut().filter(|row| row.is_ready()) {
@@ -339,18 +343,19 @@ impl Rollout<'_> {
                 results.push(row.result);
             }
         }
-        let mut output = plan_format::to_output(&self.rows);
-        for key in ["plan", "snapshot"].into_iter().filter(|key| !plan[key].is_null()) {
-            output[key] = plan[key].clone();
-        }
         let held = BTreeMap::from_iter(
-            outcomes.iter().filter_map(|(name, end)| Some((name, end.held.as_ref()?))),
+            outcomes.iter().filter_map(|(name, end)| Some((name.clone(), end.held.clone()?))),
         );
-        output["held"] = json!(held);
+        let output = UpdateReport {
+            plan: plan.plan.clone(),
+            snapshot: plan.snapshot.clone(),
+            held: Some(held.clone()),
+            ..UpdateReport::from_rows(&self.rows)
+        };
         let are_all = |allowed: &[RowResult]| results.iter().all(|one| allowed.contains(one));
         // An unresponsive BMC does not make the job declined if the rest of the fleet is up to
         // date.
-        let has = |result: RowResult| !output["counts"][result.as_str()].is_null();
+        let has = |result: RowResult| output.counts.contains_key(result.as_str());
         let is_refused = |row: &PlanRow| {
             row.result == RowResult::Declined && row.target != plan_format::ANY_TARGET
         };
@@ -372,8 +377,8 @@ impl Rollout<'_> {
         let reasons = outcomes.iter().filter_map(|(name, end)| {
             Some(format!("{name}: {}", end.why.as_ref().or(end.held.as_ref())?))
         });
-        let summary = output["summary"].as_str().map(str::to_owned);
+        let summary = [output.summary.clone()];
         let text = Vec::from_iter(summary.into_iter().chain(reasons.take(NAMED_MAX))).join("; ");
-        Err(JobError::Partly { outcome, text, output })
+        Err(JobError::Partly { outcome, text, output: json!(output) })
     }
 }

@@ -12,6 +12,7 @@
 pub(crate) mod device_handle;
 pub(crate) mod drain;
 pub(crate) mod fleet;
+mod output;
 pub(crate) mod params;
 mod power;
 pub(crate) mod preconditions;
@@ -25,6 +26,7 @@ pub(crate) use preconditions::restart_limit_reason;
 use super::{params as device_params, rights};
 use crate::{JobError, Run};
 use device_handle::DeviceHandle;
+use output::ActionOutput;
 use params::{ActParams, ActionKind};
 use serde_json::{Value, json};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -51,16 +53,16 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
     let registry = registry.retain_pdu_neighbors(&device);
     let machine = DeviceHandle::new(&run, &registry, &call, &device);
-    let mut job_output = json!({});
+    let mut job_output = ActionOutput::default();
     let ended = act_on_device(&machine, &mut job_output).await;
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
         // Callers take "declined" to mean that nothing was done.
         Err(Outcome::Declined) if machine.current_job()?.has_acted() => Outcome::Failed,
         other => other.err().unwrap_or(Outcome::Ok),
     };
-    if job_output["result"].is_null() {
+    if job_output.result.is_none() {
         let fault = ended.as_ref().err().and_then(JobError::output).and_then(Value::as_str);
-        job_output["result"] = json!(fault.unwrap_or(outcome.name()));
+        job_output.result = Some(fault.unwrap_or(outcome.name()).to_owned());
     }
     let name = machine.name();
     let output = json!({machine.name(): job_output});
@@ -70,7 +72,10 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
 
 /// Runs the action on one device, from its preconditions to its return into service. `job_output`
 /// collects the result.
-async fn act_on_device(machine: &DeviceHandle<'_>, job_output: &mut Value) -> Result<(), JobError> {
+async fn act_on_device(
+    machine: &DeviceHandle<'_>,
+    job_output: &mut ActionOutput,
+) -> Result<(), JobError> {
     preconditions::admit_action(machine).await?;
     let acted = async {
         drain::drain_if_requested(machine).await?;

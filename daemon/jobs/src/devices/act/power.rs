@@ -4,6 +4,7 @@
 use super::device_handle::{
     DEVICE_POLICY, Delivery, DeviceHandle, RESTORE_POLICY, check_failure_error,
 };
+use super::output::ActionOutput;
 use super::preconditions;
 use crate::JobError;
 use serde_json::{Value, json};
@@ -19,15 +20,16 @@ const REQUESTS_MAX: u32 = 5;
 pub(super) async fn set_power(
     machine: &DeviceHandle<'_>,
     to: PowerRequest,
-    job_output: &mut Value,
+    job_output: &mut ActionOutput,
 ) -> Result<(), JobError> {
     let entry = &machine.device.entry;
-    *job_output = json!({"by": machine.device.target.bmc.as_ref().map(|bmc| bmc.kind), "sent": 0});
+    job_output.by = Some(json!(machine.device.target.bmc.as_ref().map(|bmc| bmc.kind)));
+    job_output.sent = Some(0);
     let before = async {
         let (master, power) = wait_for_power(machine, to, 0).await?;
         Ok((master, power.map_err(|failure| check_failure_error(&failure))?))
     };
-    job_output["power"] = machine.memoize("before", before).await?.1;
+    job_output.power = Some(machine.memoize("before", before).await?.1);
     // A second press of the power button could start a machine that has just gone down.
     let (attempts_max, wait_s) = if to == PowerRequest::SoftOff {
         (1, entry.up_s())
@@ -36,7 +38,7 @@ pub(super) async fn set_power(
     };
     let mut last_message = String::new();
     for nth in 1..=attempts_max {
-        if job_output["power"] == to.as_str() {
+        if job_output.power_state() == to.as_str() {
             break;
         }
         let request = (DeviceRequest::Power(to), DEVICE_POLICY);
@@ -47,16 +49,17 @@ pub(super) async fn set_power(
         if answer.sent == Delivery::NotSent {
             return Err(JobError::Failed(last_message));
         }
-        (job_output["sent"], job_output["power"]) = (json!(nth), Value::Null);
+        job_output.sent = Some(nth);
+        job_output.power = Some(Value::Null);
         let (_, power) =
             machine.memoize(&format!("after-{nth}"), wait_for_power(machine, to, wait_s)).await?;
         let unread = |failure| format!("the power cannot be read after the request: {failure}");
-        job_output["power"] = power.map_err(|failure| JobError::Indeterminate(unread(failure)))?;
-        if answer.sent == Delivery::InDoubt && job_output["power"] != to.as_str() {
+        job_output.power = Some(power.map_err(|failure| JobError::Indeterminate(unread(failure)))?);
+        if answer.sent == Delivery::InDoubt && job_output.power_state() != to.as_str() {
             return Err(JobError::Indeterminate(last_message));
         }
     }
-    match job_output["power"].as_str().unwrap_or_default() {
+    match job_output.power_state() {
         power if power == to.as_str() => Ok(()),
         power => Err(JobError::Failed(format!("the power is still {power}; last {last_message}"))),
     }

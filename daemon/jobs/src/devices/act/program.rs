@@ -1,9 +1,10 @@
 //! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
 
 use super::device_handle::{DEVICE_POLICY, Delivery, DeviceHandle};
+use super::output::ActionOutput;
 use super::preconditions;
 use crate::JobError;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::act::RequestPolicy;
 use tiebeam_core::path::path;
@@ -17,7 +18,7 @@ const OUTPUT_BYTES: usize = 2000;
 pub(super) async fn run_program(
     machine: &DeviceHandle<'_>,
     name: &str,
-    job_output: &mut Value,
+    job_output: &mut ActionOutput,
 ) -> Result<(), JobError> {
     let program = machine.registry.action_program("program", name)?;
     let rekeys = program.rekeys && machine.device.target.ssh.is_some();
@@ -33,7 +34,8 @@ pub(super) async fn run_program(
     );
     let answer = machine.send("run", request, preconditions::check_before_send(machine)).await?;
     let start = answer.output.floor_char_boundary(answer.output.len().saturating_sub(OUTPUT_BYTES));
-    *job_output = json!({"by": name, "output": answer.output[start..]});
+    job_output.by = Some(json!(name));
+    job_output.output = Some(answer.output[start..].to_owned());
     match answer.sent {
         Delivery::Complete if rekeys => repin_host_key(machine, boot).await,
         Delivery::Complete => Ok(()),

@@ -4,9 +4,10 @@
 use super::device_handle::{
     DEVICE_POLICY, Delivery, DeviceHandle, EXTERNAL_POLICY, RESTORE_POLICY,
 };
+use super::output::ActionOutput;
 use super::{power, preconditions, quorum_guard};
 use crate::JobError;
-use serde_json::{Value, json};
+use serde_json::json;
 use tiebeam_devices::act::{DeviceRequest, PowerRequest};
 use tiebeam_devices::escalation_step::LadderStep;
 use tiebeam_devices::machine_status::{self, MachineStatus};
@@ -30,7 +31,7 @@ type WatchResult = (RestartOutcome, MachineStatus, u64);
 
 struct Escalation<'a> {
     machine: &'a DeviceHandle<'a>,
-    job_output: &'a mut Value,
+    job_output: &'a mut ActionOutput,
     /// One line for each rung that did not work.
     failures: Vec<String>,
     /// The most recently polled status.
@@ -43,7 +44,7 @@ struct Escalation<'a> {
 /// Performs `device_reboot`, and `device_power` with reset or cycle.
 pub(super) async fn restart_device(
     machine: &DeviceHandle<'_>,
-    job_output: &mut Value,
+    job_output: &mut ActionOutput,
 ) -> Result<(), JobError> {
     let status = machine.memoize("sight", poll_when_idle(machine)).await?;
     let mut escalation = Escalation {
@@ -56,11 +57,9 @@ pub(super) async fn restart_device(
     };
     let ended = escalation.try_all_rungs().await;
     if ended.is_err() && escalation.is_left_off {
-        escalation.job_output["result"] = json!("left off");
+        escalation.job_output.result = Some("left off".to_owned());
     }
-    if !escalation.failures.is_empty() {
-        escalation.job_output["attempts"] = json!(escalation.failures);
-    }
+    escalation.job_output.attempts = escalation.failures;
     ended
 }
 
@@ -277,12 +276,13 @@ impl RestartAttempt {
         machine.memoize(&format!("{}-verdict-{nth}", self.key), poll).await
     }
 
-    fn success_output(&self, machine: &DeviceHandle<'_>, up_s: u64) -> Value {
+    fn success_output(&self, machine: &DeviceHandle<'_>, up_s: u64) -> ActionOutput {
         let after = |at_s: u64| at_s.saturating_sub(self.began_s);
-        let mut job_output = json!({"by": self.rung.to_string(), "up_after_s": after(up_s)});
-        self.down_s(machine)
-            .into_iter()
-            .for_each(|down_s| job_output["down_after_s"] = json!(after(down_s)));
-        job_output
+        ActionOutput {
+            by: Some(json!(self.rung.to_string())),
+            down_after_s: self.down_s(machine).map(after),
+            up_after_s: Some(after(up_s)),
+            ..ActionOutput::default()
+        }
     }
 }

@@ -53,7 +53,9 @@ pub async fn wait_for_vcenter(operation: &FlashOperation<'_>) -> Result<(), JobE
     let wait = operation.start_timer();
     let connected = async {
         while !wait.has_lasted_s(machine.device.entry.up_s())
-            && !matches!(maintenance::poll_vcenter_host(machine).await?, Some(Ok(host)) if host.is_connected)
+            && !maintenance::poll_vcenter_host(machine)
+                .await?
+                .is_some_and(|host| host.is_ok_and(|host| host.is_connected))
         {
             wait.pause(95, &format!("{}: vCenter does not reach it yet", machine.name())).await?;
         }

@@ -18,11 +18,30 @@ use crate::devices::act::device_handle::{Delivery, DeviceHandle, GAVE_UP_KEY, RE
 use crate::firmware::row_result::RowResult;
 use crate::{JobError, Run};
 use operation::FlashOperation;
+use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_devices::act::{DeviceRequest, UpdateRequest};
 use tiebeam_devices::firmware::image::Restart;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
+
+/// The output of `firmware_flash`.
+#[derive(Default, Serialize)]
+struct FlashOutput {
+    result: RowResult,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    from: Option<String>,
+    to: String,
+    /// Absent if the job ended before its first attempt.
+    #[serde(flatten)]
+    write: Option<WriteAttempts>,
+}
+
+#[derive(Serialize)]
+struct WriteAttempts {
+    task: Option<String>,
+    attempts: Vec<String>,
+}
 
 /// The function of `firmware_flash`.
 pub async fn run(run: Run) -> Result<Value, JobError> {
@@ -32,11 +51,11 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
         registry = DeviceRegistry::from_config(&run.state().config).retain_pdu_neighbors(&device);
     }
     let machine = DeviceHandle::new(&run, &registry, &ACT_PARAMS, &device);
-    let mut output = json!({"to": image.version});
+    let mut output = FlashOutput { to: image.version.clone(), ..FlashOutput::default() };
     let ended = async {
         let ends_s = machine.memoize_time("began").await? + options::limit_s(run.params());
         let before = machine.memoize("before", preflight::preflight(&machine, &image)).await?;
-        output["from"] = json!(before.item.version);
+        output.from = Some(before.item.version.clone());
         if image.matches_version(&before.item.version) && !run.bool_param("same", false) {
             return Ok(RowResult::Already);
         }
@@ -45,15 +64,12 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
             Ok(version) => Ok(version),
             Err(error) => Err(abort_flash(&operation, error).await?),
         };
-        (output["task"], output["attempts"]) = (json!(operation.task), json!(operation.attempts));
-        output["to"] = json!(ended?);
+        output.write = Some(WriteAttempts { task: operation.task, attempts: operation.attempts });
+        output.to = ended?;
         Ok(RowResult::Updated)
     };
     let error: JobError = match ended.await {
-        Ok(result) => {
-            output["result"] = json!(result);
-            return Ok(output);
-        }
+        Ok(result) => return Ok(json!(FlashOutput { result, ..output })),
         Err(error) => error,
     };
     let (outcome, result) = match (error.outcome(), machine.current_job()?.has_acted()) {
@@ -63,7 +79,7 @@ pub async fn run(run: Run) -> Result<Value, JobError> {
         (Outcome::Conflict, _) => (Outcome::Conflict, RowResult::Declined),
         _ => (Outcome::Declined, RowResult::Declined),
     };
-    output["result"] = json!(result);
+    let output = json!(FlashOutput { result, ..output });
     Err(JobError::Partly { outcome, text: error.to_string(), output })
 }
 

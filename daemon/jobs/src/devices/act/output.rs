@@ -1,0 +1,37 @@
+//! The result of an action on one device. The steps fill it in as they go, so that a job which
+//! fails halfway still reports what it has done.
+
+use serde::Serialize;
+use serde_json::Value;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct ActionOutput {
+    /// The job's outcome, or a more specific word such as `left off`.
+    pub result: Option<String>,
+    /// The protocol, escalation step or program that was used. It is null for a device without a
+    /// BMC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by: Option<Value>,
+    /// The number of power requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sent: Option<u32>,
+    /// The last power state that was read. It is null from a request until the next reading.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub power: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub down_after_s: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub up_after_s: Option<u64>,
+    /// One line for each escalation step that did not work.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub attempts: Vec<String>,
+    /// The end of a program's output.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub output: Option<String>,
+}
+
+impl ActionOutput {
+    pub fn power_state(&self) -> &str {
+        self.power.as_ref().and_then(Value::as_str).unwrap_or_default()
+    }
+}
