@@ -110,6 +110,22 @@ def test_the_configuration(client: Any, path: str) -> None:
         client.config_get(path)
 
 
+def test_config_get_returns_the_default_only_for_a_missing_path(client: Any, path: str) -> None:
+    assert client.config_get(path, default=None) is None
+    client.config_set(path, 0)
+    assert client.config_get(path, default=7, volatile=True) == 0
+    with pytest.raises(tiebeam.Failed):
+        client.config_get(path, revision=10**9, default=7)
+    with pytest.raises(tiebeam.Failed):
+        client.config_get(f"{path}-missing")
+
+
+def test_a_trailing_underscore_is_dropped_from_keywords(client: Any) -> None:
+    assert client.jobs.device_define(what="profile", name="underscore", as_={"up_s": 60}).ok
+    assert client.config_get("profiles/underscore") == {"up_s": 60}
+    assert client.jobs.device_undefine(what="profile", name="underscore").ok
+
+
 def test_a_dry_run_changes_nothing(client: Any, path: str) -> None:
     plan = client.config_set(path, 1, dry_run=True).plan
     assert path in json.dumps(plan["diff"])

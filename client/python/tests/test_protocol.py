@@ -26,20 +26,20 @@ from tiebeam._protocol import (
     ATTEMPT_S,
     HOPS_MAX,
     PAUSE_MAX_S,
-    Broken,
     Call,
     Pause,
     Protocol,
     Reply,
     Resend,
     Send,
+    SendFailure,
 )
 from tiebeam._results import Login
 from tiebeam._target import Credentials, Target
 
 A, B = "https://a.test:20003", "https://b.test:20003"
-REFUSED = Broken("connection refused", sent=False)
-CUT = Broken("connection reset", sent=True)
+REFUSED = SendFailure("connection refused", sent=False)
+CUT = SendFailure("connection reset", sent=True)
 NO_MASTER = Reply(503, {"retry-after": "1"}, b"")
 
 
@@ -302,7 +302,7 @@ def test_outcome_unknown_is_repeated_only_if_the_node_says_that_it_may_be() -> N
 
 
 def test_certificates_that_cannot_be_verified_end_the_call_at_once() -> None:
-    wrong = Broken("certificate: self-signed", sent=False, certificate=True)
+    wrong = SendFailure("certificate: self-signed", sent=False, certificate=True)
     bench = Bench()
     bench.begin(read())
     bench.answer(wrong)
@@ -314,7 +314,7 @@ def test_certificates_that_cannot_be_verified_end_the_call_at_once() -> None:
 def test_one_bad_certificate_does_not_stop_the_others() -> None:
     bench = Bench()
     bench.begin(read())
-    request = bench.answer(Broken("certificate", sent=False, certificate=True))
+    request = bench.answer(SendFailure("certificate", sent=False, certificate=True))
     assert bench.finish(ok(request)) == "fine"
 
 

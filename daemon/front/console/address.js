@@ -1,44 +1,45 @@
-// Addresses within the console.
+// Builds and parses the console's URLs.
 
 export const ROOT = "/console/";
 
 /**
  * @typedef {{rest: string, query: Record<string, string>, draw: () => void, refresh: () => void}}
- *   Place
+ *   Route
  */
 /**
- * `load` returns the milliseconds after which it wants to run again. News make it run earlier,
- * unless the page `ignoresNews`.
- * @typedef {{title: string, load: () => Promise<number>, view: () => unknown, ignoresNews?:
+ * `load` returns the delay in milliseconds until the next load. A cluster event triggers it
+ * earlier, unless the page sets `ignoresEvents`.
+ * @typedef {{title: string, load: () => Promise<number>, view: () => unknown, ignoresEvents?:
  *   boolean}} Page
  */
 
 /** @param {string} path @param {Record<string, unknown>} [query] */
-export function address(path, query = {}) {
-  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== "");
-  const search = new URLSearchParams(given.map(([key, value]) => [key, String(value)]));
-  return ROOT + path.split("/").map(encodeName).join("/") + (given.length ? `?${search}` : "");
+export function pageUrl(path, query = {}) {
+  const entries = Object.entries(query).filter(([, value]) => value !== undefined && value !== "");
+  const search = new URLSearchParams(entries.map(([key, value]) => [key, String(value)]));
+  return ROOT + path.split("/").map(encodeName).join("/") + (entries.length ? `?${search}` : "");
 }
 
 /**
- * Browsers resolve `.` and `..`, also as `%2e`. `~2` stands for a dot there: no valid path has it.
+ * Browsers resolve the segments `.` and `..`, even as `%2e`. Their dots are encoded as `~2`, which
+ * no valid path contains.
  * @param {string} name
  */
 const encodeName = (name) =>
   /^\.\.?$/.test(name) ? name.replaceAll(".", "~2") : encodeURIComponent(name);
 
-/** The path that these parts of an address stand for. @param {string[]} names */
-export function pathOf(names) {
+/** Decodes URL segments into a path. @param {string[]} names */
+export function decodePath(names) {
   const decoded = names.map((name) =>
     /^(~2){1,2}$/.test(name) ? name.replaceAll("~2", ".") : name,
   );
-  // Unlike decodeURIComponent, this takes a stray percent sign.
+  // Unlike decodeURIComponent, URLSearchParams accepts a stray percent sign.
   const search = `=${decoded.join("/").replace(/[+&]/g, encodeURIComponent)}`;
   return new URLSearchParams(search).get("") ?? "";
 }
 
 /** @param {string} to */
-export function go(to) {
+export function navigate(to) {
   history.pushState(null, "", to);
   dispatchEvent(new PopStateEvent("popstate"));
 }

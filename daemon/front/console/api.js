@@ -1,12 +1,12 @@
-// Calls of the daemon. A call that meets an ended session waits for the next login.
+// RPC calls to the daemon. If the session has expired, a call waits for the next login.
 
 import { post, whenLoggedIn } from "./session.js";
 import { parse } from "./view/json.js";
 
-/** An election takes a few seconds. */
-const TRIES = 8;
+/** Enough attempts to outlast an election, which takes a few seconds. */
+const ATTEMPTS_MAX = 8;
 
-/** The daemon's no, as opposed to a member that does not answer. */
+/** The daemon rejected the call. An unreachable node causes a plain `Error` instead. */
 export class Refusal extends Error {
   /** @param {string} message @param {{name?: string, field?: string, hint?: string}} [data] */
   constructor(message, data = {}) {
@@ -19,31 +19,31 @@ export class Refusal extends Error {
 export const pause = (milliseconds) => new Promise((wake) => setTimeout(wake, milliseconds));
 
 /**
- * Every call here may be repeated: it reads, or it has a `request_id`.
+ * Calls an RPC method with retries. Every call must be read-only or carry a `request_id`.
  * @param {string} method @param {unknown[]} [params] @param {AbortSignal} [signal]
  * @returns {Promise<any>}
  */
 export async function call(method, params = [], signal) {
-  for (let tries = 1; tries <= TRIES; tries++) {
+  for (let attempt = 1; attempt <= ATTEMPTS_MAX; attempt++) {
     await whenLoggedIn();
-    const answer = await post("rpc", { jsonrpc: "2.0", id: 1, method, params }, { signal });
-    if (answer.ok) {
-      const { result, error } = parse(await answer.text());
+    const response = await post("rpc", { jsonrpc: "2.0", id: 1, method, params }, { signal });
+    if (response.ok) {
+      const { result, error } = parse(await response.text());
       if (!error) return result;
       if (!["no_master", "outcome_unknown"].includes(error.data?.name))
         throw new Refusal(error.message, error.data);
-    } else if (answer.status !== 401 && answer.status < 500) {
-      throw new Refusal(await answer.text());
+    } else if (response.status !== 401 && response.status < 500) {
+      throw new Refusal(await response.text());
     }
-    // The member has waited for a master already.
-    if (answer.status >= 500 && tries > 1) break;
+    // The node has already waited for a master, so more retries would not help.
+    if (response.status >= 500 && attempt > 1) break;
     await pause(300);
   }
-  throw new Error("This member reaches no master.");
+  throw new Error("This node cannot reach a master.");
 }
 
 /**
- * The output of a job that only reads, and leaves no record.
+ * Runs a read-only job without a history record, and returns its output.
  * @param {string} job @param {object} [params] @returns {Promise<any>}
  */
 export async function read(job, params = {}) {
@@ -52,38 +52,39 @@ export async function read(job, params = {}) {
   return result.result_output;
 }
 
-/** @type {Map<string, {until: number, why: string}>} */
-const rights = new Map();
+/** @type {Map<string, {until: number, reason: string}>} */
+const denialCache = new Map();
 
 /**
- * Why the user may not run a job; empty if the user may.
+ * Returns the reason that the user may not run a job, or an empty string if it is allowed.
  * @param {string} job @param {object} [params] @returns {Promise<string>}
  */
-export async function whyNot(job, params = {}) {
+export async function denialReason(job, params = {}) {
   const key = JSON.stringify([job, params]);
-  const known = rights.get(key);
-  if (known && known.until > Date.now()) return known.why;
+  const cached = denialCache.get(key);
+  if (cached && cached.until > Date.now()) return cached.reason;
   const { why = "" } = await read("right_check", { job, params }).catch((error) => {
     if (error instanceof Refusal) return { why: error.message };
     throw error;
   });
-  rights.set(key, { until: Date.now() + 30_000, why });
+  denialCache.set(key, { until: Date.now() + 30_000, reason: why });
   return why;
 }
 
 /**
- * A read, or null if the user may not. The history would note each denied call.
+ * Like `read`, but returns null if the user lacks permission. Checks first, because the history
+ * records every denied call.
  * @param {string} job @param {object} [params] @returns {Promise<any>}
  */
 export const readIfAllowed = async (job, params) =>
-  (await whyNot(job)) ? null : read(job, params);
+  (await denialReason(job)) ? null : read(job, params);
 
 /**
- * A read that a page cannot do without.
+ * Like `read`, but checks permission first and throws a `Refusal` if it is denied.
  * @param {string} job @param {object} [params] @returns {Promise<any>}
  */
-export async function readOrRefuse(job, params) {
-  const why = await whyNot(job);
+export async function readOrThrow(job, params) {
+  const why = await denialReason(job);
   if (why) throw new Refusal(why);
   return read(job, params);
 }

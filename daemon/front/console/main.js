@@ -1,9 +1,9 @@
-// Opens the page of the address, and keeps that page fresh.
+// The router: opens the page for the current URL and reloads its data periodically.
 
-import { ROOT, go, pathOf } from "./address.js";
+import { ROOT, navigate, decodePath } from "./address.js";
 import { Refusal, pause } from "./api.js";
 import { html, render } from "./lib/lit-html.js";
-import { followNews } from "./news.js";
+import { watchEvents } from "./news.js";
 import { config } from "./pages/config.js";
 import { devices } from "./pages/devices.js";
 import { job } from "./pages/job.js";
@@ -13,12 +13,12 @@ import { overview } from "./pages/overview.js";
 import { permits } from "./pages/permits.js";
 import { start } from "./pages/start.js";
 import { timeline } from "./pages/timeline.js";
-import { begin, session } from "./session.js";
+import { initSession, session } from "./session.js";
 import { frame } from "./view/frame.js";
 
-/** @import { Page, Place } from "./address.js" */
+/** @import { Page, Route } from "./address.js" */
 
-/** @type {Map<string, (place: Place) => Page>} */
+/** @type {Map<string, (route: Route) => Page>} */
 const PAGES = new Map(
   Object.entries({
     "": overview,
@@ -33,32 +33,32 @@ const PAGES = new Map(
     permits,
   }),
 );
-/** A busy cluster has thousands of events a second. */
+/** Minimum time between loads. A busy cluster has thousands of events a second. */
 const LOAD_GAP_MS = 400;
 const RETRY_MS = 2000;
 
 /** @returns {Page} */
-const missing = () => ({
+const notFoundPage = () => ({
   title: "No such page",
   load: async () => 60_000,
   view: () => html`<h1>No such page</h1>`,
 });
 
-/** One stay at one address. */
+/** The state of the open page, from one navigation to the next. */
 class Visit {
-  /** Each visit has its own element, so no field keeps what was typed on another page. */
+  /** Each visit has its own element, so that input does not carry over to another page. */
   content = document.createElement("div");
   /** @type {Error | undefined} */
   error;
-  loaded = 0;
+  loadedAt = 0;
   wake = () => {};
 
   constructor() {
     const [section, ...rest] = location.pathname.slice(ROOT.length).split("/").filter(Boolean);
     this.section = section ?? "";
-    const open = PAGES.get(this.section + (rest.length ? "/" : "")) ?? missing;
-    this.page = open({
-      rest: pathOf(rest),
+    const createPage = PAGES.get(this.section + (rest.length ? "/" : "")) ?? notFoundPage;
+    this.page = createPage({
+      rest: decodePath(rest),
       query: Object.fromEntries(new URLSearchParams(location.search)),
       draw: () => this.draw(),
       refresh: () => this.wake(),
@@ -69,26 +69,26 @@ class Visit {
     if (visit !== this) return;
     document.title = [this.page.title, session()?.cluster, "Tiebeam"].filter(Boolean).join(" · ");
     render(this.page.view(), this.content);
-    const isCutOff = Boolean(this.error) && !(this.error instanceof Refusal);
-    this.content.classList.toggle("stale", isCutOff);
-    render(frame({ ...this, isCutOff }), document.body);
+    const isDisconnected = Boolean(this.error) && !(this.error instanceof Refusal);
+    this.content.classList.toggle("stale", isDisconnected);
+    render(frame({ ...this, isDisconnected }), document.body);
   }
 
-  async stay() {
+  async refreshLoop() {
     this.draw();
     while (visit === this) {
       /** @type {Promise<void>} */
       const woken = new Promise((wake) => (this.wake = wake));
-      let next = RETRY_MS;
+      let delayMs = RETRY_MS;
       try {
         if (!document.hidden)
-          [next, this.loaded, this.error] = [await this.page.load(), Date.now(), undefined];
+          [delayMs, this.loadedAt, this.error] = [await this.page.load(), Date.now(), undefined];
       } catch (error) {
         this.error = /** @type {Error} */ (error);
-        if (error instanceof Refusal) next *= 5;
+        if (error instanceof Refusal) delayMs *= 5;
       }
       this.draw();
-      await Promise.race([Promise.all([woken, pause(LOAD_GAP_MS)]), pause(next)]);
+      await Promise.race([Promise.all([woken, pause(LOAD_GAP_MS)]), pause(delayMs)]);
     }
   }
 }
@@ -97,7 +97,7 @@ let visit = new Visit();
 
 addEventListener("popstate", () => {
   visit = new Visit();
-  visit.stay();
+  visit.refreshLoop();
   document.querySelector("main")?.focus();
   scrollTo(0, 0);
 });
@@ -113,7 +113,7 @@ addEventListener("click", (event) => {
   );
   if (isPlain && link?.href.startsWith(location.origin + ROOT) && !link.download) {
     event.preventDefault();
-    go(link.href);
+    navigate(link.href);
   }
 });
 
@@ -130,6 +130,6 @@ addEventListener("keydown", (event) => {
 });
 
 visit.draw();
-await begin();
-visit.stay();
-followNews(() => visit.page.ignoresNews || visit.wake());
+await initSession();
+visit.refreshLoop();
+watchEvents(() => visit.page.ignoresEvents || visit.wake());

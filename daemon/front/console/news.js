@@ -1,5 +1,5 @@
-// Tells when something has happened. One visible tab waits for events on behalf of all tabs, since
-// a browser has six connections to a host without HTTP/2. A hidden tab asks nothing.
+// Notifies pages of cluster events. One visible tab long-polls on behalf of all tabs, because a
+// browser allows only six connections per host without HTTP/2. Hidden tabs do not poll.
 
 import { call, pause } from "./api.js";
 
@@ -7,8 +7,8 @@ const KINDS = ["stage", "command", "config", "node", "cluster", "master"];
 const WAIT_S = 20;
 const channel = new BroadcastChannel("news");
 
-/** @param {() => void} tell @param {AbortSignal} signal */
-async function listen(tell, signal) {
+/** @param {() => void} notify @param {AbortSignal} signal */
+async function pollEvents(notify, signal) {
   let since = null;
   while (!signal.aborted) {
     /** @type {{cursor: string}[]} */
@@ -17,27 +17,27 @@ async function listen(tell, signal) {
       [{ jobs: "all", kinds: KINDS, since }, since ? WAIT_S : 0],
       signal,
     ).catch(() => []);
-    // The last entry only holds the cursor. Pages read anew, so a backlog can be skipped.
+    // The last entry holds only the cursor. Pages reload all data, so a backlog can be skipped.
     if (events.length !== 1 || !since) {
       channel.postMessage(null);
-      tell();
+      notify();
     }
     since = events.length < 100 ? events.at(-1)?.cursor : null;
     await pause(events.length ? 250 : 2000);
   }
 }
 
-/** @param {() => void} tell */
-export function followNews(tell) {
-  let turn = new AbortController();
-  const takeTurn = () => {
-    turn.abort();
+/** @param {() => void} notify */
+export function watchEvents(notify) {
+  let polling = new AbortController();
+  const restartPolling = () => {
+    polling.abort();
     if (document.hidden) return;
-    const { signal } = (turn = new AbortController());
-    navigator.locks.request("news", { signal }, () => listen(tell, signal)).catch(() => {});
-    tell();
+    const { signal } = (polling = new AbortController());
+    navigator.locks.request("news", { signal }, () => pollEvents(notify, signal)).catch(() => {});
+    notify();
   };
-  channel.addEventListener("message", tell);
-  document.addEventListener("visibilitychange", takeTurn);
-  takeTurn();
+  channel.addEventListener("message", notify);
+  document.addEventListener("visibilitychange", restartPolling);
+  restartPolling();
 }

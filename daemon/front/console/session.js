@@ -1,5 +1,5 @@
-// The login. The token lies in a cookie that no script reads, and counts only with this origin's
-// key. All tabs share the key, and learn of each other's logins through the same storage.
+// Login and session handling. The token is in an HttpOnly cookie and is valid only together with
+// this origin's key. Tabs share the key and the session through `localStorage`.
 
 import { html, render } from "./lib/lit-html.js";
 
@@ -8,97 +8,104 @@ import { html, render } from "./lib/lit-html.js";
  *   cancels_all: boolean, renewed: number}} Session
  */
 
-/** The longest look at devices takes a minute. */
-const ANSWER_MS = 70_000;
+/** Request timeout. The slowest device probe takes a minute. */
+const TIMEOUT_MS = 70_000;
 const dialog = document.createElement("dialog");
 /** @type {(() => void)[]} */
-const waiting = [];
+const loginWaiters = [];
 /** @type {Session | undefined} */
-let shown;
+let activeSession;
 let isRenewing = false;
-/** A logout ends this tab's calls, which would be refused or make a new key. */
-const leaving = new AbortController();
+/** Aborts this tab's calls on logout. They would be rejected or would create a new key. */
+const logoutAbort = new AbortController();
 
 /** @returns {Session | null} */
-const stored = () => JSON.parse(localStorage.getItem("session") ?? "null");
+const storedSession = () => JSON.parse(localStorage.getItem("session") ?? "null");
 
-/** The session whose values the page shows. */
-export const session = () => shown;
+/** The session that the displayed data belongs to. */
+export const session = () => activeSession;
 
 /** @param {string} path @param {object} body @param {RequestInit} [options] */
 export async function post(path, body, options = {}) {
   /** @type {Promise<Response>} */
   const never = new Promise(() => {});
-  const isLeft = () => path === "rpc" && leaving.signal.aborted;
-  if (isLeft()) return never;
+  const isLoggedOut = () => path === "rpc" && logoutAbort.signal.aborted;
+  if (isLoggedOut()) return never;
   const key = localStorage.getItem("key") ?? crypto.randomUUID();
   localStorage.setItem("key", key);
-  const before = stored()?.renewed;
-  const answer = await fetch(`/console/${path}`, {
+  const renewedAt = storedSession()?.renewed;
+  const response = await fetch(`/console/${path}`, {
     method: options.method ?? "POST",
     headers: { "Tiebeam-Key": key, "Content-Type": "application/json" },
     body: JSON.stringify(body),
     signal: AbortSignal.any([
-      AbortSignal.timeout(ANSWER_MS),
-      ...(path === "rpc" ? [leaving.signal] : []),
+      AbortSignal.timeout(TIMEOUT_MS),
+      ...(path === "rpc" ? [logoutAbort.signal] : []),
       ...(options.signal ? [options.signal] : []),
     ]),
-  }).catch(() => (isLeft() ? never : Promise.reject(new Error("This member does not answer."))));
-  // A late refusal of the old token must not end a newer session.
-  if (answer.status === 401 && stored()?.renewed === before) {
+  }).catch(() =>
+    isLoggedOut() ? never : Promise.reject(new Error("This node is not responding.")),
+  );
+  // A delayed 401 for the old token must not end a newer session.
+  if (response.status === 401 && storedSession()?.renewed === renewedAt) {
     localStorage.removeItem("session");
-    follow();
+    syncDialog();
   }
-  return answer;
+  return response;
 }
 
 /** @returns {Promise<void>} */
 export const whenLoggedIn = () =>
-  new Promise((wake) => (shown && !dialog.open ? wake() : waiting.push(wake)));
+  new Promise((wake) => (activeSession && !dialog.open ? wake() : loginWaiters.push(wake)));
 
-/** Opens or renews a session, and returns why not. @param {object} proof */
-async function open(proof) {
-  const answer = await post("session", proof).catch(() => null);
-  if (answer?.status === 401)
-    return "code" in proof ? "This link is used up. Log in." : "The user or the password is wrong.";
-  if (!answer?.ok) return "This member cannot log you in now. Try again.";
+/**
+ * Opens or renews a session. Returns an error message, or an empty string on success.
+ * @param {object} credentials
+ */
+async function openSession(credentials) {
+  const response = await post("session", credentials).catch(() => null);
+  if (response?.status === 401)
+    return "code" in credentials
+      ? "This link was already used or has expired. Log in."
+      : "The user or the password is wrong.";
+  if (!response?.ok) return "This node cannot log you in now. Try again.";
   localStorage.setItem(
     "session",
-    JSON.stringify({ ...(await answer.json()), renewed: Date.now() }),
+    JSON.stringify({ ...(await response.json()), renewed: Date.now() }),
   );
-  follow();
+  syncDialog();
   return "";
 }
 
-/** Makes the dialog fit the stored session. */
-function follow() {
-  const now = stored();
-  // Nothing of one user stays on the screen for another.
-  if (shown && (now ? now.user !== shown.user : !localStorage.getItem("key")))
+/** Opens or closes the login dialog to match the stored session. */
+function syncDialog() {
+  const now = storedSession();
+  // Reload, so that one user's data is never shown to another.
+  if (activeSession && (now ? now.user !== activeSession.user : !localStorage.getItem("key")))
     return location.reload();
-  if (!now) return dialog.open ? undefined : ask("");
-  shown = now;
+  if (!now) return dialog.open ? undefined : showLogin("");
+  activeSession = now;
   dialog.close();
   render(null, dialog);
-  waiting.splice(0).forEach((wake) => wake());
+  loginWaiters.splice(0).forEach((wake) => wake());
 }
 
 /** @param {SubmitEvent} event */
 async function submit(event) {
   event.preventDefault();
-  const why = await open(
+  const message = await openSession(
     Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target))),
   );
-  if (why) ask(why);
+  if (message) showLogin(message);
 }
 
-/** @param {string} why */
-function ask(why) {
+/** @param {string} message */
+function showLogin(message) {
   render(
     html`<form @submit=${submit}>
       <h2 id="login-title">Log in to Tiebeam</h2>
       <p class="dim">
-        ${shown ? "Your session has ended. What you typed is still there." : location.host}
+        ${activeSession ? "Your session has ended. What you typed is still there." : location.host}
       </p>
       <div class="field">
         <label for="login-name">User</label>
@@ -108,7 +115,7 @@ function ask(why) {
           autocomplete="username"
           autocapitalize="none"
           required
-          value=${shown?.user ?? ""}
+          value=${activeSession?.user ?? ""}
         />
       </div>
       <div class="field">
@@ -121,7 +128,7 @@ function ask(why) {
           required
         />
       </div>
-      ${why ? html`<p class="notice bad" role="alert">${why}</p>` : null}
+      ${message ? html`<p class="notice bad" role="alert">${message}</p>` : null}
       <button class="primary">Log in</button>
     </form>`,
     dialog,
@@ -129,37 +136,37 @@ function ask(why) {
   if (!dialog.open) dialog.showModal();
 }
 
-/** Only a person renews a session, so an idle tab ends although it keeps calling. */
+/** Renews the session on user input only, so that an idle tab expires despite its polling. */
 async function renew() {
-  const now = stored();
+  const now = storedSession();
   if (!now || isRenewing || Date.now() - now.renewed < Math.min(60_000, now.idle_s * 250)) return;
   isRenewing = true;
-  await open({});
+  await openSession({});
   isRenewing = false;
 }
 
-/** Without the key the cookie is worthless, also where the member could not end the token. */
+/** Logs out. Deleting the key makes the cookie useless even if the node cannot revoke the token. */
 export async function logOut() {
-  leaving.abort();
+  logoutAbort.abort();
   isRenewing = true;
   await post("session", {}, { method: "DELETE" }).catch(() => {});
   localStorage.clear();
   location.reload();
 }
 
-/** Resolves with the first login. */
-export async function begin() {
+/** Sets up the login dialog, and resolves once the user is logged in. */
+export async function initSession() {
   dialog.setAttribute("aria-labelledby", "login-title");
   dialog.addEventListener("cancel", (event) => event.preventDefault());
-  dialog.addEventListener("close", follow);
+  dialog.addEventListener("close", syncDialog);
   document.body.append(dialog);
-  addEventListener("storage", follow);
+  addEventListener("storage", syncDialog);
   addEventListener("click", renew);
   addEventListener("keydown", renew);
   const code = new URLSearchParams(location.hash.slice(1)).get("code");
   if (code) history.replaceState(null, "", location.pathname + location.search);
-  const why = code ? await open({ code }) : "";
-  if (why) ask(why);
-  else follow();
+  const message = code ? await openSession({ code }) : "";
+  if (message) showLogin(message);
+  else syncDialog();
   await whenLoggedIn();
 }

@@ -20,7 +20,7 @@ PAGES = {
     "devices": ("devices", "device_reboot"),
     "jobs": ("jobs", "40 %"),
     "job-parts": ("jobs/{update}", "40 %"),
-    "job-plan": ("jobs/{plan}", "Do the plan"),
+    "job-plan": ("jobs/{plan}", "Apply the plan"),
     "job-change": ("jobs/{change}", "Undo"),
     "job-output": ("jobs/{command}", "volume 8: clean"),
     "catalogue": ("start", "user_create"),
@@ -29,7 +29,7 @@ PAGES = {
     "config": ("config", "Changes"),
     "config-diff": ("config/app?from={revision}", "Two revisions"),
     "history": ("history", "app/web"),
-    "permits": ("permits", "Do the plan"),
+    "permits": ("permits", "Apply the plan"),
 }
 FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violations.flatMap(
     (rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`))"""

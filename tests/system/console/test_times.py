@@ -23,14 +23,14 @@ const drawn = async (holds) => {
   await new Promise((next) => scheduler.postTask(next, { priority: "user-blocking" }));
   return performance.now();
 };
-const { go } = await import(new URL("address.js", $("script").src));
+const { navigate } = await import(new URL("address.js", $("script").src));
 performance.clearResourceTimings();
 const arrived = () => performance.getEntriesByType("resource")
   .sort((a, b) => b.decodedBodySize - a.decodedBodySize)[0].responseEnd;
 const began = performance.now();
 """
 OUTPUT = """
-go(`/console/${given}`);
+navigate(`/console/${given}`);
 const first = await drawn(() => $(".output pre"));
 const all = await drawn(() => $(".output").lastChild.textContent.endsWith("end"));
 $(".output").dispatchEvent(new KeyboardEvent("keydown", { key: "End" }));
@@ -38,16 +38,16 @@ const end = await drawn(() => $(".output").scrollTop > 1e6);
 return { "first lines": first - began, "all 18 MB": all - began, "End key": end - all };
 """
 TABLE = """
-go(`/console/devices?sort=device&checks=${given}`);
+navigate(`/console/devices?sort=device&checks=${given}`);
 const shown = await drawn(() => $("tbody")?.rows.length === 1000);
 $("th a").click();
 const sorted = await drawn(() => $("td").textContent === "d1000");
-return { "the look": arrived() - began, "1,000 rows": shown - arrived(), sorting: sorted - shown };
+return { "the probe": arrived() - began, "1,000 rows": shown - arrived(), sorting: sorted - shown };
 """
 CHANGE = """
 const row = $("tbody").rows[0];
 const before = row.textContent;
-[...document.querySelectorAll("button")].find((one) => one.textContent === "Look again").click();
+[...document.querySelectorAll("button")].find((one) => one.textContent === "Probe again").click();
 return { "100 changed rows": (await drawn(() => row.textContent !== before)) - arrived() };
 """
 

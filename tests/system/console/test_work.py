@@ -312,7 +312,7 @@ def test_a_plan_waits_among_the_permits_until_it_is_done(page, site):
     bmc = fleet.machine()
     gate = bmc.gate("write")
     button(page, "Permits").click()
-    button(row(page, fleet.plan()["plan"]), "Do the plan").click()
+    button(row(page, fleet.plan()["plan"]), "Apply the plan").click()
     preview_and_start(page, "running")
     expect(row(page, "firmware_flash")).to_contain_text("40 %")
     gate.open()
@@ -320,7 +320,7 @@ def test_a_plan_waits_among_the_permits_until_it_is_done(page, site):
     expect(row(page, "firmware_full_update").locator(".badge")).to_have_text("ok")
     assert bmc.writes == [("PSU", "2.0")]
     button(page, "Permits").click()
-    expect(page.get_by_text("No firmware plan waits.")).to_be_visible()
+    expect(page.get_by_text("No pending firmware plans.")).to_be_visible()
 
 
 def test_the_pages_of_a_user_show_nothing_of_other_jobs(profile, follower, cluster):
@@ -349,7 +349,7 @@ def test_the_address_from_the_command_line_logs_in_once(profile, cluster):
     page.close()
     page = profile.context.new_page()
     page.goto(printed.stdout.strip())
-    expect(page.locator("dialog")).to_contain_text("used up")
+    expect(page.locator("dialog")).to_contain_text("already used")
     assert not profile.context.cookies()
 
 

@@ -1,8 +1,8 @@
-"""Makes one call into a method of both clients: plain on `Client`, awaitable on `AsyncClient`.
+"""Exposes a call on both clients: blocking on `Client`, awaitable on `AsyncClient`.
 
-`operation` and `stream` wrap a method of `Calls`. Looked up on a client, they give a real function
-with the call's own name, signature and docstring, which drives the call's steps in the client's
-way. To a type checker they are descriptors with an overload for each client.
+`operation` and `stream` wrap a method of `Calls`. Attribute access on a client returns a real
+function with the call's name, signature and docstring, which runs the call's steps with that
+client's I/O. A type checker sees descriptors with an overload for each client.
 """
 
 from __future__ import annotations
@@ -44,58 +44,58 @@ if TYPE_CHECKING:
         def __get__(self, client: Any, owner: Any = None) -> Any: ...
 
     def operation(call: Callable[Concatenate[Calls, P], Steps[T]]) -> Operation[P, T]:
-        """Makes a call a method."""
+        """Wraps a call as a client method."""
 
     def stream(call: Callable[Concatenate[Calls, P], Flow[T]]) -> Stream[P, T]:
-        """Makes a call that yields many values a method."""
+        """Wraps a streaming call as a client method."""
 
 else:
 
-    class _Bound:
-        """Holds the two methods that one call becomes."""
+    class _DualMethod:
+        """Descriptor for the blocking and the awaitable version of one call."""
 
-        def __init__(self, plain, awaitable):
-            self._plain, self._awaitable = plain, awaitable
-            self.__doc__ = plain.__doc__
+        def __init__(self, blocking, awaitable):
+            self._blocking, self._awaitable = blocking, awaitable
+            self.__doc__ = blocking.__doc__
 
         def __get__(self, client, owner):
-            method = self._awaitable if owner.asynchronous else self._plain
+            method = self._awaitable if owner.asynchronous else self._blocking
             return method if client is None else method.__get__(client, owner)
 
     def operation(call):
-        """Makes a call a method."""
+        """Wraps a call as a client method."""
 
         @functools.wraps(call)
-        def plain(self, *args, **kwargs):
+        def blocking(self, *args, **kwargs):
             return self._drive(call(self._calls, *args, **kwargs))
 
         @functools.wraps(call)
         async def awaitable(self, *args, **kwargs):
             return await self._drive(call(self._calls, *args, **kwargs))
 
-        _returns(plain, call, "{}")
-        _returns(awaitable, call, "{}")
-        return _Bound(plain, awaitable)
+        _set_return_type(blocking, call, "{}")
+        _set_return_type(awaitable, call, "{}")
+        return _DualMethod(blocking, awaitable)
 
     def stream(call):
-        """Makes a call that yields many values a method."""
+        """Wraps a streaming call as a client method."""
 
         @functools.wraps(call)
-        def plain(self, *args, **kwargs):
+        def blocking(self, *args, **kwargs):
             return self._iterate(call(self._calls, *args, **kwargs))
 
         @functools.wraps(call)
         def awaitable(self, *args, **kwargs):
             return self._iterate(call(self._calls, *args, **kwargs))
 
-        _returns(plain, call, "Iterator[{}]")
-        _returns(awaitable, call, "AsyncIterator[{}]")
-        return _Bound(plain, awaitable)
+        _set_return_type(blocking, call, "Iterator[{}]")
+        _set_return_type(awaitable, call, "AsyncIterator[{}]")
+        return _DualMethod(blocking, awaitable)
 
-    def _returns(method, call, form):
-        """Shows what a method returns to its caller, in place of the generator behind it."""
+    def _set_return_type(method, call, template):
+        """Replaces the generator's return annotation with the type that the caller receives."""
         signature = inspect.signature(call)
         _, _, inner = signature.return_annotation.partition("[")
-        shown = form.format(inner[:-1])
-        method.__signature__ = signature.replace(return_annotation=shown)
-        method.__annotations__ = {**call.__annotations__, "return": shown}
+        annotation = template.format(inner[:-1])
+        method.__signature__ = signature.replace(return_annotation=annotation)
+        method.__annotations__ = {**call.__annotations__, "return": annotation}

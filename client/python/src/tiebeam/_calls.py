@@ -1,7 +1,7 @@
-"""Every call of the client, once: the generators behind both `Client` and `AsyncClient`.
+"""The generators that implement every call of both `Client` and `AsyncClient`.
 
-A method here yields steps (`_protocol.py`) and never does I/O. Its docstring is the one that the
-user reads. Each says what a lost answer means for it, where that is not "it is asked again".
+Each method yields steps (`_protocol.py`) and does no I/O. Its docstring is the public one. A call
+is retried after a lost response unless its docstring says otherwise.
 """
 
 from __future__ import annotations
@@ -32,14 +32,16 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 WAIT_S = 25
-"""How long a node is asked to wait for a job at a time: under the 30 s at which middle boxes begin
-to cut connections, and the client asks again anyway."""
+"""Duration of one long poll for a job. Proxies and firewalls may drop connections after 30 s."""
 PAGE = 100
 """Records in a page of the history."""
+_NO_DEFAULT = object()
+_MISSING_PATH = "there is nothing at "
+"""The start of the error with which `config_get` fails for a path that does not exist."""
 
 
 class StartOptions(TypedDict, total=False):
-    """How a job is to run; what is not given is left to the cluster."""
+    """Options for starting a job. Omitted options use the cluster's defaults."""
 
     dry_run: bool
     """Plan only: nothing changes, the result has a `plan`."""
@@ -48,21 +50,21 @@ class StartOptions(TypedDict, total=False):
     request_id: str
     """Idempotency key, at most 64 characters. One is made if none is given."""
     reason: str
-    """Why this is done; kept in the record."""
+    """The reason for the job, stored in its record."""
     not_before: str
     """RFC 3339 time until which the job waits."""
     start_within_s: float
-    """The job ends with a timeout if it cannot begin so soon after `not_before`."""
+    """The job times out if it cannot start within this many seconds after `not_before`."""
     deadline_s: float
     """The cluster stops the job if it has not finished in this time."""
     confirm_within_s: float
     """The change is undone unless `config_confirm` comes in this time."""
     plan: str
-    """The plan token of a dry run: do exactly that, or answer `Conflict`."""
+    """The plan token of a dry run. The job applies exactly that plan or fails with `Conflict`."""
 
 
 class ExecOptions(StartOptions, total=False):
-    """How a job is to run, and how its caller waits: see `exec`."""
+    """`StartOptions`, plus the options of `exec` that control waiting."""
 
     check: bool
     timeout: float | None
@@ -128,16 +130,16 @@ class Calls:
         Raises:
             RpcError: The cluster refused the call (`UnknownJob`, `InvalidParameter`, …).
             JobFailed: The outcome is not ok, and `check` is true.
-            AnswerLost: No answer came in time, and the job may run, or it runs and nobody could be
-                asked for its end. It holds the `request_id`.
+            AnswerLost: The job may be running, but its start or its result could not be confirmed
+                in time. The error holds the `request_id`.
             Unreachable: No member answered, and the job does not run.
         """
         end = None if timeout is None else self.protocol.now() + timeout
-        wait_s = self._share_s(end)
+        wait_s = self._poll_wait_s(end)
         answer, key = yield from self._submit("job_exec", job, params, options, wait_s)
         result = JobResult.from_wire(answer)
         if not result.finished:
-            result = yield from self._end_of(result, end, key)
+            result = yield from self._await_result(result, end, key)
         return result.check() if check else result
 
     def start(
@@ -159,33 +161,33 @@ class Calls:
         return (yield from self._await_end(job_id, end))
 
     def finished(self, job_id: str) -> Steps[bool]:
-        """Whether the job has reached its last stage, at once."""
+        """Whether the job has reached its last stage. Does not wait."""
         return (yield from self._read("job_finished", job_id)) is True
 
     def result(self, job_id: str) -> Steps[JobResult]:
-        """The job's result as it is now; while the job runs, one with `finished` false.
+        """The job's current result. While the job runs, `finished` is false.
 
-        It raises nothing for a bad outcome: call `check()` on it for that.
+        A failed job raises no exception here. Call `check()` on the result for that.
         """
         return JobResult.from_wire((yield from self._read("job_result", job_id)))
 
     def info(self, job_id: str) -> Steps[JobRecord]:
-        """The job's record so far: stages with times, commands with their state, who, why."""
-        return _record((yield from self._read("job_info", job_id)))
+        """The job's current record: stage times, command states, user and reason."""
+        return _as_record((yield from self._read("job_info", job_id)))
 
     def file(self, job_id: str, command: str | None = None) -> Steps[str]:
         """The job file: the record as YAML text, the same bytes on every node.
 
-        With the name of one of its commands: all that this command printed, instead.
+        If `command` is given, returns that command's full output instead.
         """
-        named = () if command is None else (command,)
-        return str((yield from self._read("job_file", job_id, *named)))
+        command_args = () if command is None else (command,)
+        return str((yield from self._read("job_file", job_id, *command_args)))
 
     def cancel(self, job_id: str) -> Steps[str]:
         """Cancels a job: `cancelled`, `stopping` or `too_late`.
 
-        Asking twice does no harm, so a lost answer is asked for again; then the second answer
-        may be `stopping` or `too_late` although the first request did it.
+        Cancelling is idempotent, so the call is retried after a lost response. The retry may return
+        `stopping` or `too_late` although the first request cancelled the job.
         """
         return str((yield from self._read("job_cancel", job_id)))
 
@@ -219,7 +221,7 @@ class Calls:
             limit: Ends the iteration after this many records.
             page_size: Records asked for at a time.
         """
-        filters = _given(
+        filters = _without_none(
             name=name,
             user=user,
             node=node,
@@ -240,16 +242,16 @@ class Calls:
         since: str | None = None,
         idle_timeout: float | None = None,
     ) -> Flow[Event | Gap]:
-        """Iterates over events as they happen, without an end.
+        """Iterates over events as they happen, indefinitely.
 
-        After a lost connection or a change of master it goes on behind the last event that was
-        seen. Where the cluster no longer keeps what is missing, a `Gap` stands in its place.
+        After a lost connection or a change of master, the stream resumes after the last event
+        received. A `Gap` replaces events that the cluster no longer retains.
 
         Args:
             jobs: `mine`, `all`, or a list of job ids.
             kinds: Of `stage`, `command`, `progress`, `config`, `node`, `cluster`, `master`; none
                 means the first four: events that are about no job come only if their kind is named.
-            since: A cursor; what followed it comes first.
+            since: A cursor. The stream starts with the events after it.
             idle_timeout: Ends the iteration when nothing came for this many seconds.
         """
         stream = EventStream(
@@ -275,37 +277,51 @@ class Calls:
         return (yield from self.protocol.login(user, password, ttl_s))
 
     def logout(self) -> Steps[None]:
-        """Ends the token in use, if there is one; a password is used again from now on."""
+        """Revokes the current token, if any. Later calls use the password again."""
         token = self.protocol.credentials.current()
         if token is None:
             return
         call = Call("user_logout", [token], Resend.FREELY, ends_login=True)
         try:
-            # A token that is refused has ended already.
+            # A rejected token is already invalid.
             with contextlib.suppress(errors.LoginFailed):
                 yield from self.protocol.run(call)
         finally:
             self.protocol.credentials.forget(token)
 
     def state(self) -> Steps[Identity]:
-        """Who the cluster takes the caller for."""
+        """The identity under which the caller is authenticated."""
         return identity_from_wire((yield from self._read("user_state")))
 
     def user_init(self, name: str, one_time_secret: str, password: str) -> Steps[None]:
         """Sets the first password of a user who was created without one.
 
-        The secret works once, so this call is not repeated after its answer was lost: it raises
-        `AnswerLost`, and a login with the new password shows what is true.
+        The secret works only once, so a lost response raises `AnswerLost` without a retry. Log in
+        with the new password to find out whether it was set.
         """
         params = [name, one_time_secret, password]
         yield from self.protocol.run(Call("user_init", params, Resend.UNSENT, login=False))
 
     # The configuration
 
-    def config_get(self, path: str | None = None, *, revision: int | None = None) -> Steps[Any]:
-        """The configuration, or the part of it at `path` (`users/alice`), at any kept revision."""
-        params = _given(path=path, revision=revision)
-        return (yield from self.exec("config_get", params)).output
+    def config_get(
+        self,
+        path: str | None = None,
+        *,
+        revision: int | None = None,
+        default: Any = _NO_DEFAULT,
+        volatile: bool = False,
+    ) -> Steps[Any]:
+        """The configuration, or the part of it at `path` (`users/alice`), at any kept revision.
+
+        If the path does not exist, this returns `default`, or raises `Failed` without one. A
+        `volatile` read leaves no record.
+        """
+        params = _without_none(path=path, revision=revision)
+        result = yield from self.exec("config_get", params, check=False, volatile=volatile)
+        if default is not _NO_DEFAULT and result.description.startswith(_MISSING_PATH):
+            return default
+        return result.check().output
 
     def config_set(
         self,
@@ -317,11 +333,12 @@ class Calls:
     ) -> Steps[JobResult]:
         """Sets the value at a path under `app`; the result has the new revision.
 
-        With `expect_revision` it raises `ConflictOutcome` unless the last change at or below the
-        path was in that revision (0: there is nothing yet); `config_log(path, limit=1)` tells it.
+        With `expect_revision`, raises `ConflictOutcome` unless the last change at or below the path
+        was in that revision (0 if nothing is there yet). `config_log(path, limit=1)` returns that
+        revision.
         """
         # A value of None is a value (JSON null), so it is always sent.
-        params = {"path": path, "value": value, **_given(expect_revision=expect_revision)}
+        params = {"path": path, "value": value, **_without_none(expect_revision=expect_revision)}
         return (yield from self.exec("config_set", params, **options))
 
     def config_merge(
@@ -333,7 +350,7 @@ class Calls:
         **options: Unpack[ExecOptions],
     ) -> Steps[JobResult]:
         """Merges a mapping into the one at a path under `app`."""
-        params = {"path": path, "value": value, **_given(expect_revision=expect_revision)}
+        params = {"path": path, "value": value, **_without_none(expect_revision=expect_revision)}
         return (yield from self.exec("config_merge", params, **options))
 
     def config_delete(
@@ -344,12 +361,14 @@ class Calls:
         **options: Unpack[ExecOptions],
     ) -> Steps[JobResult]:
         """Removes what is at a path under `app`."""
-        params = {"path": path, **_given(expect_revision=expect_revision)}
+        params = {"path": path, **_without_none(expect_revision=expect_revision)}
         return (yield from self.exec("config_delete", params, **options))
 
     def config_diff(self, first: int, last: int | None = None) -> Steps[Any]:
         """What changed between two revisions; `last` defaults to the newest."""
-        return (yield from self.exec("config_diff", {"from": first, **_given(to=last)})).output
+        return (
+            yield from self.exec("config_diff", {"from": first, **_without_none(to=last)})
+        ).output
 
     def config_log(
         self,
@@ -359,7 +378,7 @@ class Calls:
         limit: int | None = None,
     ) -> Steps[Any]:
         """The revisions: number, time, user, job, reason, summary."""
-        params = _given(path=path, since=since, limit=limit)
+        params = _without_none(path=path, since=since, limit=limit)
         return (yield from self.exec("config_log", params)).output
 
     def config_blame(self, path: str) -> Steps[Any]:
@@ -373,10 +392,10 @@ class Calls:
         **options: Unpack[ExecOptions],
     ) -> Steps[JobResult]:
         """Makes a new revision with the content of an old one."""
-        params = {"revision": revision, **_given(path=path)}
+        params = {"revision": revision, **_without_none(path=path)}
         return (yield from self.exec("config_rollback", params, **options))
 
-    # What the calls above are made of
+    # Helpers
 
     def _read(self, method: str, *params: Any) -> Steps[Any]:
         return (yield from self.protocol.run(Call(method, params, Resend.FREELY)))
@@ -389,17 +408,21 @@ class Calls:
         options: Mapping[str, Any],
         wait_s: int | None,
     ) -> Steps[tuple[Any, str]]:
-        """Sends a start: its answer, and the key that it had."""
+        """Submits a job. Returns the response and the idempotency key that was used."""
         unknown = options.keys() - StartOptions.__annotations__.keys()
         if unknown:
             raise TypeError(f"no such option: {', '.join(sorted(unknown))}")
-        given = {key: value for key, value in options.items() if value is not None}
-        own_key = "request_id" not in given
+        set_options = {key: value for key, value in options.items() if value is not None}
+        is_generated_key = "request_id" not in set_options
         for attempt in (1, 2):
-            key = str(new_request_id(self.protocol.clock) if own_key else given["request_id"])
+            key = str(
+                new_request_id(self.protocol.clock)
+                if is_generated_key
+                else set_options["request_id"]
+            )
             if attempt == 2:
-                key = f"n-{key}"  # without a time in it, it is never too old
-            kwargs = {"params": dict(params or {}), **given, "request_id": key}
+                key = f"n-{key}"  # a key without a timestamp never expires
+            kwargs = {"params": dict(params or {}), **set_options, "request_id": key}
             if wait_s is not None:
                 kwargs["wait_s"] = wait_s
             call = Call(
@@ -408,26 +431,26 @@ class Calls:
             try:
                 return (yield from self.protocol.run(call)), key
             except errors.Conflict as conflict:
-                # The first key carries the time of this machine, or of the member that was asked,
-                # and that may be far behind. Surely nothing ran, so a new key is safe.
+                # The first key's timestamp comes from this machine or the contacted node, whose
+                # clock may be far behind. The job certainly did not run, so a new key is safe.
                 expired = "expired" in conflict.message
-                if attempt == 2 or not own_key or call.uncertain or not expired:
+                if attempt == 2 or not is_generated_key or call.uncertain or not expired:
                     raise
         raise AssertionError("the second attempt returns or raises")
 
-    def _share_s(self, end: float | None) -> int:
-        """Whole seconds to ask a node to wait, of what is left until `end`."""
+    def _poll_wait_s(self, end: float | None) -> int:
+        """The duration of the next long poll in whole seconds, limited by `end`."""
         if end is None:
             return WAIT_S
         return max(0, min(WAIT_S, math.ceil(end - self.protocol.now())))
 
-    def _end_of(self, started: JobResult, end: float | None, key: str) -> Steps[JobResult]:
-        """The result of a job that runs; as it is if `end` comes first."""
+    def _await_result(self, started: JobResult, end: float | None, key: str) -> Steps[JobResult]:
+        """Waits for a running job's result. Returns `started` if `end` comes first."""
         try:
             if (yield from self._await_end(started.job_id, end)):
                 return (yield from self.result(started.job_id))
         except errors.TiebeamError as error:
-            # Passed on as it is, it would say that no job was made.
+            # The original error would wrongly imply that no job was created.
             raise errors.AnswerLost(
                 f"job {started.job_id} was started, its result did not come ({error})",
                 getattr(error, "failures", ()),
@@ -437,7 +460,7 @@ class Calls:
 
     def _await_end(self, job_id: str, end: float | None) -> Steps[bool]:
         while True:
-            wait_s = self._share_s(end)
+            wait_s = self._poll_wait_s(end)
             asked_at = self.protocol.now()
             call = Call("job_wait", [job_id, wait_s], Resend.FREELY, wait_s=wait_s)
             if (yield from self.protocol.run(call)) is True:
@@ -445,31 +468,33 @@ class Calls:
             if end is not None and self.protocol.now() >= end:
                 return False
             if self.protocol.now() - asked_at < wait_s / 2:
-                # A node that drains answers early; another one will take over in a moment.
+                # A draining node responds early. Another node will take over shortly.
                 yield Pause(PAUSE_MAX_S)
 
     def _history(
-        self, page_size: int, limit: int | None, wanted: dict[str, Any]
+        self, page_size: int, limit: int | None, filters: dict[str, Any]
     ) -> FlowSteps[JobRecord]:
-        left = math.inf if limit is None else limit
-        while left > 0:
-            page = yield from self._read("job_history", {**wanted, "limit": min(page_size, left)})
+        remaining = math.inf if limit is None else limit
+        while remaining > 0:
+            page = yield from self._read(
+                "job_history", {**filters, "limit": min(page_size, remaining)}
+            )
             if not isinstance(page, Mapping) or not isinstance(page.get("records"), list):
                 raise errors.ProtocolError("not a page of the history")
-            for record in page["records"][: None if limit is None else int(left)]:
-                yield Emit(_record(record))
-            left -= len(page["records"])
+            for record in page["records"][: None if limit is None else int(remaining)]:
+                yield Emit(_as_record(record))
+            remaining -= len(page["records"])
             if page.get("cursor") is None:
                 return
-            wanted["cursor"] = page["cursor"]
+            filters["cursor"] = page["cursor"]
 
 
-def _given(**params: Any) -> dict[str, Any]:
+def _without_none(**params: Any) -> dict[str, Any]:
     return {key: value for key, value in params.items() if value is not None}
 
 
-def _record(value: Any) -> JobRecord:
+def _as_record(value: Any) -> JobRecord:
     if not isinstance(value, dict):
         raise errors.ProtocolError("not a record")
-    record: JobRecord = value  # type: ignore[assignment]  # its fields are the node's to promise
+    record: JobRecord = value  # type: ignore[assignment]  # the node guarantees the fields
     return record

@@ -1,7 +1,7 @@
 """The two clients: the same operations, driven with blocking I/O or with asyncio.
 
-A driver performs the steps that a call yields, and nothing else: whatever is decided is decided in
-`_protocol.py`. This is the only module that opens connections.
+A client only performs the steps that a call yields. All decisions are made in `_protocol.py`. This
+is the only module that opens connections.
 """
 
 from __future__ import annotations
@@ -22,26 +22,27 @@ from ._calls import Calls
 from ._errors import TiebeamError
 from ._flow import Done, Emit, Flow, advance
 from ._jobs import Jobs as Jobs
-from ._names import LookUp, Names, Post, look_up
-from ._nearby import find
-from ._protocol import Broken, Pause, Protocol, Reply, Send, Steps
+from ._names import AddressCache, LookUp, Post, look_up
+from ._nearby import find_cluster
+from ._protocol import Pause, Protocol, Reply, Send, SendFailure, Steps
 from ._results import JobResult
 from ._target import Authority, Certificate, PathText, arguments_from_environment, target
 
 T = TypeVar("T")
-AnyClient = TypeVar("AnyClient", bound="_Operations")
+AnyClient = TypeVar("AnyClient", bound="_BaseClient")
 
-_UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
+_UNSENT_ERRORS = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 """Failures that come before the first byte of a request."""
 _LOCAL = {"url": "http://localhost/"}
 """The socket has no TLS."""
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20)
-"""Each call that waits for a job has a connection of its own: how many may wait is the cluster's
-to say."""
+"""No connection limit, because each waiting call needs its own connection. The cluster limits the
+number of waiting calls.
+"""
 
 
-class _Operations:
-    """What both clients have: the cluster they belong to, and every operation."""
+class _BaseClient:
+    """Base class of both clients, with the connection settings and all operations."""
 
     asynchronous: ClassVar[bool] = False
 
@@ -63,9 +64,9 @@ class _Operations:
         Args:
             urls: One or more members, as `https://host:port`. Any will do: the client finds the
                 master. More than one keeps it working while a member is down. Without any, the
-                `TIEBEAM_*` variables count, then the login of `tiebeam login`, then the socket.
+                client tries the `TIEBEAM_*` variables, the saved `tiebeam login`, then the socket.
             ca: The file with the cluster's CA, or an `ssl.SSLContext`. Without it the system's
-                authorities are trusted. Certificates are always verified.
+                CA certificates are trusted. Certificates are always verified.
             user: The user's name.
             password: The user's password.
             password_file: A file that holds the password and nothing else.
@@ -75,7 +76,7 @@ class _Operations:
             timeout: Seconds for one call with all its redirects and retries. Waiting for a job
                 is not counted: see the `timeout` of `exec` and `wait`.
             learn: Whether the client asks the cluster, after a call and once a minute at most, for
-                its other members, and goes on with them when those in `urls` are gone. They are
+                its other members, and fails over to them when those in `urls` are down. They are
                 verified like all others, with the same `ca`.
 
         Proxies and other settings of the environment are not used; `from_environment` reads the
@@ -85,27 +86,27 @@ class _Operations:
             ValueError: The arguments contradict each other, or a URL is not one of a member.
             OSError: A file cannot be read (`ssl.SSLError`: it holds no certificate).
         """
-        given = {"ca": ca, "user": user, "cert": cert, "password": password, "token": token}
-        given = {
-            key: one
-            for key, one in {**given, "password_file": password_file}.items()
-            if one is not None
+        explicit = {"ca": ca, "user": user, "cert": cert, "password": password, "token": token}
+        explicit = {
+            key: value
+            for key, value in {**explicit, "password_file": password_file}.items()
+            if value is not None
         }
         self._socket: str | None
-        found, self._socket = find(os.environ) if urls is None else ({"urls": urls}, None)
-        if given.keys() - {"ca"}:
+        found, self._socket = find_cluster(os.environ) if urls is None else ({"urls": urls}, None)
+        if explicit.keys() - {"ca"}:
             if self._socket:
                 raise ValueError("the local socket takes no login; give `urls`")
-            # A kept secret is that of another login.
-            found = {key: one for key, one in found.items() if key in ("urls", "ca", "user")}
-        arguments: dict[str, Any] = {"timeout": timeout, "learn": learn, **found, **given}
+            # The saved secret belongs to a different login.
+            found = {key: value for key, value in found.items() if key in ("urls", "ca", "user")}
+        arguments: dict[str, Any] = {"timeout": timeout, "learn": learn, **found, **explicit}
         self._target = target(**arguments)
         self._calls = Calls(Protocol(self._target))
-        self._names = Names()
+        self._addresses = AddressCache()
         self._open(self._target.tls)
 
     def _open(self, tls: ssl.SSLContext) -> None:
-        """Makes the driver's connection pool; connects to nobody yet."""
+        """Creates the connection pool without connecting."""
         raise NotImplementedError
 
     @classmethod
@@ -114,15 +115,15 @@ class _Operations:
     ) -> AnyClient:
         """A client for the cluster that the `TIEBEAM_*` variables name.
 
-        `TIEBEAM_URL` (several are separated by commas), `TIEBEAM_CA`, `TIEBEAM_USER`,
+        Reads `TIEBEAM_URL` (comma-separated), `TIEBEAM_CA`, `TIEBEAM_USER`,
         `TIEBEAM_PASSWORD_FILE`, and `TIEBEAM_DEV`, the `dev.json` of a development cluster.
-        Arguments given here come before the variables.
+        Explicit arguments override the variables.
         """
         variables = dict(os.environ if environ is None else environ)
         if "urls" in arguments:
             urls = arguments["urls"]
             arguments["urls"] = [urls] if isinstance(urls, str) else list(urls)
-            # They also decide whether the cluster of `TIEBEAM_DEV` is meant.
+            # The URLs also determine whether the `TIEBEAM_DEV` cluster applies.
             variables["TIEBEAM_URL"] = ",".join(arguments["urls"])
         found = arguments_from_environment(variables)
         if arguments.keys() & {"password", "password_file", "token"}:
@@ -161,8 +162,8 @@ class _Operations:
     config_rollback = operation(Calls.config_rollback)
 
 
-class Client(_Operations):
-    """A cluster, with blocking calls. Safe to share between threads."""
+class Client(_BaseClient):
+    """A blocking cluster client. Safe to share between threads."""
 
     asynchronous = False
 
@@ -217,7 +218,7 @@ class Client(_Operations):
         if isinstance(step, Pause):
             time.sleep(step.seconds)
             return None
-        steps = self._names.post(step)
+        steps = self._addresses.post(step)
         attempt = advance(steps, None)
         while not isinstance(attempt, Done):
             attempt = advance(steps, self._attempt(attempt))
@@ -227,14 +228,16 @@ class Client(_Operations):
         if isinstance(step, LookUp):
             return look_up(step.host)
         try:
-            answer = self._http.post(**{**_request(step), **(_LOCAL if self._socket else {})})
+            answer = self._http.post(
+                **{**_request_arguments(step), **(_LOCAL if self._socket else {})}
+            )
         except httpx.TransportError as error:
-            return _broken(error)
+            return _send_failure(error)
         return _reply(answer)
 
 
-class AsyncClient(_Operations):
-    """A cluster, with awaitable calls, on asyncio. For one event loop."""
+class AsyncClient(_BaseClient):
+    """An asyncio cluster client. Use it from one event loop only."""
 
     asynchronous = True
 
@@ -289,7 +292,7 @@ class AsyncClient(_Operations):
         if isinstance(step, Pause):
             await asyncio.sleep(step.seconds)
             return None
-        steps = self._names.post(step)
+        steps = self._addresses.post(step)
         attempt = advance(steps, None)
         while not isinstance(attempt, Done):
             attempt = advance(steps, await self._attempt(attempt))
@@ -299,20 +302,22 @@ class AsyncClient(_Operations):
         if isinstance(step, LookUp):
             return await asyncio.to_thread(look_up, step.host)
         try:
-            answer = await self._http.post(**{**_request(step), **(_LOCAL if self._socket else {})})
+            answer = await self._http.post(
+                **{**_request_arguments(step), **(_LOCAL if self._socket else {})}
+            )
         except (httpx.TransportError, ssl.SSLError) as error:
             # With TLS 1.3 a member refuses a client's certificate after the handshake.
-            return _broken(error)
+            return _send_failure(error)
         return _reply(answer)
 
 
-def _request(post: Post) -> dict[str, Any]:
+def _request_arguments(post: Post) -> dict[str, Any]:
     send = post.send
     timeout = httpx.Timeout(send.answer_s, connect=send.connect_s, pool=send.connect_s)
     request = {"url": send.url, "headers": send.headers, "content": send.body, "timeout": timeout}
-    if post.number is not None:
+    if post.ip is not None:
         url = httpx.URL(send.url)
-        request["url"] = url.copy_with(host=post.number)
+        request["url"] = url.copy_with(host=post.ip)
         request["headers"] = {**send.headers, "host": url.netloc.decode("ascii")}
         request["extensions"] = {"sni_hostname": url.host}
     return request
@@ -323,11 +328,11 @@ def _reply(answer: httpx.Response) -> Reply:
     return Reply(answer.status_code, headers, answer.content)
 
 
-def _broken(error: httpx.TransportError | ssl.SSLError) -> Broken:
+def _send_failure(error: httpx.TransportError | ssl.SSLError) -> SendFailure:
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return Broken(f"certificate: {cause.verify_message}", sent=False, certificate=True)
+            return SendFailure(f"certificate: {cause.verify_message}", sent=False, certificate=True)
         cause = cause.__cause__ or cause.__context__
     reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-    return Broken(reason, sent=not isinstance(error, _UNSENT))
+    return SendFailure(reason, sent=not isinstance(error, _UNSENT_ERRORS))

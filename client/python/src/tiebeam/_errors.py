@@ -1,8 +1,8 @@
 """Every error that this package raises, as one tree under `TiebeamError`.
 
-Three questions have an answer by type alone: did the cluster refuse the call (`RpcError`), did a
-job that ran end badly (`JobFailed`), or was no answer to be had (`Unreachable`, `LoginFailed`,
-`ProtocolError`). No message holds a parameter's value, a password or a token.
+The type shows whether the cluster rejected the call (`RpcError`), a job ran and failed
+(`JobFailed`), or no usable response arrived (`Unreachable`, `LoginFailed`, `ProtocolError`).
+Messages never contain parameter values, passwords or tokens.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class TiebeamError(Exception):
 
 
 class ProtocolError(TiebeamError):
-    """A node answered with something that Tiebeam's protocol does not have."""
+    """A node's response violates Tiebeam's protocol."""
 
 
 class InsecureRedirect(ProtocolError):
@@ -31,19 +31,19 @@ class LoginFailed(TiebeamError):
 
 
 class MemberFailure(NamedTuple):
-    """Why one member gave no answer."""
+    """The reason that one node did not respond."""
 
     url: str
     """The member, as `https://host:port`."""
     reason: str
-    """One phrase for a person."""
+    """A short human-readable description."""
 
 
 class Unreachable(TiebeamError):
     """No member answered within the call's time.
 
     Attributes:
-        failures: What happened at each member that was tried, the last one last.
+        failures: The failure of each node that was tried, oldest first.
     """
 
     def __init__(self, message: str, failures: Sequence[MemberFailure] = ()) -> None:
@@ -79,9 +79,9 @@ class RpcError(TiebeamError):
     Attributes:
         code: The stable integer code.
         name: The stable name of the code.
-        message: One sentence for a person.
+        message: A human-readable sentence.
         field: The argument, parameter or key that is meant, if there is one.
-        hint: The way out, if there is one.
+        hint: A suggested fix, if there is one.
         retryable: Whether the same call may succeed later.
         request_id: The call's idempotency key, if it had one.
     """
@@ -148,7 +148,7 @@ class InvalidArguments(RpcError):
 
 
 class InternalError(RpcError):
-    """A fault of the daemon."""
+    """An internal error in the daemon."""
 
     code = -32603
     name = "internal"
@@ -183,14 +183,14 @@ class UnknownJobId(RpcError):
 
 
 class NoMaster(RpcError, Unreachable):
-    """No member could name a master, and the cluster had none for the call's whole time."""
+    """The cluster had no master until the call timed out."""
 
     code = -32005
     name = "no_master"
 
 
 class TooBusy(RpcError):
-    """A limit of the daemon is reached and stayed so for the call's whole time."""
+    """A limit of the daemon was exceeded until the call timed out."""
 
     code = -32006
     name = "too_busy"
@@ -298,20 +298,20 @@ class Declined(JobFailed):
 
 
 class Cancelled(JobFailed):
-    """Somebody cancelled the job."""
+    """The job was cancelled."""
 
 
 class TimedOut(JobFailed):
-    """The job's own deadline passed and nothing of it runs any more."""
+    """The job exceeded its deadline and has stopped completely."""
 
 
 class ConflictOutcome(JobFailed):
-    """What the job's plan had read changed underneath it."""
+    """Data that the job's plan depends on was changed concurrently."""
 
 
 class Indeterminate(JobFailed):
-    """Whether the job took effect cannot be told; the description says what is known."""
+    """It is unknown whether the job took effect. The description has the known details."""
 
 
 class Unfinished(JobFailed):
-    """The job still runs: only the caller's own patience ended. `result.job_id` finds it again."""
+    """The caller's timeout expired while the job was still running. See `result.job_id`."""

@@ -17,9 +17,9 @@ from ._protocol import Call, Protocol, Resend, Steps
 from ._results import Event, Gap, event_from_wire
 
 POLL_S = 25
-"""How long a node holds a poll open: under the 30 s at which middle boxes begin to cut."""
+"""Duration of one long poll. Proxies and firewalls may drop connections after 30 s."""
 CLOSING_S = 2.0
-"""Time to end a subscription: the node drops it by itself when nobody polls."""
+"""Timeout for unsubscribing. It is short because the node drops idle subscriptions anyway."""
 
 _SUBSCRIPTION_LOST = (
     errors.AnswerLost,
@@ -51,7 +51,7 @@ class EventStream:
         self._subscription: Any = None
 
     def steps(self) -> FlowSteps[Event | Gap]:
-        """The stream itself. It ends only by `idle_timeout` or an error."""
+        """Yields events until `idle_timeout` expires or an error occurs."""
         protocol = self._protocol
         last_event = protocol.now()
         lost_in_a_row = 0
@@ -71,11 +71,11 @@ class EventStream:
             lost_in_a_row = 0
             quiet = True
             for event in events:
-                if self._is_news(event):
+                if self._advance_cursor(event):
                     quiet, last_event = False, protocol.now()
                     yield Emit(event)
-            # Only an answer without events tells that nothing came: neither does a lost connection,
-            # nor the time that the caller took for the last event.
+            # Only a response without new events proves that the stream is idle. A lost connection
+            # or the caller's processing time does not.
             if quiet and self._is_idle(protocol.now() - last_event):
                 return
 
@@ -89,17 +89,19 @@ class EventStream:
         )
 
     def _subscribe(self) -> Steps[None]:
-        wanted = self._filter if self._cursor is None else {**self._filter, "since": self._cursor}
+        event_filter = (
+            self._filter if self._cursor is None else {**self._filter, "since": self._cursor}
+        )
         self._subscription = yield from self._protocol.run(
-            Call("subscribe", [wanted], Resend.FREELY)
+            Call("subscribe", [event_filter], Resend.FREELY)
         )
 
     def _poll(self, idle_s: float) -> Steps[list[Event | Gap]]:
         wait_s = POLL_S
         if self._idle_timeout is not None:
             wait_s = min(POLL_S, max(1, math.ceil(self._idle_timeout - idle_s)))
-        # A poll takes events out of the subscription: repeating it could lose what the first
-        # answer held, subscribing again cannot.
+        # A poll consumes events, so retrying it could lose those in the first response. Subscribing
+        # again loses none.
         answer = yield from self._protocol.run(
             Call("events", [self._subscription, wait_s], Resend.UNSENT, wait_s=wait_s)
         )
@@ -110,18 +112,18 @@ class EventStream:
     def _is_idle(self, idle_s: float) -> bool:
         return self._idle_timeout is not None and idle_s >= self._idle_timeout
 
-    def _is_news(self, event: Event | Gap) -> bool:
-        """Takes note of the event's place; false if it was handed out before."""
-        # A gap ends where the first event that is kept begins: that one is still to come.
+    def _advance_cursor(self, event: Event | Gap) -> bool:
+        """Advances the cursor to the event. Returns false if the event is a duplicate."""
+        # A gap must not advance the cursor, because the event at its end is still to come.
         if isinstance(event, Gap) or event.cursor is None:
             return True
-        if self._cursor is not None and _place(event.cursor) <= _place(self._cursor):
+        if self._cursor is not None and _parse_cursor(event.cursor) <= _parse_cursor(self._cursor):
             return False
         self._cursor = event.cursor
         return True
 
 
-def _place(cursor: str) -> tuple[int, int]:
+def _parse_cursor(cursor: str) -> tuple[int, int]:
     index, _, number = cursor.partition(".")
     try:
         return int(index), int(number or 0)

@@ -1,4 +1,4 @@
-"""Calls that yield many values: the shape of an iterator before somebody drives it."""
+"""Streaming calls, described as steps that a client turns into an iterator."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Done(Generic[T]):
-    """The end of steps, with what they return."""
+    """The return value of a finished step generator."""
 
     value: T
 
 
 def advance(steps: Generator[S, object, T], outcome: object) -> S | Done[T]:
-    """The step after `outcome` (None at the beginning), or the end: for both clients the same."""
+    """Sends `outcome` (None at first) to the generator. Returns the next step, or `Done`."""
     try:
         return steps.send(outcome)
     except StopIteration as end:
@@ -29,17 +29,17 @@ def advance(steps: Generator[S, object, T], outcome: object) -> S | Done[T]:
 
 @dataclass(frozen=True)
 class Emit(Generic[T]):
-    """A value for whoever iterates."""
+    """A value to yield to the caller."""
 
     value: T
 
 
 FlowSteps = Generator[Union[Step, Emit[T]], object, None]
-"""Steps as in a call, with values in between."""
+"""The steps of a streaming call, interleaved with emitted values."""
 
 
-def nothing() -> Steps[None]:
-    """The steps that close a flow which holds nothing in the cluster."""
+def no_cleanup() -> Steps[None]:
+    """The default cleanup, for a flow that holds no resources in the cluster."""
     yield from ()
 
 
@@ -48,6 +48,7 @@ class Flow(Generic[T]):
     """An iteration in progress."""
 
     steps: FlowSteps[T]
-    closing: Callable[[], Steps[None]] = nothing
-    """Makes the steps that give back what the iteration holds in the cluster. They are carried
-    out once, however the iteration ends, and what goes wrong in them is nobody's concern."""
+    closing: Callable[[], Steps[None]] = no_cleanup
+    """Returns the steps that release the iteration's resources in the cluster. They run once,
+    however the iteration ends, and their errors are ignored.
+    """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import keyword
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, TypeVar
 
@@ -18,6 +19,7 @@ class Jobs(Generic[R]):
 
     Keywords are the job's parameters; use `exec` for options such as `reason`. On a blocking
     client, `dir` and `inspect.signature` ask the cluster, so shells complete jobs and parameters.
+    One trailing underscore is dropped, so `from_` and `as_` are the parameters `from` and `as`.
     """
 
     def __init__(
@@ -26,46 +28,49 @@ class Jobs(Generic[R]):
         self._execute = execute
         self._call = call
 
-    def _ask(self, method: str, *arguments: str) -> Any:
+    def _try_call(self, method: str, *arguments: str) -> Any:
         try:
             return self._call(method, arguments, idempotent=True) if self._call else None
         except TiebeamError:
             return None
 
     def __dir__(self) -> list[str]:
-        return list(self._ask("job_list") or ())
+        return list(self._try_call("job_list") or ())
 
     def __getattr__(self, name: str) -> Callable[..., R]:
         if name.startswith("_"):
             raise AttributeError(name)
-        return _Job(name, self._execute, self._ask)
+        return _JobMethod(name, self._execute, self._try_call)
 
 
-class _Job(Generic[R]):
+class _JobMethod(Generic[R]):
     def __init__(
-        self, name: str, execute: Callable[[str, Mapping[str, Any]], R], ask: Callable[..., Any]
+        self,
+        name: str,
+        execute: Callable[[str, Mapping[str, Any]], R],
+        try_call: Callable[..., Any],
     ) -> None:
         self.__name__ = self.__qualname__ = name
         self._execute = execute
-        self._ask = ask
+        self._try_call = try_call
 
     def __call__(self, /, **params: Any) -> R:
-        return self._execute(self.__name__, params)
+        return self._execute(
+            self.__name__, {name.removesuffix("_"): value for name, value in params.items()}
+        )
 
     @property
     def __signature__(self) -> inspect.Signature | None:
-        is_known, details = self._ask("job_desc", self.__name__) or (False, None)
+        is_known, details = self._try_call("job_desc", self.__name__) or (False, None)
         if not is_known or not details:
             return None
-        make, parameters, others = inspect.Parameter, [], []
+        make = inspect.Parameter
+        parameters = []
         for declared, default in ((details[1], make.empty), (details[2], None)):
-            for name, about in declared.items():
-                kind = _TYPES.get(about["type"], Any)
-                try:
-                    parameters.append(
-                        make(name, make.KEYWORD_ONLY, default=default, annotation=kind)
-                    )
-                except ValueError:
-                    # `from` and `as` are words of Python.
-                    others = [make("others", make.VAR_KEYWORD)]
-        return inspect.Signature(parameters + others)
+            for name, spec in declared.items():
+                kind = _TYPES.get(spec["type"], Any)
+                spelling = f"{name}_" if keyword.iskeyword(name) else name
+                parameters.append(
+                    make(spelling, make.KEYWORD_ONLY, default=default, annotation=kind)
+                )
+        return inspect.Signature(parameters)

@@ -1,4 +1,4 @@
-"""JSON-RPC 2.0 as bytes: one request out, one answer in. Knows nothing of HTTP or of retries."""
+"""Encodes JSON-RPC 2.0 requests and decodes responses, independent of HTTP and retries."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ def decode(body: bytes, call_id: int) -> Any:
     """
     try:
         answer = json.loads(body)
-    except (ValueError, RecursionError) as wrong:
-        raise ProtocolError("the answer is not JSON") from wrong
+    except (ValueError, RecursionError) as cause:
+        raise ProtocolError("the answer is not JSON") from cause
     if not isinstance(answer, dict):
         raise ProtocolError("the answer is not a JSON-RPC response")
     error = answer.get("error")
     if isinstance(error, dict):
-        # An error for a body that could not be read has no id to echo.
+        # Check for an error before the id, because a parse error has no id.
         raise rpc_error_from(error)
     if answer.get("id") != call_id or "result" not in answer:
         raise ProtocolError("the answer belongs to another call")

@@ -1,7 +1,7 @@
-"""Which member to ask next: the configured ones, the master once it is known, and those learned.
+"""The order in which nodes are tried: the known master, configured nodes, discovered nodes.
 
-It remembers the last address that answered, and the members that the cluster named. It decides
-nothing about retries.
+`Members` stores the last URL that responded and the nodes that the cluster reported. Retry
+decisions are made elsewhere.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ import threading
 from collections.abc import Sequence
 
 LEARN_EVERY_S = 60.0
-"""How often the members are asked for: a cluster changes them by hand."""
+"""Interval between node discoveries. Membership changes are manual and rare."""
 LEARNED_MAX = 71
-"""Learned members that are kept: 7 voters and 64 learners are all that a cluster can have."""
+"""Limit on discovered nodes. A cluster has at most 7 voters and 64 learners."""
 
 
 class Members:
@@ -34,13 +34,13 @@ class Members:
         return self._urls
 
     def in_order(self) -> list[str]:
-        """One round: who answered last, then each configured member once, then the learned ones."""
+        """The URLs to try, without duplicates: last responder, configured, then discovered."""
         with self._lock:
             first = () if self._master is None else (self._master,)
             return list(dict.fromkeys((*first, *self._urls, *self._learned)))
 
-    def take_turn(self, now: float) -> bool:
-        """Whether the members are to be asked for now; true once in `LEARN_EVERY_S`."""
+    def claim_discovery(self, now: float) -> bool:
+        """Whether node discovery is due. Returns true at most once per `LEARN_EVERY_S`."""
         with self._lock:
             if self._due_at is not None and now < self._due_at:
                 return False
@@ -48,7 +48,7 @@ class Members:
             return True
 
     def learn(self, urls: Sequence[str]) -> None:
-        """The members that the cluster has now, in place of those learned before."""
+        """Replaces the list of discovered nodes."""
         with self._lock:
             self._learned = tuple(urls)[:LEARNED_MAX]
 
@@ -58,7 +58,7 @@ class Members:
             self._master = url
 
     def avoid(self, url: str) -> None:
-        """Forgets that this member answered, if it was the last that did."""
+        """Stops preferring this node, if it was the preferred one."""
         with self._lock:
             if self._master == url:
                 self._master = None

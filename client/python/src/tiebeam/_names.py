@@ -1,9 +1,9 @@
-"""Where the names of members lead.
+"""DNS resolution of node names, with a cache of working addresses.
 
-A look-up has its own limit, apart from that of a connection: with a nameserver that is silent it
-takes five seconds, and then it is answered by the next one. The number at which a member answered
-last is kept and tried first, so nobody waits for a nameserver again while the member is there. TLS
-compares the name, whatever the number.
+A lookup has its own timeout, separate from the connect timeout, because an unresponsive nameserver
+costs five seconds before the next one is tried. The last working IP address of a node is cached and
+tried first, so no further lookup is needed while the node is reachable. TLS always verifies the
+host name.
 """
 
 from __future__ import annotations
@@ -17,55 +17,59 @@ from dataclasses import dataclass
 
 import httpx
 
-from ._protocol import Broken, Reply, Send
+from ._protocol import Reply, Send, SendFailure
 
 LOOK_UP_S = 11.0
-"""Time for a look-up: a nameserver that is silent, and one that answers late."""
+"""Lookup timeout. Allows for one unresponsive nameserver and one slow one."""
 
 
 @dataclass(frozen=True)
 class LookUp:
-    """A name to be looked up: answered by a list of numbers, or by `Broken`."""
+    """A step that resolves a host name. Its outcome is a list of IP addresses or a failure."""
 
     host: str
 
 
 @dataclass(frozen=True)
 class Post:
-    """A request to be sent, to this number in place of the URL's host."""
+    """A step that sends a request, to `ip` instead of the URL's host if `ip` is set."""
 
     send: Send
-    number: str | None = None
+    ip: str | None = None
 
 
-class Names:
-    """The numbers at which members answered, by the names in their URLs."""
+class AddressCache:
+    """Caches the last working IP address of each host name."""
 
     def __init__(self) -> None:
-        self._worked: dict[str, str] = {}
+        self._last_working: dict[str, str] = {}
 
-    def post(self, send: Send) -> Generator[LookUp | Post, object, Reply | Broken]:
-        """The steps that send a request, and what came of it."""
+    def post(self, send: Send) -> Generator[LookUp | Post, object, Reply | SendFailure]:
+        """Yields the steps that resolve the host and send the request. Returns the outcome."""
         host = httpx.URL(send.url).host
-        if _is_number(host):
+        if _is_ip_address(host):
             return _outcome((yield Post(send)))
-        known = self._worked.get(host)
-        if known is not None:
-            outcome = _outcome((yield Post(send, known)))
-            if _arrived(outcome):
+        cached = self._last_working.get(host)
+        if cached is not None:
+            outcome = _outcome((yield Post(send, cached)))
+            if _reached_node(outcome):
                 return outcome
-            self._worked.pop(host, None)
+            self._last_working.pop(host, None)
         found = yield LookUp(host)
-        outcome = found if isinstance(found, Broken) else Broken("there is no address", sent=False)
-        for number in found if isinstance(found, list) else []:
-            outcome = _outcome((yield Post(send, number)))
-            if _arrived(outcome):
-                self._worked[host] = number
+        outcome = (
+            found
+            if isinstance(found, SendFailure)
+            else SendFailure("there is no address", sent=False)
+        )
+        for ip in found if isinstance(found, list) else []:
+            outcome = _outcome((yield Post(send, ip)))
+            if _reached_node(outcome):
+                self._last_working[host] = ip
                 break
         return outcome
 
 
-def _is_number(host: str) -> bool:
+def _is_ip_address(host: str) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -73,32 +77,32 @@ def _is_number(host: str) -> bool:
     return True
 
 
-def _outcome(answer: object) -> Reply | Broken:
-    if not isinstance(answer, (Reply, Broken)):
-        raise TypeError("a Post is answered by a Reply or by Broken")
+def _outcome(answer: object) -> Reply | SendFailure:
+    if not isinstance(answer, (Reply, SendFailure)):
+        raise TypeError("a Post is answered by a Reply or a SendFailure")
     return answer
 
 
-def _arrived(outcome: Reply | Broken) -> bool:
+def _reached_node(outcome: Reply | SendFailure) -> bool:
     return isinstance(outcome, Reply) or outcome.sent or outcome.certificate
 
 
-def look_up(host: str) -> list[str] | Broken:
-    """Looks a name up in a thread of its own, because the system's look-up knows no limit."""
+def look_up(host: str) -> list[str] | SendFailure:
+    """Resolves a host name in a separate thread, because `getaddrinfo` has no timeout."""
     answers: queue.SimpleQueue[list[str] | OSError] = queue.SimpleQueue()
 
-    def ask() -> None:
+    def resolve() -> None:
         try:
             found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
             answers.put(list(dict.fromkeys(str(address[0]) for *_, address in found)))
         except OSError as error:
             answers.put(error)
 
-    threading.Thread(target=ask, name="tiebeam-names", daemon=True).start()
+    threading.Thread(target=resolve, name="tiebeam-names", daemon=True).start()
     try:
         answer = answers.get(timeout=LOOK_UP_S)
     except queue.Empty:
-        return Broken(f"no nameserver knew {host} in {LOOK_UP_S:.0f} s", sent=False)
+        return SendFailure(f"no nameserver knew {host} in {LOOK_UP_S:.0f} s", sent=False)
     if isinstance(answer, OSError):
-        return Broken(f"cannot look up {host}: {answer}", sent=False)
+        return SendFailure(f"cannot look up {host}: {answer}", sent=False)
     return answer

@@ -1,4 +1,4 @@
-"""The cluster of a client without arguments, found as the command line finds it."""
+"""Finds the cluster for a client without arguments, in the same way as the command line."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from ._target import arguments_from_environment, member_url
 SOCKET = "/var/lib/tiebeam/tiebeam.sock"
 
 
-def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
-    """The constructor's arguments, and the socket if the cluster is reached by that.
+def find_cluster(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
+    """Returns the constructor's arguments, and the socket path if the local socket is used.
 
     Raises:
         ValueError: Neither variables, nor a login, nor a socket name a cluster.
     """
     if environ.get("TIEBEAM_URL") or environ.get("TIEBEAM_DEV"):
-        return _named(environ), None
-    cluster, kept = environ.get("TIEBEAM_CLUSTER"), _kept(environ)
-    if kept.get("url"):
-        return _arguments(_overridden(kept, environ)), None
+        return _from_variables(environ), None
+    cluster, saved = environ.get("TIEBEAM_CLUSTER"), _saved_login(environ)
+    if saved.get("url"):
+        return _arguments(_with_overrides(saved, environ)), None
     if cluster:
         raise ValueError(f"there is no login for the cluster {cluster}")
     socket = environ.get("TIEBEAM_SOCKET") or SOCKET
@@ -32,63 +32,69 @@ def find(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
     return {"urls": "https://localhost", "learn": False}, socket
 
 
-def _kept(environ: Mapping[str, str]) -> dict[str, list[str]]:
-    """What `tiebeam login` has written."""
+def _saved_login(environ: Mapping[str, str]) -> dict[str, list[str]]:
+    """Reads the settings saved by `tiebeam login`."""
     home = Path(environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "tiebeam"
     cluster = environ.get("TIEBEAM_CLUSTER")
     file = (home / "clusters" / cluster if cluster else home) / "client.yaml"
-    return _read(file.read_text(encoding="utf-8-sig")) if file.exists() else {}
+    return _parse_yaml(file.read_text(encoding="utf-8-sig")) if file.exists() else {}
 
 
-def _named(environ: Mapping[str, str]) -> dict[str, Any]:
-    """The cluster that the variables name. The kept login counts only if it is for that one."""
+def _from_variables(environ: Mapping[str, str]) -> dict[str, Any]:
+    """Arguments from the variables, plus the saved login if it is for the same cluster."""
     found = arguments_from_environment(environ)
     found["urls"] += environ.get("TIEBEAM_MEMBERS", "").replace(",", " ").split()
     if token_file := environ.get("TIEBEAM_TOKEN_FILE"):
         found.pop("password_file", None)
         found["token"] = Path(token_file).read_text(encoding="utf-8")
     try:
-        login = _arguments(_overridden(_kept(environ), environ))
+        login = _arguments(_with_overrides(_saved_login(environ), environ))
     except (KeyError, OSError, RuntimeError, ValueError):
-        # There is no login, or no home that can be read. The variables may be enough.
+        # No saved login, or no readable home directory. The variables may be enough.
         return found
     is_known = set(map(member_url, login["urls"])) & set(map(member_url, found["urls"]))
     return {**login, **found} if is_known and not environ.get("TIEBEAM_DEV") else found
 
 
-def _is_other_ca(named: list[str], kept: list[str]) -> bool:
-    files = [Path(name) for name in named + kept]
+def _is_other_ca(named: list[str], saved: list[str]) -> bool:
+    files = [Path(name) for name in named + saved]
     return len({file.read_bytes() if file.exists() else file for file in files}) > 1
 
 
-def _overridden(kept: dict[str, list[str]], environ: Mapping[str, str]) -> dict[str, list[str]]:
-    """Variables outweigh the kept login, whose secrets are never sent for another user or CA."""
+def _with_overrides(
+    saved: dict[str, list[str]], environ: Mapping[str, str]
+) -> dict[str, list[str]]:
+    """Overrides the saved login with variables. Drops its secrets if the user or CA differs."""
     secrets = {"password_file", "token_file"}
     names = {key: f"TIEBEAM_{key.upper()}" for key in ("ca", "user", *secrets)}
-    given = {key: [environ[name]] for key, name in names.items() if environ.get(name)}
-    is_other = given.get("user", kept.get("user")) != kept.get("user")
-    if given.keys() & secrets or is_other or _is_other_ca(given.get("ca", []), kept.get("ca", [])):
-        kept = {key: kept[key] for key in ("url", "members", "ca", "user") if key in kept}
-    return {**kept, **given}
+    overrides = {key: [environ[name]] for key, name in names.items() if environ.get(name)}
+    is_other_user = overrides.get("user", saved.get("user")) != saved.get("user")
+    if (
+        overrides.keys() & secrets
+        or is_other_user
+        or _is_other_ca(overrides.get("ca", []), saved.get("ca", []))
+    ):
+        saved = {key: saved[key] for key in ("url", "members", "ca", "user") if key in saved}
+    return {**saved, **overrides}
 
 
-def _arguments(kept: Mapping[str, list[str]]) -> dict[str, Any]:
-    one = {key: values[0] for key, values in kept.items() if values}
-    found: dict[str, Any] = {key: one[key] for key in ("ca", "user") if key in one}
-    places = kept["url"] + kept.get("members", [])
-    found["urls"] = [place if "://" in place else f"https://{place}" for place in places]
-    if "token_file" in one and Path(one["token_file"]).exists():
-        found["token"] = Path(one["token_file"]).read_text(encoding="utf-8")
-    elif "password_file" in one:
-        found["password_file"] = one["password_file"]
-    if "cert" in one and "key" in one:
-        found["cert"] = (one["cert"], one["key"])
+def _arguments(saved: Mapping[str, list[str]]) -> dict[str, Any]:
+    scalars = {key: values[0] for key, values in saved.items() if values}
+    found: dict[str, Any] = {key: scalars[key] for key in ("ca", "user") if key in scalars}
+    hosts = saved["url"] + saved.get("members", [])
+    found["urls"] = [host if "://" in host else f"https://{host}" for host in hosts]
+    if "token_file" in scalars and Path(scalars["token_file"]).exists():
+        found["token"] = Path(scalars["token_file"]).read_text(encoding="utf-8")
+    elif "password_file" in scalars:
+        found["password_file"] = scalars["password_file"]
+    if "cert" in scalars and "key" in scalars:
+        found["cert"] = (scalars["cert"], scalars["key"])
     return found
 
 
-def _read(text: str) -> dict[str, list[str]]:
-    """The YAML that `tiebeam login` writes: keys with a text or a list of texts."""
-    kept: dict[str, list[str]] = {}
+def _parse_yaml(text: str) -> dict[str, list[str]]:
+    """Parses the YAML subset that `tiebeam login` writes: strings and lists of strings."""
+    saved: dict[str, list[str]] = {}
     values: list[str] = []
     for line in map(str.strip, text.splitlines()):
         if not line or line.startswith(("#", "---")):
@@ -98,10 +104,10 @@ def _read(text: str) -> dict[str, list[str]]:
             raise ValueError("client.yaml is not as tiebeam login writes it; give `urls`")
         key, rest = match.groups()
         if key:
-            values = kept[key] = []
+            values = saved[key] = []
         items = rest.strip("[]").split(",") if rest.startswith("[") else [rest]
         values.extend(_scalar(item.strip()) for item in items if item.strip())
-    return kept
+    return saved
 
 
 def _scalar(text: str) -> str:

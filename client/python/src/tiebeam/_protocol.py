@@ -1,18 +1,18 @@
 """One call against the cluster: redirects, retries, deadline, login. Does no I/O of its own.
 
-A call is a generator. It yields what is to be done (`Send`, `Pause`), is sent what came of it
-(`Reply`, `Broken`), and returns the call's result. `Client` and `AsyncClient` only perform these
-steps, each in its own way; every decision is made here, once, and is tested without a network.
+A call is a generator. It yields steps (`Send`, `Pause`), receives their outcomes (`Reply`,
+`SendFailure`), and returns the call's result. `Client` and `AsyncClient` only perform the steps.
+All decisions are made here, so they can be tested without a network.
 
-The rules. A member that answers 302 names the master: the same POST goes there, at most
-`HOPS_MAX` times, and only over TLS that the cluster's CA vouches for. A member that cannot be
-reached, breaks off or answers 503 is passed over; after each round over all members the call
-pauses, longer each time, until its deadline. What was surely not begun may always be sent again.
-What may have been begun is sent again only if `Call.resend` allows it.
+A 302 response points to the master. The same POST is sent there, at most `HOPS_MAX` times, and only
+over TLS verified with the cluster's CA. A node that is unreachable, drops the connection or
+responds with 503 is skipped. After each round over all nodes the call backs off, until its
+deadline. A request that certainly did not start is always retried. A request that may have started
+is retried only if `Call.resend` allows it.
 
-After a call that was answered, once a minute, the master is asked for the other members, so that
-the client survives the loss of all that it was given (`Target.learn`). That read leaves no record,
-and its failure is nobody's concern.
+After a successful call, at most once a minute, the client asks the master for the other nodes, so
+that it survives the loss of all configured nodes (`Target.learn`). This read leaves no record, and
+its errors are ignored.
 """
 
 from __future__ import annotations
@@ -38,33 +38,35 @@ from ._version import __version__
 T = TypeVar("T")
 
 HOPS_MAX = 5
-"""Redirects that one attempt follows: masters change, but not five times while we ask."""
+"""Maximum redirects per attempt. The master is unlikely to change five times during one."""
 CONNECT_S = 5.0
-"""Time to connect and shake hands: more than any network in use needs."""
+"""Timeout for connecting and the TLS handshake, generous for any real network."""
 ATTEMPT_S = 12.0
-"""Time for an answer that does not wait for a job: a node may take 10 s to learn the outcome of
-what it proposed before it answers `outcome_unknown`."""
+"""Response timeout, excluding any wait for a job. A node may take 10 s to learn the outcome of a
+proposal before it responds with `outcome_unknown`.
+"""
 PAUSE_FIRST_S = 0.05
 """Pause after the first round in which no member answered; it doubles with each round."""
 PAUSE_MAX_S = 1.0
 """Longest pause: an election takes about as long."""
 LEARN_S = 2.0
-"""Time to ask for the members: it comes on top of a call that was answered already."""
+"""Timeout for node discovery. It is short because it delays a call that already has its result."""
 RETRY_AFTER_MAX_S = 5.0
-"""Longest `Retry-After` that is obeyed, so that no answer can put a client to sleep."""
+"""Upper limit on `Retry-After`, so that a response cannot stall the client."""
 
-_UNSETTLING = (errors.Forbidden, errors.InternalError, errors.ProtocolError)
-"""Errors that do not tell what became of an earlier attempt: its job may be there, and may be what
-took the right away."""
+_INCONCLUSIVE_ERRORS = (errors.Forbidden, errors.InternalError, errors.ProtocolError)
+"""Errors that leave the outcome of an earlier attempt unknown. That attempt may have created a job,
+and the job may even have revoked the caller's permission.
+"""
 
 
 class Resend(Enum):
     """When a call may be sent again."""
 
     FREELY = "freely"
-    """Always: it changes nothing, doing it twice is doing it once, or it has a `request_id`."""
+    """Always, because the call is read-only, is idempotent, or has a `request_id`."""
     UNSENT = "unsent"
-    """Only while it surely was not begun. If the answer is lost, `AnswerLost` is raised."""
+    """Only if the call certainly did not start. A lost response raises `AnswerLost`."""
 
 
 @dataclass(frozen=True)
@@ -98,8 +100,8 @@ class Reply:
 
 
 @dataclass(frozen=True)
-class Broken:
-    """No HTTP answer."""
+class SendFailure:
+    """A request that got no HTTP response."""
 
     reason: str
     sent: bool
@@ -124,10 +126,10 @@ class Call:
     login: bool = True
     """Whether the request carries the login."""
     ends_login: bool = False
-    """Whether it ends the login that it carries: then that is neither renewed nor used again."""
+    """Whether the call is a logout. If so, its token is neither renewed nor reused."""
     request_id: str | None = None
     budget_s: float | None = None
-    """Time for the whole call beyond `wait_s`; the client's own if `None`."""
+    """Timeout for the call in addition to `wait_s`. `None` selects the client's timeout."""
     uncertain: bool = field(default=False, init=False)
     """Set once an attempt may have been carried out without the answer being seen."""
     renewed: bool = field(default=False, init=False)
@@ -137,8 +139,8 @@ class Call:
 
 
 @dataclass(frozen=True)
-class _Miss:
-    """Why one attempt gave no final answer."""
+class _FailedAttempt:
+    """An attempt that ended without a final response."""
 
     url: str
     reason: str
@@ -147,7 +149,7 @@ class _Miss:
     certificate: bool = False
     masterless: bool = False
     refusal: errors.RpcError | None = None
-    """A retryable error of the master: no other member will say anything else now."""
+    """A retryable error from the master. Trying other nodes in this round would not help."""
 
 
 @dataclass(frozen=True)
@@ -156,7 +158,7 @@ class _Answer:
 
 
 class Protocol:
-    """The calls of one client: its members, its login, its idea of the time."""
+    """Runs the calls of one client, and holds its nodes, credentials and cluster clock."""
 
     def __init__(
         self,
@@ -181,33 +183,33 @@ class Protocol:
         """Carries out one call and returns its result."""
         budget_s = self.target.timeout_s if call.budget_s is None else call.budget_s
         deadline = self._monotonic() + budget_s
-        misses: dict[str, _Miss] = {}
+        attempts: dict[str, _FailedAttempt] = {}
         for round_number in itertools.count():
             for url in self.members.in_order():
                 asked_at = self._monotonic()
-                outcome = yield from self._ask(call, url, deadline)
+                outcome = yield from self._try_node(call, url, deadline)
                 if isinstance(outcome, _Answer):
                     if call.login and not call.ends_login:
-                        yield from self._learn()
+                        yield from self._discover_nodes()
                     return outcome.value
                 if outcome.sent:
-                    # A member that waited for a job, as it was asked to, took nobody's time.
+                    # Time spent in the requested long poll does not count against the deadline.
                     deadline += min(self._monotonic() - asked_at, call.wait_s)
-                misses.pop(outcome.url, None)
-                misses[outcome.url] = outcome
+                attempts.pop(outcome.url, None)
+                attempts[outcome.url] = outcome
                 if outcome.refusal is not None or self._monotonic() >= deadline:
                     break
-            pause_s = self._pause_s(round_number, misses)
-            hopeless = all(miss.certificate for miss in misses.values())
-            if hopeless or self._monotonic() + pause_s >= deadline:
-                raise _given_up(call, list(misses.values()))
+            pause_s = self._pause_s(round_number, attempts)
+            all_untrusted = all(attempt.certificate for attempt in attempts.values())
+            if all_untrusted or self._monotonic() + pause_s >= deadline:
+                raise _final_error(call, list(attempts.values()))
             yield Pause(pause_s)
         raise AssertionError("the rounds never end by themselves")
 
     def login(
         self, user: str, password: str, ttl_s: int | None, budget_s: float | None = None
     ) -> Steps[Login]:
-        """Asks for a token and uses it from now on. Asking twice leaves a token unused, no more."""
+        """Obtains a token and uses it from now on. A retry at worst leaves an unused token."""
         params: list[Any] = [user, password] if ttl_s is None else [user, password, ttl_s]
         answer = yield from self.run(
             Call("user_login", params, Resend.FREELY, login=False, budget_s=budget_s)
@@ -216,42 +218,42 @@ class Protocol:
         self.credentials.adopt(login, ttl_s)
         return login
 
-    def _learn(self) -> Steps[None]:
-        """Asks for the members, if it is time to."""
-        if not self.target.learn or not self.members.take_turn(self._monotonic()):
+    def _discover_nodes(self) -> Steps[None]:
+        """Refreshes the list of discovered nodes, if that is due."""
+        if not self.target.learn or not self.members.claim_discovery(self._monotonic()):
             return
         call = Call("job_exec", ["node_list", {"volatile": True}], Resend.FREELY, budget_s=LEARN_S)
         try:
             answer = yield from self.run(call)
         except errors.TiebeamError:
             return
-        self.members.learn(_urls_of(answer))
+        self.members.learn(_node_urls(answer))
 
-    def _ask(self, call: Call, url: str, deadline: float) -> Steps[_Answer | _Miss]:
-        """Asks one member, and whomever it redirects to."""
+    def _try_node(self, call: Call, url: str, deadline: float) -> Steps[_Answer | _FailedAttempt]:
+        """Sends the call to one node and follows its redirects."""
         address = f"{url}/"
         for _ in range(HOPS_MAX + 1):
             call_id = next(self._call_ids)
             reply = yield from self._send(call, address, call_id, deadline)
             member = origin(httpx.URL(address))
-            if isinstance(reply, Broken):
-                return self._broken(call, member, reply)
+            if isinstance(reply, SendFailure):
+                return self._on_send_failure(call, member, reply)
             self.clock.observe(reply.headers.get("date"))
             if reply.status == 302:
-                address = _redirected(address, reply)
+                address = _redirect_url(address, reply)
             elif reply.status == 401:
                 yield from self._renew(call, deadline)
             elif reply.status == 503:
                 self.members.avoid(member)
-                return _Miss(member, "no master", _retry_after_s(reply), masterless=True)
+                return _FailedAttempt(member, "no master", _retry_after_s(reply), masterless=True)
             else:
                 self.members.prefer(member)
-                return self._answer(call, member, reply, call_id)
-        return _Miss(url, f"more than {HOPS_MAX} redirects")
+                return self._handle_reply(call, member, reply, call_id)
+        return _FailedAttempt(url, f"more than {HOPS_MAX} redirects")
 
     def _send(
         self, call: Call, address: str, call_id: int, deadline: float
-    ) -> Steps[Reply | Broken]:
+    ) -> Steps[Reply | SendFailure]:
         headers = {
             "accept": "application/json",
             "content-type": "application/json",
@@ -263,7 +265,7 @@ class Protocol:
         left_s = max(deadline - self._monotonic(), 0.001)
         answer_s = left_s
         if call.resend is Resend.FREELY:
-            # A member that hangs must not use up the time in which another would answer.
+            # Limit the attempt, so that a hung node leaves time to try another.
             answer_s = min(left_s, ATTEMPT_S)
         reply = yield Send(
             url=address,
@@ -272,23 +274,25 @@ class Protocol:
             connect_s=min(left_s, CONNECT_S),
             answer_s=call.wait_s + answer_s,
         )
-        if not isinstance(reply, (Reply, Broken)):
-            raise TypeError("a Send is answered by a Reply or by Broken")
+        if not isinstance(reply, (Reply, SendFailure)):
+            raise TypeError("a Send is answered by a Reply or a SendFailure")
         return reply
 
-    def _broken(self, call: Call, member: str, broken: Broken) -> _Miss:
+    def _on_send_failure(self, call: Call, member: str, failure: SendFailure) -> _FailedAttempt:
         self.members.avoid(member)
-        miss = _Miss(member, broken.reason, sent=broken.sent, certificate=broken.certificate)
-        if broken.sent:
+        attempt = _FailedAttempt(
+            member, failure.reason, sent=failure.sent, certificate=failure.certificate
+        )
+        if failure.sent:
             call.uncertain = True
             if call.resend is Resend.UNSENT:
-                raise _given_up(call, [miss])
-        return miss
+                raise _final_error(call, [attempt])
+        return attempt
 
     def _renew(self, call: Call, deadline: float) -> Steps[None]:
-        """Logs in again after a 401 to a token of ours; else the login is wrong."""
+        """Handles a 401 by renewing the client's own token. Raises if that is not possible."""
         if call.login and call.authorization != self.credentials.header():
-            return  # another thread has logged in or out since: what holds now is sent
+            return  # another thread has logged in or out, so retry with the current credentials
         renewal = None if call.ends_login else self.credentials.renewal()
         try:
             if renewal is None or call.renewed or not call.login:
@@ -298,14 +302,16 @@ class Protocol:
         except errors.TiebeamError as error:
             if not call.uncertain or call.request_id is None:
                 raise
-            # The job that may have been made may be what changed the login.
+            # An earlier attempt may have created a job that invalidated the login.
             raise errors.AnswerLost(
                 f"{call.method} was sent, its answer did not come, and the login holds no more",
                 getattr(error, "failures", ()),
                 call.request_id,
             ) from error
 
-    def _answer(self, call: Call, member: str, reply: Reply, call_id: int) -> _Answer | _Miss:
+    def _handle_reply(
+        self, call: Call, member: str, reply: Reply, call_id: int
+    ) -> _Answer | _FailedAttempt:
         try:
             if reply.status != 200:
                 raise _http_error(reply)
@@ -313,10 +319,14 @@ class Protocol:
         except errors.TiebeamError as error:
             if isinstance(error, errors.OutcomeUnknown):
                 call.uncertain = True
-            # The node knows whether a repetition is safe: it says so in `retryable`.
+            # The node reports in `retryable` whether a retry is safe.
             if isinstance(error, errors.RpcError) and error.retryable:
-                return _Miss(member, error.name, _retry_after_s(reply), refusal=error)
-            if not call.uncertain or call.request_id is None or not isinstance(error, _UNSETTLING):
+                return _FailedAttempt(member, error.name, _retry_after_s(reply), refusal=error)
+            if (
+                not call.uncertain
+                or call.request_id is None
+                or not isinstance(error, _INCONCLUSIVE_ERRORS)
+            ):
                 raise
             raise errors.AnswerLost(
                 f"{call.method} was sent, its answer did not come; sent again: {error}",
@@ -324,17 +334,17 @@ class Protocol:
                 call.request_id,
             ) from error
 
-    def _pause_s(self, round_number: int, misses: dict[str, _Miss]) -> float:
-        """Half of a growing pause, and a random part of the other half against herds."""
+    def _pause_s(self, round_number: int, attempts: dict[str, _FailedAttempt]) -> float:
+        """Exponential backoff, with half of it randomized to avoid a thundering herd."""
         longest_s = min(PAUSE_FIRST_S * 2.0 ** min(round_number, 16), PAUSE_MAX_S)
         pause_s = longest_s * (0.5 + self._jitter() / 2)
-        # A member that answers 503 knows best, unless another one may still have a master.
-        asked_s = min((miss.pause_s for miss in misses.values()), default=0.0)
-        return max(pause_s, asked_s)
+        # Obey `Retry-After` only if all nodes sent it, because another node may have a master.
+        retry_after_s = min((attempt.pause_s for attempt in attempts.values()), default=0.0)
+        return max(pause_s, retry_after_s)
 
 
-def _urls_of(answer: Any) -> list[str]:
-    """The members' addresses in a result of `node_list`; what is none is left out."""
+def _node_urls(answer: Any) -> list[str]:
+    """Extracts the node URLs from a `node_list` result, skipping invalid addresses."""
     output = answer.get("result_output") if isinstance(answer, dict) else None
     urls = []
     for node in output.values() if isinstance(output, dict) else ():
@@ -347,15 +357,15 @@ def _urls_of(answer: Any) -> list[str]:
     return urls
 
 
-def _redirected(address: str, reply: Reply) -> str:
+def _redirect_url(address: str, reply: Reply) -> str:
     try:
-        there = httpx.URL(address).join(reply.headers.get("location", ""))
+        location = httpx.URL(address).join(reply.headers.get("location", ""))
     except httpx.InvalidURL:
         raise errors.ProtocolError("a redirect to something that is no URL") from None
-    if there.scheme != "https" or not there.host:
+    if location.scheme != "https" or not location.host:
         raise errors.InsecureRedirect("a redirect to an address that is not https")
-    # A login in the address is not ours, and must not replace ours.
-    return origin(there) + there.raw_path.decode("ascii")
+    # Drop any credentials in the redirect URL, so that they cannot replace the client's.
+    return origin(location) + location.raw_path.decode("ascii")
 
 
 def _retry_after_s(reply: Reply) -> float:
@@ -364,35 +374,37 @@ def _retry_after_s(reply: Reply) -> float:
 
 
 def _http_error(reply: Reply) -> errors.TiebeamError:
-    said = " ".join(reply.body[:500].decode("utf-8", "replace").split())[:200]
+    body_text = " ".join(reply.body[:500].decode("utf-8", "replace").split())[:200]
     if reply.status == 403:
-        return errors.Forbidden(said or "refused by the node")
+        return errors.Forbidden(body_text or "refused by the node")
     if reply.status == 413:
-        return errors.TooLarge(said or "the request is too large")
-    more = f": {said}" if said else ""
+        return errors.TooLarge(body_text or "the request is too large")
+    more = f": {body_text}" if body_text else ""
     return errors.ProtocolError(f"the node answered with HTTP status {reply.status}{more}")
 
 
-def _given_up(call: Call, misses: list[_Miss]) -> errors.TiebeamError:
-    """The error that tells most about a call that ran out of time or may not be repeated."""
-    refusal = misses[-1].refusal
+def _final_error(call: Call, attempts: list[_FailedAttempt]) -> errors.TiebeamError:
+    """The most informative error for a call that timed out or may not be retried."""
+    refusal = attempts[-1].refusal
     lost = call.uncertain and (call.resend is Resend.UNSENT or call.request_id is not None)
-    # That the master is busy now says nothing of an attempt whose answer was lost.
+    # A busy error must not hide an earlier attempt whose response was lost.
     if refusal is not None and (not lost or isinstance(refusal, errors.OutcomeUnknown)):
         refusal.request_id = refusal.request_id or call.request_id
         return refusal
-    failures = [errors.MemberFailure(miss.url, miss.reason) for miss in misses]
-    told = "; ".join(f"{url}: {reason}" for url, reason in failures)
+    failures = [errors.MemberFailure(attempt.url, attempt.reason) for attempt in attempts]
+    summary = "; ".join(f"{url}: {reason}" for url, reason in failures)
     if lost:
         return errors.AnswerLost(
-            f"{call.method} was sent, its answer did not come ({told})", failures, call.request_id
+            f"{call.method} was sent, its answer did not come ({summary})",
+            failures,
+            call.request_id,
         )
-    if all(miss.certificate for miss in misses):
+    if all(attempt.certificate for attempt in attempts):
         return errors.CertificateRejected(
-            f"no member's certificate can be verified ({told})", failures
+            f"no member's certificate can be verified ({summary})", failures
         )
-    if any(miss.masterless for miss in misses):
-        error = errors.NoMaster(f"the cluster has no master ({told})", retryable=True)
+    if any(attempt.masterless for attempt in attempts):
+        error = errors.NoMaster(f"the cluster has no master ({summary})", retryable=True)
         error.failures = tuple(failures)
         return error
-    return errors.Unreachable(f"no member answered ({told})", failures)
+    return errors.Unreachable(f"no member answered ({summary})", failures)

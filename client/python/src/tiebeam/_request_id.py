@@ -1,8 +1,8 @@
 """Idempotency keys: UUIDv7 whose time is the cluster's, not this machine's.
 
-The cluster refuses a key that is older than the oldest one it remembers, by the time inside the
-key. A client with a slow clock would be refused for no fault of its own calls; so the time comes
-from the `Date` of the newest answer, carried on by the monotonic clock.
+The cluster rejects a key whose timestamp is older than the oldest key it retains. A client with a
+slow clock would have valid calls rejected, so the timestamp comes from the `Date` header of the
+latest response, advanced by the monotonic clock.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Callable
 
 
 class ClusterClock:
-    """What the time is for the cluster. Safe to share between threads."""
+    """An estimate of the cluster's current time. Safe to share between threads."""
 
     def __init__(
         self,
@@ -26,10 +26,10 @@ class ClusterClock:
         self._wall = wall
         self._monotonic = monotonic
         self._lock = threading.Lock()
-        self._seen: tuple[float, float] | None = None
+        self._last_sample: tuple[float, float] | None = None
 
     def observe(self, date: str | None) -> None:
-        """Takes the time from an answer's `Date` header; what is not a date is left alone."""
+        """Sets the clock from a response's `Date` header. Ignores an invalid date."""
         if not date:
             return
         try:
@@ -37,16 +37,16 @@ class ClusterClock:
         except (TypeError, ValueError, IndexError):
             return
         with self._lock:
-            self._seen = (seconds, self._monotonic())
+            self._last_sample = (seconds, self._monotonic())
 
     def now_ms(self) -> int:
-        """Milliseconds since 1970; by this machine's clock until an answer was seen."""
+        """Milliseconds since 1970. Uses the local clock until the first response arrives."""
         with self._lock:
-            seen = self._seen
-        if seen is None:
+            sample = self._last_sample
+        if sample is None:
             return int(self._wall() * 1000)
-        seconds, at = seen
-        return int((seconds + self._monotonic() - at) * 1000)
+        seconds, sampled_at = sample
+        return int((seconds + self._monotonic() - sampled_at) * 1000)
 
 
 def request_id(clock: ClusterClock) -> str:

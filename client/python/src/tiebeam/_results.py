@@ -1,4 +1,4 @@
-"""What calls return: the wire's objects as immutable, typed values.
+"""Immutable, typed results of calls.
 
 Nothing here asks the cluster. Values that may be secret (a token, a job's output, which may be a
 join token or a one-time password) are left out of every `repr`.
@@ -39,7 +39,7 @@ _FAILURES: dict[int, type[errors.JobFailed]] = {
 
 
 class Plan(TypedDict, total=False):
-    """What a dry run would do."""
+    """The changes that a dry run predicts."""
 
     base_revision: int
     diff: list[dict[str, Any]]
@@ -48,7 +48,7 @@ class Plan(TypedDict, total=False):
 
 
 class JobRecord(TypedDict, total=False):
-    """Everything that is kept of a job: the fields of its job file, absent ones left out."""
+    """A job's record, with the fields of its job file. Absent fields are omitted."""
 
     format: int
     job: str
@@ -71,7 +71,7 @@ class JobRecord(TypedDict, total=False):
 
 @dataclass(frozen=True)
 class JobResult:
-    """How a job ended, or that it has not ended yet."""
+    """The outcome of a job, or the fact that it is still running."""
 
     code: int
     """0 is ok; see `ResultCode`."""
@@ -89,11 +89,11 @@ class JobResult:
     nodes_pending: tuple[int, ...] = ()
     """Members that had not applied the change when it was committed."""
     plan: Plan | None = field(default=None, repr=False)
-    """What a dry run would do."""
+    """The changes that a dry run predicts."""
 
     @classmethod
     def from_wire(cls, value: Any) -> JobResult:
-        """Reads a result object; raises `ProtocolError` if it is none."""
+        """Parses a result object. Raises `ProtocolError` if it is malformed."""
         result = _mapping(value, "a result object")
         try:
             return cls(
@@ -107,8 +107,8 @@ class JobResult:
                 nodes_pending=tuple(map(int, result.get("result_nodes_pending") or ())),
                 plan=result.get("result_plan"),
             )
-        except (KeyError, TypeError, ValueError) as wrong:
-            raise errors.ProtocolError("not a result object") from wrong
+        except (KeyError, TypeError, ValueError) as cause:
+            raise errors.ProtocolError("not a result object") from cause
 
     @property
     def ok(self) -> bool:
@@ -137,7 +137,7 @@ class JobDescription:
     """Parameters that must be given: `{name: {desc, type}}`."""
     optional: Mapping[str, Mapping[str, str]]
     substitutes: Mapping[str, Sequence[str]]
-    """Parameters that may stand for another: `{name: [other, …]}`."""
+    """Parameters that can substitute for another: `{name: [other, …]}`."""
     allowed_users: tuple[str, ...]
     allowed_groups: tuple[str, ...]
     examples: tuple[Mapping[str, Any], ...]
@@ -147,7 +147,7 @@ class JobDescription:
     schema: Mapping[str, Any] = field(default_factory=dict, repr=False)
     """JSON Schema of the parameters."""
     since: str = ""
-    """The version that brought the job."""
+    """The version that introduced the job."""
     text: str = field(default="", repr=False)
     """The long description, Markdown."""
 
@@ -161,7 +161,7 @@ class JobDescription:
             raise errors.UnknownJob(str(details))
         if not isinstance(details, list) or len(details) < 7:
             raise errors.ProtocolError("not a job description")
-        # ConfD describes a job with the first seven; the others are Tiebeam's own.
+        # The first seven fields are ConfD's. The others are Tiebeam's extensions.
         details = details + ["", "", {}, "", ""][len(details) - 7 :]
         return cls(
             name=name,
@@ -182,7 +182,7 @@ class JobDescription:
 
 @dataclass(frozen=True)
 class Login:
-    """A token that stands for a login. Neither `repr` nor `str` shows it."""
+    """A session token. Neither `repr` nor `str` shows it."""
 
     token: str = field(repr=False)
     expires: str | None = None
@@ -191,12 +191,12 @@ class Login:
 
 @dataclass(frozen=True)
 class Identity:
-    """Who the cluster takes the caller for."""
+    """The identity under which the caller is authenticated."""
 
     user: str
     groups: tuple[str, ...]
     via: str
-    """How the caller proved it, such as `basic` or `token`."""
+    """The authentication method, such as `basic` or `token`."""
     expires: str | None = None
 
 
@@ -207,21 +207,21 @@ class Event:
     kind: str
     """`stage`, `command`, `progress`, `config`, `node` or `master`."""
     cursor: str | None
-    """Its place among all events; `None` for progress, which is not kept."""
+    """The event's position in the stream. `None` for progress events, which are not retained."""
     job: str | None
     stage: str | None
     revision: int | None
     fields: Mapping[str, Any] = field(repr=False)
-    """The whole event as it came."""
+    """All fields of the event, as received."""
 
 
 @dataclass(frozen=True)
 class Gap:
-    """A place in the stream where events are missing: they are no longer kept.
+    """A range of events that is missing because the cluster no longer retains it.
 
-    `first` is the cursor behind which they are missing, `last` that of the first event that is
-    there again. Both are `None` if the client lost its connection before it had seen any cursor, so
-    that nobody can say what was missed, or whether anything was.
+    `first` is the cursor after which events are missing, and `last` is the cursor of the next
+    available event. Both are `None` if the connection was lost before the client had received a
+    cursor. In that case it is unknown whether any events were missed.
     """
 
     first: str | None
@@ -233,13 +233,13 @@ def event_from_wire(value: Any) -> Event | Gap:
     event = _mapping(value, "an event")
     gap = event.get("gap")
     if isinstance(gap, Mapping):
-        return Gap(first=_text(gap.get("from")), last=_text(gap.get("to")))
+        return Gap(first=_optional_str(gap.get("from")), last=_optional_str(gap.get("to")))
     revision = event.get("revision")
     return Event(
         kind=str(event.get("kind", "")),
-        cursor=_text(event.get("cursor")),
-        job=_text(event.get("job")),
-        stage=_text(event.get("stage")),
+        cursor=_optional_str(event.get("cursor")),
+        job=_optional_str(event.get("job")),
+        stage=_optional_str(event.get("stage")),
         revision=revision if isinstance(revision, int) else None,
         fields=event,
     )
@@ -251,7 +251,7 @@ def login_from_wire(value: Any) -> Login:
     token = answer.get("token")
     if not isinstance(token, str):
         raise errors.ProtocolError("a login without a token")
-    return Login(token=token, expires=_text(answer.get("expires")))
+    return Login(token=token, expires=_optional_str(answer.get("expires")))
 
 
 def identity_from_wire(value: Any) -> Identity:
@@ -261,7 +261,7 @@ def identity_from_wire(value: Any) -> Identity:
         user=str(answer.get("user", "")),
         groups=tuple(map(str, answer.get("groups") or ())),
         via=str(answer.get("via", "")),
-        expires=_text(answer.get("expires")),
+        expires=_optional_str(answer.get("expires")),
     )
 
 
@@ -271,5 +271,5 @@ def _mapping(value: Any, what: str) -> Mapping[str, Any]:
     raise errors.ProtocolError(f"not {what}")
 
 
-def _text(value: Any) -> str | None:
+def _optional_str(value: Any) -> str | None:
     return None if value is None else str(value)

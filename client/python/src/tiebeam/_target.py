@@ -1,4 +1,4 @@
-"""Which cluster, and as whom: the constructor's arguments, checked once, and the environment.
+"""Validated connection settings and credentials, from arguments or the environment.
 
 This module owns the passwords and tokens of a client. They leave it only as the header of a
 request and never by `repr`.
@@ -44,7 +44,7 @@ class Credentials:
         return f"Credentials(user={self.user!r})"
 
     def header(self) -> str | None:
-        """The `Authorization` header; `None` if a client certificate has to do."""
+        """The `Authorization` header, or `None` if only a client certificate can authenticate."""
         with self._lock:
             if self._token is not None:
                 return f"Bearer {self._token}"
@@ -59,7 +59,7 @@ class Credentials:
             self._token, self._ttl_s, self._from_login = login.token, ttl_s, True
 
     def forget(self, token: str | None = None) -> None:
-        """Stops sending the token: this one, or whichever it is."""
+        """Discards the current token if it equals `token`, or unconditionally without `token`."""
         with self._lock:
             if token is None or token == self._token:
                 self._token, self._from_login = None, False
@@ -89,7 +89,7 @@ class Credentials:
 
 @dataclass(frozen=True)
 class Target:
-    """A cluster as one client sees it."""
+    """The connection settings for one cluster."""
 
     urls: tuple[str, ...]
     """`https://host:port` of each configured member, without a path."""
@@ -128,7 +128,7 @@ def target(
         password = Path(password_file).read_text(encoding="utf-8").rstrip("\r\n")
     if token is not None:
         token = token.strip()
-        # What no header can hold would stand in the text of the failure.
+        # Check here, because the error for an invalid header value would reveal the token.
         if not re.fullmatch("[!-~]+", token):
             raise ValueError("`token` is not one that `login` returned")
     members = tuple(dict.fromkeys(map(member_url, [urls] if isinstance(urls, str) else urls)))
@@ -141,8 +141,8 @@ def target(
 def arguments_from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     """The constructor's arguments as the `TIEBEAM_*` variables give them.
 
-    `TIEBEAM_DEV` names the `dev.json` of a development cluster. It adds the other members of the
-    cluster that `TIEBEAM_URL` belongs to, and what the other variables leave open.
+    `TIEBEAM_DEV` names the `dev.json` of a development cluster. That file adds the other nodes of
+    the cluster at `TIEBEAM_URL`, and defaults for unset variables.
 
     Raises:
         ValueError: Neither `TIEBEAM_URL` nor `TIEBEAM_DEV` is set.
@@ -173,16 +173,16 @@ def arguments_from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
 
 
 def origin(url: httpx.URL) -> str:
-    """`https://host:port` of a URL, in one spelling."""
+    """The normalized `https://host:port` of a URL."""
     host = f"[{url.host}]" if ":" in url.host else url.host
     return f"{url.scheme}://{host}:{url.port or (443 if url.scheme == 'https' else 80)}"
 
 
 def member_url(text: str) -> str:
-    """The URL of a member in one spelling.
+    """Validates and normalizes a node's URL.
 
     Raises:
-        ValueError: The text is not one.
+        ValueError: The string is not a valid node URL.
     """
     try:
         url = httpx.URL(text if "://" in text else f"https://{text}")
@@ -195,7 +195,7 @@ def member_url(text: str) -> str:
         raise ValueError("a member's URL is https://host:port: Tiebeam speaks TLS only")
     if url.path not in ("", "/") or url.query or url.fragment:
         raise ValueError("a member's URL has no path")
-    # httpx takes `:443` for no port at all, so the text decides whether one was given.
+    # httpx reports `:443` as no port, so check the string for an explicit port.
     if url.port is None and not text.rstrip("/").endswith(":443"):
         url = url.copy_with(port=PORT_DEFAULT)
     return origin(url)

@@ -1,6 +1,6 @@
-// All jobs by their groups.
+// The job catalogue: all job types, by group.
 
-import { address } from "../address.js";
+import { pageUrl } from "../address.js";
 import { call } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { card, prose } from "../view/widgets.js";
@@ -11,56 +11,56 @@ const BATCH_MAX = 100;
 /** @typedef {{name: string, summary: string, group: string}} Entry */
 
 /** @returns {Promise<Entry[]>} */
-async function entries() {
+async function loadEntries() {
   /** @type {string[]} */
   const names = await call("job_list");
   const calls = names.map((name) => ({ methodName: "job_desc", params: [name] }));
   const answers = [];
   while (calls.length)
     answers.push(...(await call("system.multicall", [calls.splice(0, BATCH_MAX)])));
-  return answers.map(([[, details]], at) => ({
-    name: names[at],
+  return answers.map(([[, details]], index) => ({
+    name: names[index],
     summary: details[0],
     group: details[8],
   }));
 }
 
 /** @param {Entry} job */
-const line = ({ name, summary }) =>
+const jobEntry = ({ name, summary }) =>
   html`<p>
-    <a href=${address(`start/${name}`)}>${name}</a><br /><small>${prose(summary)}</small>
+    <a href=${pageUrl(`start/${name}`)}>${name}</a><br /><small>${prose(summary)}</small>
   </p>`;
 
-/** @param {import("../address.js").Place} place @returns {import("../address.js").Page} */
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function catalogue({ draw }) {
   /** @type {Entry[]} */
-  let all = [];
-  let wanted = "";
+  let allJobs = [];
+  let search = "";
   /** @param {Event} event */
-  const narrow = (event) => {
-    wanted = /** @type {HTMLInputElement} */ (event.target).value.toLowerCase();
+  const onSearch = (event) => {
+    search = /** @type {HTMLInputElement} */ (event.target).value.toLowerCase();
     draw();
   };
   return {
     title: "Start a job",
-    ignoresNews: true,
+    ignoresEvents: true,
     async load() {
-      all = await entries();
+      allJobs = await loadEntries();
       return 600_000;
     },
     view() {
-      const found = all.filter((job) =>
-        Object.values(job).join(" ").toLowerCase().includes(wanted),
+      const matches = allJobs.filter((job) =>
+        Object.values(job).join(" ").toLowerCase().includes(search),
       );
-      const groups = [...new Set(found.map((job) => job.group))].sort();
+      const groups = [...new Set(matches.map((job) => job.group))].sort();
       return html`<h1>Start a job</h1>
         <div class="field" role="search">
-          <label>Find a job <input type="search" @input=${narrow} /></label>
+          <label>Find a job <input type="search" @input=${onSearch} /></label>
         </div>
-        ${all.length && !found.length ? html`<p class="dim">No job fits.</p>` : null}
+        ${allJobs.length && !matches.length ? html`<p class="dim">No matching jobs.</p>` : null}
         <div class="columns">
           ${groups.map((group) =>
-            card(group, found.filter((job) => job.group === group).map(line)),
+            card(group, matches.filter((job) => job.group === group).map(jobEntry)),
           )}
         </div>`;
     },

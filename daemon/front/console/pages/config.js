@@ -1,17 +1,18 @@
-// The configuration below a path: values with their origin, changes, and two revisions.
+// The configuration page for a path: values with their last change, the change log, and a diff of
+// two revisions.
 
-import { address } from "../address.js";
-import { Refusal, read, readOrRefuse, whyNot } from "../api.js";
+import { pageUrl } from "../address.js";
+import { Refusal, read, readOrThrow, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { typed } from "../view/field.js";
-import { isMap, isSecret, visible } from "../view/json.js";
-import { time, zoned } from "../view/time.js";
-import { LOG, code, diff } from "../view/value.js";
-import { ACTIONS, action, card, filter, jobLink, table } from "../view/widgets.js";
+import { toFormInputs } from "../view/field.js";
+import { isMap, isSecret, escapeInvisible } from "../view/json.js";
+import { time, withZone } from "../view/time.js";
+import { LOG_COLUMNS, code, diff } from "../view/value.js";
+import { ACTIONS, jobButton, card, filterForm, jobLink, table } from "../view/widgets.js";
 
-/** A larger tree shows one level. */
+/** A tree with more leaves than this shows only its top level. */
 const UNFOLDED_MAX = 60;
-const ROLLED_BACK = /^(app|users|groups|settings|schemas|ssl)?(\/|$)/;
+const ROLLBACK_PATHS = /^(app|users|groups|settings|schemas|ssl)?(\/|$)/;
 
 /** @typedef {{path: string, name: string, value: unknown}} Row */
 
@@ -32,29 +33,29 @@ function unfold(row, depth) {
 }
 
 /** The newest change at or below each path. @param {Record<string, any>} blame */
-function newest(blame) {
-  const found = new Map();
+function latestChanges(blame) {
+  const latest = new Map();
   for (const [leaf, change] of Object.entries(blame)) {
     for (let path = leaf; path; path = path.slice(0, Math.max(0, path.lastIndexOf("/")))) {
-      if (!(found.get(path)?.revision > change.revision)) found.set(path, change);
+      if (!(latest.get(path)?.revision > change.revision)) latest.set(path, change);
     }
   }
-  return found;
+  return latest;
 }
 
 /**
  * @param {string} path
  * @param {unknown} value
  * @param {Record<string, any>} blame
- * @param {string} whyNotSet
+ * @param {string} setDenial
  */
-function values(path, value, blame, whyNotSet) {
-  const [top, by] = [{ path, name: "", value }, newest(blame)];
+function valueTable(path, value, blame, setDenial) {
+  const [top, latest] = [{ path, name: "", value }, latestChanges(blame)];
   const leaves = value === undefined || JSON.stringify(value) === "{}" ? [] : unfold(top, Infinity);
   /** @param {Row} row */
   const edit = ({ path, value }) =>
     path.startsWith("app/") && !isBranch(value)
-      ? action("Edit", "config_set", typed({ path, value }), whyNotSet)
+      ? jobButton("Edit", "config_set", toFormInputs({ path, value }), setDenial)
       : null;
   const count = (/** @type {number} */ entries) =>
     html`<small>${entries} ${entries === 1 ? "entry" : "entries"}</small>`;
@@ -63,16 +64,18 @@ function values(path, value, blame, whyNotSet) {
       {
         head: "Name",
         cell: (row) =>
-          html`<a href=${address(`config/${row.path}`)}>${visible(row.name || row.path)}</a>`,
+          html`<a href=${pageUrl(`config/${row.path}`)}
+            >${escapeInvisible(row.name || row.path)}</a
+          >`,
       },
       {
         head: "Value",
         cell: (row) =>
           isBranch(row.value) ? count(Object.keys(row.value).length) : code(row.value),
       },
-      { head: "User", cell: (row) => by.get(row.path)?.user, wide: true },
-      { head: zoned("Changed"), cell: (row) => time(by.get(row.path)?.time), wide: true },
-      { head: "Job", cell: (row) => jobLink(by.get(row.path)?.job), wide: true },
+      { head: "User", cell: (row) => latest.get(row.path)?.user, wide: true },
+      { head: withZone("Changed"), cell: (row) => time(latest.get(row.path)?.time), wide: true },
+      { head: "Job", cell: (row) => jobLink(latest.get(row.path)?.job), wide: true },
       { head: ACTIONS, cell: edit },
     ],
     path && leaves.length <= UNFOLDED_MAX ? leaves : unfold(top, 1),
@@ -80,42 +83,52 @@ function values(path, value, blame, whyNotSet) {
   );
 }
 
-/** @param {string} path @param {any[]} log @param {string} whyNotBack */
-function changes(path, log, whyNotBack) {
+/** @param {string} path @param {any[]} log @param {string} rollbackDenial */
+function changeTable(path, log, rollbackDenial) {
   /** @param {any} row */
   const buttons = ({ revision }) =>
     revision === log[0].revision
       ? html`<small>current</small>`
       : html`<div class="row">
-          <a class="button" href=${address(`config/${path}`, { from: revision })}>Compare</a>
+          <a class="button" href=${pageUrl(`config/${path}`, { from: revision })}>Compare</a>
           ${
-            ROLLED_BACK.test(path)
-              ? action("Roll back to this", "config_rollback", { revision, path }, whyNotBack)
+            ROLLBACK_PATHS.test(path)
+              ? jobButton(
+                  "Roll back to this",
+                  "config_rollback",
+                  { revision, path },
+                  rollbackDenial,
+                )
               : null
           }
         </div>`;
-  return table([...LOG, { head: ACTIONS, cell: buttons }], log, "No change is known.");
+  return table([...LOG_COLUMNS, { head: ACTIONS, cell: buttons }], log, "No recorded changes.");
 }
 
 /** @param {string} path @param {Record<string, string>} query */
 async function comparison(path, { from, to }) {
   /** @type {any[]} */
   const all = await read("config_diff", { from, to });
-  const here = all.filter((change) => covers(path, change.path) || covers(change.path, path));
-  return card("Two revisions", diff(here, `Revision ${from}`, to ? `Revision ${to}` : "Now"));
+  const relevant = all.filter((change) => covers(path, change.path) || covers(change.path, path));
+  return card("Two revisions", diff(relevant, `Revision ${from}`, to ? `Revision ${to}` : "Now"));
 }
 
-/** A path that was deleted still has its changes. @param {unknown} error */
-const absent = (error) =>
+/**
+ * Ignores the error for a missing path, because a deleted path still has a change log.
+ * @param {unknown} error
+ */
+const ignoreMissing = (error) =>
   error instanceof Refusal && !error.data.name ? undefined : Promise.reject(error);
 
-/** @param {import("../address.js").Place} place @returns {import("../address.js").Page} */
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function config({ rest: path, query }) {
   const names = path.split("/").filter(Boolean);
-  const crumbs = ["Configuration", ...names].map((name, at) =>
-    at === names.length
-      ? visible(name)
-      : html`<a href=${address(["config", ...names.slice(0, at)].join("/"))}>${visible(name)}</a>
+  const crumbs = ["Configuration", ...names].map((name, index) =>
+    index === names.length
+      ? escapeInvisible(name)
+      : html`<a href=${pageUrl(["config", ...names.slice(0, index)].join("/"))}
+            >${escapeInvisible(name)}</a
+          >
           / `,
   );
   /** @type {unknown} */
@@ -127,45 +140,47 @@ export function config({ rest: path, query }) {
       html`<h1>${crumbs}</h1>
         ${content}`,
     async load() {
-      const asked = { path: path || undefined, limit: 20, values: true };
-      const log = await readOrRefuse("config_log", asked);
+      const params = { path: path || undefined, limit: 20, values: true };
+      const log = await readOrThrow("config_log", params);
       if (log[0]?.revision === revision) return 20_000;
-      const [value, blame, set, back] = await Promise.all([
-        read("config_get", { path }).catch(absent),
-        read("config_blame", { path }).catch(absent),
-        whyNot("config_set"),
-        whyNot("config_rollback"),
+      const [value, blame, setDenial, rollbackDenial] = await Promise.all([
+        read("config_get", { path }).catch(ignoreMissing),
+        read("config_blame", { path }).catch(ignoreMissing),
+        denialReason("config_set"),
+        denialReason("config_rollback"),
       ]);
       const below = !path || isMap(value) ? `${path || "app"}/` : path;
       content = html`<div class="row">
           ${
             !path || covers("app", path)
-              ? action("Set a value", "config_set", { path: below }, set)
+              ? jobButton("Set a value", "config_set", { path: below }, setDenial)
               : html`<small
-                  >This section is changed by <a href=${address("start")}>its own jobs</a>.</small
+                  >This section is changed by <a href=${pageUrl("start")}>its own jobs</a>.</small
                 >`
           }
           ${
             path
               ? null
-              : html`<small>Your own values go below <code>app</code>. Jobs keep the rest.</small>`
+              : html`<small
+                  >Your own values go below <code>app</code>. Jobs manage the rest.</small
+                >`
           }
           ${
             path.startsWith("app/") && value !== undefined
-              ? action("Delete", "config_delete", { path }, set)
+              ? jobButton("Delete", "config_delete", { path }, setDenial)
               : null
           }
         </div>
         ${query.from && (await comparison(path, query))}
-        ${card("Values", values(path, value, blame ?? {}, set))}
+        ${card("Values", valueTable(path, value, blame ?? {}, setDenial))}
         ${card("Changes", [
-          filter(
+          filterForm(
             `config/${path}`,
             query,
             { from: "revision", to: "newest" },
             "Show the difference",
           ),
-          changes(path, log, back),
+          changeTable(path, log, rollbackDenial),
         ])}`;
       revision = log[0]?.revision;
       return 20_000;

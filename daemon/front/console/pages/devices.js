@@ -1,15 +1,15 @@
-// The table of `device_status`, the worst first.
+// The devices page: the table from `device_status`, with the least healthy devices first.
 
-import { address } from "../address.js";
-import { readOrRefuse, whyNot } from "../api.js";
+import { pageUrl } from "../address.js";
+import { readOrThrow, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { typed } from "../view/field.js";
-import { visible } from "../view/json.js";
-import { shown } from "../view/value.js";
-import { action, card, filter, table, word } from "../view/widgets.js";
+import { toFormInputs } from "../view/field.js";
+import { escapeInvisible } from "../view/json.js";
+import { renderValue } from "../view/value.js";
+import { jobButton, card, filterForm, table, badge } from "../view/widgets.js";
 
-/** A look logs in to every machine. */
-const LOOK_EVERY_MS = 30_000;
+/** The interval is long because a probe logs in to every machine. */
+const PROBE_INTERVAL_MS = 30_000;
 const { compare } = new Intl.Collator("en", { numeric: true });
 
 /** @param {any[]} rows @param {string} [sort] */
@@ -20,106 +20,106 @@ function sorted(rows, sort) {
 }
 
 /** @param {any} row */
-const advised = (row) => /^device_\w+/.exec(row.advice ?? "")?.[0];
+const advisedJob = (row) => /^device_\w+/.exec(row.advice ?? "")?.[0];
 
 /**
- * Why a row is not well, and what to do.
+ * Renders the reason that a device is unhealthy, and the recommended action.
  * @param {any} row
- * @param {Map<unknown, string>} refusals
+ * @param {Map<unknown, string>} denials
  */
-function reason(row, refusals) {
+function reason(row, denials) {
   const { job, params } = row["advice.call"] ?? {};
-  // The strings of an advice are names and keywords, whose fields take them without quotes.
+  // String parameters in advice are names and keywords, so the form takes them without quotes.
   const strings = Object.keys(params ?? {}).filter((name) => typeof params[name] === "string");
   const schemas = Object.fromEntries(strings.map((name) => [name, { type: "string" }]));
   const button =
-    advised(row) &&
-    action(
+    advisedJob(row) &&
+    jobButton(
       row.advice,
       job,
-      typed(params ?? {}, schemas),
-      job ? "" : refusals.get(advised(row)) || "no permit covers this device",
+      toFormInputs(params ?? {}, schemas),
+      job ? "" : denials.get(advisedJob(row)) || "no permit covers this device",
     );
-  return html`${visible(row.reason ?? "")}
-    <small>${visible(row.why ?? "")}</small>
-    ${row.advice ? html`<div>${button ?? visible(row.advice)}</div>` : null}`;
+  return html`${escapeInvisible(row.reason ?? "")}
+    <small>${escapeInvisible(row.why ?? "")}</small>
+    ${row.advice ? html`<div>${button ?? escapeInvisible(row.advice)}</div>` : null}`;
 }
 
-/** @param {import("../address.js").Place} place @param {string} key */
+/** @param {import("../address.js").Route} route @param {string} key */
 function heading({ query, draw }, key) {
   const sort = query.sort === key ? `-${key}` : key;
-  /** Sorting needs no new look. @param {Event} event */
+  /** Sorts the loaded rows without probing again. @param {Event} event */
   const resort = (event) => {
     event.preventDefault();
-    history.replaceState(null, "", address("devices", Object.assign(query, { sort })));
+    history.replaceState(null, "", pageUrl("devices", Object.assign(query, { sort })));
     draw();
   };
   return {
-    head: html`<a href=${address("devices", { ...query, sort })} @click=${resort}>${key}</a>`,
+    head: html`<a href=${pageUrl("devices", { ...query, sort })} @click=${resort}>${key}</a>`,
     sort: { [key]: "ascending", [`-${key}`]: "descending" }[query.sort],
     wide: !["device", "state", "reason"].includes(key),
   };
 }
 
-/** @param {import("../address.js").Place} place @returns {import("../address.js").Page} */
-export function devices(place) {
-  const { query } = place;
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
+export function devices(route) {
+  const { query } = route;
   const groups = query.groups?.split(",").map((group) => `group:${group.trim()}`) ?? [];
-  const chosen = [...groups, query.devices].filter(Boolean).join() || undefined;
-  const refusals = new Map();
+  const selector = [...groups, query.devices].filter(Boolean).join() || undefined;
+  const denials = new Map();
   /** @type {any} */
   let status;
-  /** All that each row in the page was drawn from. @type {string[]} */
-  let drawn = [];
+  /** The serialized inputs of each rendered row, used to skip unchanged rows. @type {string[]} */
+  let renderedRows = [];
   /** @param {string} key @param {any} row */
   const cell = (key, row) => {
     if (key === "device")
-      return html`<a class="whole" href=${address("history", { device: row.device })}
+      return html`<a class="whole" href=${pageUrl("history", { device: row.device })}
         >${row.device}</a
       >`;
-    return key === "reason" ? reason(row, refusals) : shown(row[key]);
+    return key === "reason" ? reason(row, denials) : renderValue(row[key]);
   };
   const rows = () => {
     const keys = [
       ...status.columns.filter((/** @type {string} */ key) => key !== "reason" && key !== "advice"),
       "reason",
     ];
-    const [before, all] = [drawn, sorted(status.rows, query.sort)];
-    drawn = all.map((row) => JSON.stringify([keys, row, refusals.get(advised(row))]));
+    const [before, all] = [renderedRows, sorted(status.rows, query.sort)];
+    renderedRows = all.map((row) => JSON.stringify([keys, row, denials.get(advisedJob(row))]));
     return html`<div class="row">
         ${Object.entries(status.counts).map(
-          ([state, count]) => html`<span>${count} ${word(state)}</span>`,
+          ([state, count]) => html`<span>${count} ${badge(state)}</span>`,
         )}
-        <button @click=${place.refresh}>Look again</button>
+        <button @click=${route.refresh}>Probe again</button>
       </div>
       ${card(
         "",
         table(
-          keys.map((key) => ({ ...heading(place, key), cell: (row) => cell(key, row) })),
+          keys.map((key) => ({ ...heading(route, key), cell: (row) => cell(key, row) })),
           all,
-          "There is no device.",
-          (at) => drawn[at] === before[at],
+          "No devices.",
+          (index) => renderedRows[index] === before[index],
         ),
       )}
       <div class="row">
-        ${action("Register devices", "device_set", {}, refusals.get("device_set"))}
+        ${jobButton("Register devices", "device_set", {}, denials.get("device_set"))}
       </div>`;
   };
   return {
     title: "Devices",
-    ignoresNews: true,
+    ignoresEvents: true,
     view: () =>
       html`<h1>Devices</h1>
-        ${filter("devices", query, {
+        ${filterForm("devices", query, {
           devices: "all",
           groups: "any",
           checks: "all",
         })}${status && rows()}`,
     async load() {
-      status = await readOrRefuse("device_status", { devices: chosen, checks: query.checks });
-      for (const job of new Set(["device_set", ...status.rows.map(advised).filter(Boolean)]))
-        refusals.set(job, await whyNot(job));
-      return LOOK_EVERY_MS;
+      status = await readOrThrow("device_status", { devices: selector, checks: query.checks });
+      for (const job of new Set(["device_set", ...status.rows.map(advisedJob).filter(Boolean)]))
+        denials.set(job, await denialReason(job));
+      return PROBE_INTERVAL_MS;
     },
   };
 }

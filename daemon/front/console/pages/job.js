@@ -1,34 +1,42 @@
-// One job: how it ended, what it changed and printed, and the evidence.
+// The page of one job: its outcome, changes, command output and audit details.
 
-import { call, whyNot } from "../api.js";
+import { call, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { typed } from "../view/field.js";
-import { Pages, cancel, jobTable, liveParts, progress, state } from "../view/job-list.js";
-import { visible } from "../view/json.js";
+import { toFormInputs } from "../view/field.js";
+import {
+  HistoryPager,
+  cancelButton,
+  jobTable,
+  liveChildren,
+  progress,
+  stateBadge,
+} from "../view/job-list.js";
+import { escapeInvisible } from "../view/json.js";
 import { Output } from "../view/output.js";
-import { span, time, zoned } from "../view/time.js";
-import { diff, shown } from "../view/value.js";
-import { action, card, facts, jobLink, notice, word } from "../view/widgets.js";
+import { formatDuration, time, withZone } from "../view/time.js";
+import { diff, renderValue } from "../view/value.js";
+import { jobButton, card, definitionList, jobLink, notice, badge } from "../view/widgets.js";
 
 const STAGES = ["submitted", "scheduled", "executed", "finished", "committed"];
-/** Searching the history for parts is dear, so only these jobs are asked about. */
-const HAS_PARTS = /^(device_(power|reboot|run)|firmware_(update|full_update|flash)|node_remove)$/;
+/** Searching the history for child jobs is expensive, so it is done only for these jobs. */
+const HAS_CHILDREN =
+  /^(device_(power|reboot|run)|firmware_(update|full_update|flash)|node_remove)$/;
 
 /** @param {any} info */
 function evidence(info) {
   const { stages, request, scheduling } = info;
   const after = (/** @type {string} */ stage) =>
-    span(Date.parse(stages[stage]) - Date.parse(stages.submitted));
+    formatDuration(Date.parse(stages[stage]) - Date.parse(stages.submitted));
   const times = STAGES.filter((stage) => stages[stage]).map((stage) => [
     stage,
     html`${time(stages[stage])} <small>+${after(stage)}</small>`,
   ]);
   return html`<div class="columns">
-    ${card("Parameters", shown(info.parameters))}
-    ${card(zoned("Stages"), facts(Object.fromEntries(times)))}
+    ${card("Parameters", renderValue(info.parameters))}
+    ${card(withZone("Stages"), definitionList(Object.fromEntries(times)))}
     ${card(
       "Evidence",
-      facts({
+      definitionList({
         "allowed by": info.right,
         from: `${request.peer} ${request.protocol}`,
         "request id": request.request_id,
@@ -37,7 +45,7 @@ function evidence(info) {
         "log indexes": info.log?.join(", "),
         "applied on": info.nodes?.applied.join(", "),
         "pending on": info.nodes?.pending.join(", ") || null,
-        "learned later": shown(info.addenda),
+        "added later": renderValue(info.addenda),
       }),
     )}
   </div>`;
@@ -48,7 +56,7 @@ const commandCard = (command, output) =>
   card(
     html`${command.name}
       <small>on node ${command.node}</small>
-      ${word(command.result === "open" ? "running" : command.result)}`,
+      ${badge(command.result === "open" ? "running" : command.result)}`,
     html`${output.element}
       <p>
         ${
@@ -69,7 +77,7 @@ const commandCard = (command, output) =>
 /** @param {any} info @param {any} result */
 function outcome(info, result) {
   const changes = info.change?.length ? info.change : result.result_plan?.diff;
-  // The cards of the change and of the commands say the same.
+  // Omit the result if it only repeats the change card or the command cards.
   const isRepeated =
     JSON.stringify(result.result_output) === JSON.stringify(changes) ||
     (info.name === "command_run" &&
@@ -88,7 +96,10 @@ function outcome(info, result) {
       : null,
     (result.result_output ?? null) === null || isRepeated
       ? null
-      : card("Result", html`<div class="result" tabindex="0">${shown(result.result_output)}</div>`),
+      : card(
+          "Result",
+          html`<div class="result" tabindex="0">${renderValue(result.result_output)}</div>`,
+        ),
   ];
 }
 
@@ -99,37 +110,37 @@ async function buttons(info) {
   const plan = { plan: info.job };
   return [
     output?.next && output.counts?.ready
-      ? action("Do the plan", info.name, plan, await whyNot(info.name, plan))
+      ? jobButton("Apply the plan", info.name, plan, await denialReason(info.name, plan))
       : null,
     isListed
-      ? action(
+      ? jobButton(
           "Run again",
           info.name,
-          typed(info.parameters, details[9].properties),
-          await whyNot(info.name, info.parameters),
+          toFormInputs(info.parameters, details[9].properties),
+          await denialReason(info.name, info.parameters),
         )
       : null,
     revision && ["configuration", "users"].includes(details[8])
-      ? action("Undo", "config_undo", { revision }, await whyNot("config_undo"))
+      ? jobButton("Undo", "config_undo", { revision }, await denialReason("config_undo"))
       : null,
   ];
 }
 
 /** @param {any} info */
 const heading = (info) =>
-  html`<h1>Job ${info.job}: ${info.name} ${state(info)}</h1>
+  html`<h1>Job ${info.job}: ${info.name} ${stateBadge(info)}</h1>
     <p class="row dim">
       <span>
         ${info.mode === "dry_run" ? "Previewed" : "Started"} by
-        ${info.user}${info.reason && `: ${visible(info.reason)}`}.
-        ${info.whole && html`Its whole is ${jobLink(info.whole)}.`}
+        ${info.user}${info.reason && `: ${escapeInvisible(info.reason)}`}.
+        ${info.whole && html`Parent job: ${jobLink(info.whole)}.`}
         ${info.scheduling.not_before && html`Not before ${time(info.scheduling.not_before)}.`}
       </span>
     </p>`;
 
-/** @param {import("../address.js").Place} place @returns {import("../address.js").Page} */
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function job({ rest: id, draw, refresh }) {
-  const parts = new Pages({ whole: id }, refresh);
+  const children = new HistoryPager({ whole: id }, refresh);
   /** @type {Record<string, Output>} */
   const outputs = {};
   let content = html`<h1>Job ${id}</h1>`;
@@ -138,33 +149,33 @@ export function job({ rest: id, draw, refresh }) {
     view: () => content,
     async load() {
       const info = await call("job_info", [id]);
-      // Only `job_result` has the secrets that a job made for its caller.
+      // Only `job_result` includes the secrets that a job generated for its caller.
       const result = info.ended ? await call("job_result", [id]) : info.result;
-      if (HAS_PARTS.test(info.name)) await parts.load();
-      const live = liveParts(info).map((part) => ({
-        ...parts.records.find((one) => one.job === part.job),
+      if (HAS_CHILDREN.test(info.name)) await children.load();
+      const live = liveChildren(info).map((child) => ({
+        ...children.records.find((other) => other.job === child.job),
         user: info.user,
-        ...part,
+        ...child,
       }));
-      const all = [
+      const childRows = [
         ...live,
-        ...parts.records.filter((part) => !live.some((one) => one.job === part.job)),
+        ...children.records.filter((child) => !live.some((other) => other.job === child.job)),
       ];
       /** @type {any[]} */
       const commands = (info.commands ?? []).filter(
         (/** @type {any} */ command) => command.name !== "config_change",
       );
       content = html`${heading(info)}
-        <div class="row">${info.outcome ? await buttons(info) : cancel(info)}</div>
+        <div class="row">${info.outcome ? await buttons(info) : cancelButton(info)}</div>
         ${outcome(info, result)}
         ${
-          all.length
-            ? card("Parts", [
+          childRows.length
+            ? card("Child jobs", [
                 jobTable(
-                  all.map((part) => ({ ...part, reason: "" })),
+                  childRows.map((child) => ({ ...child, reason: "" })),
                   "",
                 ),
-                parts.older(),
+                children.older(),
               ])
             : null
         }
@@ -173,11 +184,11 @@ export function job({ rest: id, draw, refresh }) {
         )}
         ${evidence(info)}`;
       draw();
-      // Every read ends before the next load, or two would ask for the same bytes.
+      // Wait for all reads before the next load. Otherwise two reads would fetch the same bytes.
       const reads = await Promise.allSettled(Object.values(outputs).map((output) => output.read()));
       for (const read of reads) if (read.status === "rejected") throw read.reason;
-      this.ignoresNews = info.ended && !live.length;
-      return this.ignoresNews ? 20_000 : 700;
+      this.ignoresEvents = info.ended && !live.length;
+      return this.ignoresEvents ? 20_000 : 700;
     },
   };
 }

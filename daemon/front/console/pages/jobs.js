@@ -1,13 +1,13 @@
-// The jobs that run, then the others. Reads are left out.
+// The job list: running jobs first, then finished ones. Read-only jobs are hidden by default.
 
 import { html } from "../lib/lit-html.js";
-import { Pages, jobTable, withProgress } from "../view/job-list.js";
-import { card, filter } from "../view/widgets.js";
+import { HistoryPager, jobTable, withProgress } from "../view/job-list.js";
+import { card, filterForm } from "../view/widgets.js";
 
-/** @param {import("../address.js").Place} place @returns {import("../address.js").Page} */
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function jobs({ query, refresh }) {
   const { name, user, outcome, device } = query;
-  const pages = new Pages(
+  const pages = new HistoryPager(
     { name, user, outcome, device, kind: name ? undefined : ["modify", "act"] },
     refresh,
   );
@@ -17,7 +17,7 @@ export function jobs({ query, refresh }) {
     title: "Jobs",
     view: () =>
       html`<h1>Jobs</h1>
-        ${filter("jobs", query, {
+        ${filterForm("jobs", query, {
           name: "any",
           user: "any",
           outcome: "any",
@@ -26,7 +26,7 @@ export function jobs({ query, refresh }) {
     async load() {
       await pages.load();
       content = card("", [
-        jobTable(await withProgress(pages.records), "No job fits."),
+        jobTable(await withProgress(pages.records), "No matching jobs."),
         pages.older(),
       ]);
       return pages.records.some((job) => !job.outcome) ? 1500 : 20_000;

@@ -1,34 +1,34 @@
-// Problems first; then members, what runs, and the last changes.
+// The overview page: problems, nodes, running jobs and recent changes.
 
 import { call, readIfAllowed } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { jobTable, withProgress } from "../view/job-list.js";
-import { LOG } from "../view/value.js";
-import { card, notice, table, word } from "../view/widgets.js";
+import { LOG_COLUMNS } from "../view/value.js";
+import { card, notice, table, badge } from "../view/widgets.js";
 
 /** @param {any} cluster */
 function problems(cluster) {
   if (!cluster) return notice("", "You may not see the cluster's health. Your own jobs are below.");
-  const ofNodes = Object.entries(cluster.node_problems ?? {}).flatMap(([node, all]) =>
-    all.map((/** @type {string} */ text) => `node ${node}: ${text}`),
+  const nodeProblems = Object.entries(cluster.node_problems ?? {}).flatMap(([node, messages]) =>
+    messages.map((/** @type {string} */ text) => `node ${node}: ${text}`),
   );
-  const all = [...cluster.health.problems, ...ofNodes];
-  return all.length
+  const messages = [...cluster.health.problems, ...nodeProblems];
+  return messages.length
     ? html`<h2>Problems</h2>
-        ${all.map((text) => notice("bad", text))}`
+        ${messages.map((text) => notice("bad", text))}`
     : notice("good", "The cluster has no problems.");
 }
 
 /** @param {any} cluster @param {any} nodes @param {any} states */
-const members = (cluster, nodes, states) =>
+const nodeTable = (cluster, nodes, states) =>
   table(
     [
       { head: "Name", cell: (node) => node.name },
-      { head: "State", cell: (node) => word(states[node.id] ?? "unknown") },
+      { head: "State", cell: (node) => badge(states[node.id] ?? "unknown") },
       {
-        head: "Seat",
+        head: "Role",
         cell: (node) =>
-          word(node.id === cluster.master ? "master" : (cluster.members[node.id] ?? "")),
+          badge(node.id === cluster.master ? "master" : (cluster.members[node.id] ?? "")),
       },
       { head: "Address", cell: (node) => node.address, wide: true },
       { head: "Version", cell: (node) => cluster.versions[node.id], wide: true },
@@ -56,9 +56,9 @@ export function overview() {
       const live = await withProgress(records.filter((/** @type {any} */ job) => !job.outcome));
       content = [
         problems(cluster),
-        cluster && nodes && states && card("Members", members(cluster, nodes, states)),
-        card("Running", jobTable(live, "No job runs.")),
-        log && card("Last changes", table(LOG, log)),
+        cluster && nodes && states && card("Nodes", nodeTable(cluster, nodes, states)),
+        card("Running", jobTable(live, "No running jobs.")),
+        log && card("Recent changes", table(LOG_COLUMNS, log)),
       ];
       return live.length ? 1500 : 5000;
     },

@@ -1,62 +1,71 @@
-// Permits, and the firmware plans that nobody has done yet.
+// The permits page: permits, and firmware plans that have not been applied yet.
 
-import { call, readOrRefuse, whyNot } from "../api.js";
+import { call, readOrThrow, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { moment, time, zoned } from "../view/time.js";
-import { ACTIONS, action, card, jobLink, table } from "../view/widgets.js";
+import { toTimestamp, time, withZone } from "../view/time.js";
+import { ACTIONS, jobButton, card, jobLink, table } from "../view/widgets.js";
 
-/** A plan is large, and never changes. @type {Map<string, any>} */
-const ended = new Map();
+/**
+ * Cached `job_info` of finished jobs. A plan is large and never changes.
+ * @type {Map<string, any>}
+ */
+const finishedJobs = new Map();
 
-async function waitingPlans() {
+async function pendingPlans() {
   const { records } = await call("job_history", [
-    { name: "firmware_update", since: moment("1d"), limit: 30 },
+    { name: "firmware_update", since: toTimestamp("1d"), limit: 30 },
   ]);
   /** @type {any[]} */
   const all = await Promise.all(
-    records.map((/** @type {any} */ { job }) => ended.get(job) ?? call("job_info", [job])),
+    records.map((/** @type {any} */ { job }) => finishedJobs.get(job) ?? call("job_info", [job])),
   );
-  all.filter((info) => info.ended).forEach((info) => ended.set(info.job, info));
+  all.filter((info) => info.ended).forEach((info) => finishedJobs.set(info.job, info));
   const updates = all.filter((info) => info.mode !== "dry_run");
-  const done = new Set(updates.map((info) => info.parameters.plan));
+  const applied = new Set(updates.map((info) => info.parameters.plan));
   return updates.filter(
     ({ job, result }) =>
-      result.result_output?.next && result.result_output.counts.ready && !done.has(job),
+      result.result_output?.next && result.result_output.counts.ready && !applied.has(job),
   );
 }
 
-/** @param {any[]} all @param {string} why */
-const permitTable = (all, why) =>
+/** @param {any[]} all @param {string} denial */
+const permitTable = (all, denial) =>
   table(
     [
-      { head: "Permit", cell: (one) => one.permit, wide: true },
-      { head: "To", cell: (one) => one.to },
+      { head: "Permit", cell: (row) => row.permit, wide: true },
+      { head: "To", cell: (row) => row.to },
       {
         head: "May",
-        cell: (one) => html`${one.may.join(", ")} <small>on</small> ${one.devices.join(", ")}`,
+        cell: (row) => html`${row.may.join(", ")} <small>on</small> ${row.devices.join(", ")}`,
       },
-      { head: zoned("Until"), cell: (one) => time(one.until) ?? "no end", wide: true },
-      { head: "Uses left", cell: (one) => one.uses ?? "any", wide: true },
-      { head: "By", cell: (one) => one.by, wide: true },
-      { head: ACTIONS, cell: ({ permit }) => action("Revoke", "permit_revoke", { permit }, why) },
+      { head: withZone("Until"), cell: (row) => time(row.until) ?? "no expiry", wide: true },
+      { head: "Uses left", cell: (row) => row.uses ?? "any", wide: true },
+      { head: "By", cell: (row) => row.by, wide: true },
+      {
+        head: ACTIONS,
+        cell: ({ permit }) => jobButton("Revoke", "permit_revoke", { permit }, denial),
+      },
     ],
     all,
-    "There is no permit. A permit lets a user do some acts on some devices.",
+    "No permits. A permit lets a user run specific actions on specific devices.",
   );
 
-/** @param {any[]} all @param {string} why */
-const planTable = (all, why) =>
+/** @param {any[]} all @param {string} denial */
+const planTable = (all, denial) =>
   table(
     [
-      { head: "Plan", cell: (one) => jobLink(one.job) },
+      { head: "Plan", cell: (row) => jobLink(row.job) },
       { head: "For", cell: ({ parameters }) => String(parameters.devices ?? parameters.snapshot) },
-      { head: "Summary", cell: (one) => one.result.result_output.summary },
-      { head: "By", cell: (one) => one.user, wide: true },
-      { head: zoned("Made"), cell: (one) => time(one.stages.finished), wide: true },
-      { head: ACTIONS, cell: (one) => action("Do the plan", one.name, { plan: one.job }, why) },
+      { head: "Summary", cell: (row) => row.result.result_output.summary },
+      { head: "By", cell: (row) => row.user, wide: true },
+      { head: withZone("Created"), cell: (row) => time(row.stages.finished), wide: true },
+      {
+        head: ACTIONS,
+        cell: (row) => jobButton("Apply the plan", row.name, { plan: row.job }, denial),
+      },
     ],
     all,
-    "No firmware plan waits.",
+    "No pending firmware plans.",
   );
 
 /** @returns {import("../address.js").Page} */
@@ -70,14 +79,17 @@ export function permits() {
         ${content}`,
     async load() {
       const [all, plans, issue, revoke, update] = await Promise.all([
-        readOrRefuse("permit_list"),
-        waitingPlans(),
-        whyNot("permit_issue"),
-        whyNot("permit_revoke"),
-        whyNot("firmware_update"),
+        readOrThrow("permit_list"),
+        pendingPlans(),
+        denialReason("permit_issue"),
+        denialReason("permit_revoke"),
+        denialReason("firmware_update"),
       ]);
-      content = html`<div class="row">${action("Issue a permit", "permit_issue", {}, issue)}</div>
-        ${card("", permitTable(all, revoke))} ${card("Plans that wait", planTable(plans, update))}`;
+      content = html`<div class="row">
+          ${jobButton("Issue a permit", "permit_issue", {}, issue)}
+        </div>
+        ${card("", permitTable(all, revoke))}
+        ${card("Pending firmware plans", planTable(plans, update))}`;
       return 20_000;
     },
   };

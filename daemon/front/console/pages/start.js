@@ -1,41 +1,43 @@
-// The form of one job: a preview where the job has one, and then exactly that.
-// The address only fills the form in, so no link starts anything.
+// The form that starts a job. If the job supports a dry run, the form previews it and then starts
+// exactly what was previewed. The URL only prefills the form, so a link cannot start a job.
 
-import { address, go } from "../address.js";
-import { Refusal, call, whyNot } from "../api.js";
+import { pageUrl, navigate } from "../address.js";
+import { Refusal, call, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { choices, field, valueOf } from "../view/field.js";
-import { moment, zoned } from "../view/time.js";
-import { diff, shown } from "../view/value.js";
-import { card, forbidden, notice, prose } from "../view/widgets.js";
+import { choices, field, parseInput } from "../view/field.js";
+import { toTimestamp, withZone } from "../view/time.js";
+import { diff, renderValue } from "../view/value.js";
+import { card, disabledButton, notice, prose } from "../view/widgets.js";
 
-/** Optional parameters beyond the first few are folded away. */
+/** Optional parameters after this many fields are collapsed. */
 const OPEN_FIELDS = 2;
 
-/** @param {import("../address.js").Place} place @returns {import("../address.js").Page} */
-export const start = (place) => new Form(place);
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
+export const start = (route) => new Form(route);
 
 class Form {
-  ignoresNews = true;
-  /** `job_desc`. @type {any} */
+  ignoresEvents = true;
+  /** The job's description from `job_desc`. @type {any} */
   job;
   /** @type {Record<string, string[]>} */
   names = {};
-  /** The result of the dry run of what the form holds now. @type {any} */
+  /** The dry run result for the form's current values. @type {any} */
   preview;
   /** @type {any} */
   error;
   /** Warnings about the values in the form. @type {string[]} */
-  doubts = [];
-  whyNot = "";
+  inputWarnings = [];
+  denial = "";
   isBusy = false;
-  /** Stays until the form changes, so a second click after a lost answer starts no second job. */
+  /**
+   * Changes only with the form, so that a retry after a lost response cannot start a second job.
+   */
   requestId = crypto.randomUUID();
 
-  /** @param {import("../address.js").Place} place */
-  constructor(place) {
-    this.place = place;
-    this.title = place.rest;
+  /** @param {import("../address.js").Route} route */
+  constructor(route) {
+    this.route = route;
+    this.title = route.rest;
   }
 
   async load() {
@@ -43,15 +45,15 @@ class Form {
     if (!isKnown) throw new Refusal(details);
     if (!this.job) {
       const { 0: summary, 7: kind, 9: schema, 11: description } = details;
-      this.whyNot = await whyNot(this.title);
+      this.denial = await denialReason(this.title);
       this.job = {
         summary,
         description,
         schema,
         previews: kind === "modify" || schema["x-previews"],
       };
-      this.place.draw();
-      await this.checkRight();
+      this.route.draw();
+      await this.checkPermission();
       for (const name of Object.keys(schema.properties)) this.names[name] = await choices(name);
     }
     return 20_000;
@@ -61,68 +63,72 @@ class Form {
     const data = new FormData(/** @type {HTMLFormElement} */ (document.getElementById("job-form")));
     /** @type {Record<string, unknown>} */
     const params = {};
-    const doubts = [];
+    const inputWarnings = [];
     for (const [name, schema] of Object.entries(this.job.schema.properties)) {
-      const [typed, file] = data.getAll(name);
-      const text = String(typed) || (file instanceof File ? await file.text() : "");
+      const [input, file] = data.getAll(name);
+      const text = String(input) || (file instanceof File ? await file.text() : "");
       if (!text) continue;
-      const { value, warnings } = await valueOf(name, schema, text);
+      const { value, warnings } = await parseInput(name, schema, text);
       params[name] = value;
-      doubts.push(...warnings);
+      inputWarnings.push(...warnings);
     }
-    this.doubts = doubts;
+    this.inputWarnings = inputWarnings;
     return {
       params,
       reason: data.get("-reason") || undefined,
-      not_before: moment(String(data.get("-time"))) || undefined,
+      not_before: toTimestamp(String(data.get("-time"))) || undefined,
     };
   }
 
-  /** A permit, or the rule that users may change themselves, depends on the parameters. */
-  async checkRight() {
+  /**
+   * Checks permission with the current parameters, because permits and the rule that users may edit
+   * their own account depend on them.
+   */
+  async checkPermission() {
     const { params } = await this.kwargs().catch(() => ({ params: {} }));
     const open = Object.entries(params).filter(
       ([name]) => !this.job.schema.properties[name].writeOnly,
     );
-    this.whyNot =
-      (await whyNot(this.title)) && (await whyNot(this.title, Object.fromEntries(open)));
-    this.place.draw();
+    this.denial =
+      (await denialReason(this.title)) &&
+      (await denialReason(this.title, Object.fromEntries(open)));
+    this.route.draw();
   }
 
-  edited() {
+  onEdit() {
     [this.preview, this.requestId] = [undefined, crypto.randomUUID()];
-    this.place.draw();
-    this.checkRight().catch(() => {});
+    this.route.draw();
+    this.checkPermission().catch(() => {});
   }
 
   /** @param {() => Promise<void>} work */
   async attempt(work) {
     if (this.isBusy) return;
     [this.isBusy, this.error] = [true, undefined];
-    this.place.draw();
+    this.route.draw();
     await work().catch((error) => (this.error = error));
     if (this.error instanceof Refusal) this.preview = undefined;
     this.isBusy = false;
-    this.place.draw();
+    this.route.draw();
     document.getElementById("answer")?.scrollIntoView({ block: "nearest" });
   }
 
-  async look() {
-    const [of, { params, reason }] = [this.requestId, await this.kwargs()];
+  async runPreview() {
+    const [requestId, { params, reason }] = [this.requestId, await this.kwargs()];
     const kwargs = { params, reason, dry_run: true, request_id: crypto.randomUUID(), wait_s: 20 };
     let result;
     do result = await call("job_exec", [this.title, kwargs]);
     while (result.result_name === "UNFINISHED");
     if (result.result_code !== 0) throw new Refusal(result.result_desc);
-    if (of === this.requestId) this.preview = result;
+    if (requestId === this.requestId) this.preview = result;
   }
 
   async run() {
     const kwargs = await this.kwargs();
-    const isBound = !kwargs.not_before && !this.job.schema["x-previews"];
-    const base_revision = isBound ? this.preview?.result_plan?.base_revision : undefined;
-    go(
-      address(
+    const pinsRevision = !kwargs.not_before && !this.job.schema["x-previews"];
+    const base_revision = pinsRevision ? this.preview?.result_plan?.base_revision : undefined;
+    navigate(
+      pageUrl(
         `jobs/${await call("job_start", [
           this.title,
           { ...kwargs, base_revision, request_id: this.requestId },
@@ -134,42 +140,42 @@ class Form {
   /** @param {SubmitEvent} event */
   submit(event) {
     event.preventDefault();
-    if (!this.whyNot) this.attempt(() => (this.job.previews ? this.look() : this.run()));
+    if (!this.denial) this.attempt(() => (this.job.previews ? this.runPreview() : this.run()));
   }
 
   fields() {
     const { properties, required, "x-order": order } = this.job.schema;
-    const [{ query }, wrong] = [this.place, this.error?.data?.field];
+    const [{ query }, invalidField] = [this.route, this.error?.data?.field];
     /** @param {string} name */
-    const one = (name) =>
+    const renderField = (name) =>
       field({
         name,
         schema: properties[name],
         text: query[name],
         names: this.names[name],
         isRequired: required.includes(name),
-        isWrong: name === wrong,
+        isWrong: name === invalidField,
       });
     /** @type {string[]} */
     const all = order ?? Object.keys(properties);
     const withheld = all.filter((name) => query["-withheld"]?.split(",").includes(name));
     const open = [...required, ...Object.keys(query), ...withheld, "password"];
-    const rest = all.filter((name, at) => at >= OPEN_FIELDS && !open.includes(name));
-    const hint = `Not filled in, because the record keeps no secrets: ${withheld.join(", ")}.`;
+    const rest = all.filter((name, index) => index >= OPEN_FIELDS && !open.includes(name));
+    const hint = `Not filled in, because secrets are not recorded: ${withheld.join(", ")}.`;
     return html`${withheld.length ? notice("doubtful", hint) : null}
-      ${this.doubts.map((doubt) => notice("doubtful", doubt))}
-      ${all.filter((name) => !rest.includes(name)).map(one)}
+      ${this.inputWarnings.map((warning) => notice("doubtful", warning))}
+      ${all.filter((name) => !rest.includes(name)).map(renderField)}
       <div class="field">
         <label for="reason">Reason</label
         ><input id="reason" name="-reason" aria-describedby="reason-help" />
-        <small id="reason-help">why you do this; the history keeps it</small>
+        <small id="reason-help">recorded in the history</small>
       </div>
-      <details class="field" ?open=${rest.includes(wrong)}>
+      <details class="field" ?open=${rest.includes(invalidField)}>
         <summary>More</summary>
         <p class="dim">${prose(this.job.description)}</p>
-        ${rest.map(one)}
+        ${rest.map(renderField)}
         <div class="field">
-          <label for="time">${zoned("Not before")}</label
+          <label for="time">${withZone("Not before")}</label
           ><input id="time" name="-time" type="datetime-local" />
         </div>
       </details>`;
@@ -186,7 +192,7 @@ class Form {
     return card(
       `Preview against revision ${plan.base_revision}`,
       html`${warnings.map((/** @type {string} */ text) => notice("doubtful", text))}
-        ${output ? shown(output) : diff(plan.diff)}
+        ${output ? renderValue(output) : diff(plan.diff)}
         <p>
           <button class="primary" @click=${() => this.attempt(() => this.run())}>Start</button>
         </p>`,
@@ -200,7 +206,7 @@ class Form {
       <form
         id="job-form"
         class="card"
-        @input=${() => this.edited()}
+        @input=${() => this.onEdit()}
         @submit=${(/** @type {SubmitEvent} */ event) => this.submit(event)}
       >
         <h2>${prose(this.job.summary)}</h2>
@@ -208,8 +214,8 @@ class Form {
         ${this.fields()}
         <div class="row">
           ${
-            this.whyNot
-              ? forbidden(label, this.whyNot)
+            this.denial
+              ? disabledButton(label, this.denial)
               : html`<button class=${this.preview ? "" : "primary"}>${label}</button>`
           }
           <small role="status">${this.isBusy ? "Working …" : null}</small>

@@ -1,12 +1,12 @@
-// One parameter in a form, by its JSON Schema.
+// Renders and parses the form field for a job parameter, based on its JSON Schema.
 
 import { Refusal, call, readIfAllowed } from "../api.js";
 import { html, nothing } from "../lib/lit-html.js";
-import { isSecret, toTyped } from "./json.js";
+import { isSecret, toInputText } from "./json.js";
 import { prose } from "./widgets.js";
 
 /**
- * The section of the configuration that has the names for a parameter.
+ * Maps a parameter to the configuration section whose keys are its possible values.
  * @type {Record<string, string>}
  */
 const SECTIONS = {
@@ -26,7 +26,7 @@ const SECTIONS = {
   snapshot: "firmware/snapshots",
 };
 
-/** The names that a parameter may take, as far as the user may list them. @param {string} name */
+/** Returns completions for a parameter, if the user may list them. @param {string} name */
 export async function choices(name) {
   const entries =
     SECTIONS[name] &&
@@ -35,16 +35,17 @@ export async function choices(name) {
 }
 
 /**
- * The value of what was typed. The daemon reads it, so the console and the command line agree.
+ * Parses a field's input. The daemon does the parsing, so that the console and the command line
+ * agree.
  * @param {string} name @param {any} schema @param {string} text
  * @returns {Promise<{value: unknown, warnings: string[]}>}
  */
-export async function valueOf(name, schema, text) {
+export async function parseInput(name, schema, text) {
   if (schema.type === "string") return { value: text, warnings: [] };
   if (schema.items && !/^[["]/.test(text)) {
     return { value: text.replace(/\n$/, "").split("\n"), warnings: [] };
   }
-  // Blanks around a single word or a bracket are no part of the value, as in a shell.
+  // As in a shell, whitespace around a single word or a bracketed value is ignored.
   const trimmed = /^\s*(\S+\s*$|[[{])/.test(text) ? text.trim() : text;
   const strings = schema["x-strings"] ?? [];
   const { value, warnings } = await call("console_value", [trimmed, strings]).catch((error) => {
@@ -58,21 +59,22 @@ export async function valueOf(name, schema, text) {
 }
 
 /**
- * What to type for each parameter. A record has only a mark of a secret: `-withheld` names those.
+ * Converts job parameters to form input. Job records hold only placeholders for secrets, so those
+ * parameters are listed in `-withheld` instead.
  * @param {Record<string, any>} params
  * @param {any} [schemas]
  */
-export function typed(params, schemas = {}) {
+export function toFormInputs(params, schemas = {}) {
   const withheld = Object.keys(params).filter((name) => isSecret(params[name]));
-  const open = Object.entries(params)
+  const inputs = Object.entries(params)
     .filter(([name]) => !withheld.includes(name))
-    .map(([name, value]) => [name, schemas[name]?.type === "string" ? value : toTyped(value)]);
-  return { ...Object.fromEntries(open), "-withheld": withheld.join() };
+    .map(([name, value]) => [name, schemas[name]?.type === "string" ? value : toInputText(value)]);
+  return { ...Object.fromEntries(inputs), "-withheld": withheld.join() };
 }
 
 /**
- * A secret is never taken from the address. A password field has no lines, so a key comes as a
- *   file.
+ * Renders a form field. Secrets are never prefilled from the URL. A password input has only one
+ * line, so keys are uploaded as files.
  * @param {{name: string, schema: any, text?: string, isRequired: boolean, isWrong: boolean,
  *   names?: string[]}} about
  */
@@ -85,7 +87,10 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
   if (schema.type === "boolean") {
     control = html`<select id=${id} name=${name} aria-describedby=${help}>
       ${["", "true", "false"].map(
-        (one) => html`<option value=${one} ?selected=${one === text}>${one || "default"}</option>`,
+        (option) =>
+          html`<option value=${option} ?selected=${option === text}>
+            ${option || "default"}
+          </option>`,
       )}
     </select>`;
   } else if (hasLines && !schema.writeOnly) {
@@ -111,7 +116,7 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
         value=${schema.writeOnly ? "" : text}
       />
       <datalist id="names-${name}">
-        ${names.map((one) => html`<option value=${one}></option>`)}
+        ${names.map((option) => html`<option value=${option}></option>`)}
       </datalist>
       ${
         schema.contentMediaType
@@ -119,7 +124,7 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
           : null
       }`;
   }
-  const lines = schema.items && hasLines ? " (one in each line)" : "";
+  const lines = schema.items && hasLines ? " (one per line)" : "";
   const form = schema.type === "object" ? " ({key: value}, or JSON)" : lines;
   return html`<div class="field">
     <label for=${id}>${name}</label> ${isRequired ? html`<small>required</small>` : null} ${control}

@@ -1,9 +1,9 @@
-// What stands around every page.
+// The layout shared by all pages: header, navigation and error banner.
 
-import { address } from "../address.js";
+import { pageUrl } from "../address.js";
 import { html, nothing } from "../lib/lit-html.js";
 import { logOut, session } from "../session.js";
-import { span } from "./time.js";
+import { formatDuration } from "./time.js";
 
 const SECTIONS = {
   "": "Overview",
@@ -15,25 +15,25 @@ const SECTIONS = {
   start: "Start a job",
 };
 
-/** @param {Error} error @param {number} loaded */
-function cutOff(error, loaded) {
-  const others = Object.entries(session()?.members ?? {}).filter(
+/** @param {Error} error @param {number} loadedAt */
+function disconnectedBanner(error, loadedAt) {
+  const otherNodes = Object.entries(session()?.members ?? {}).filter(
     ([, host]) => host !== location.host,
   );
-  const here = location.pathname + location.search;
+  const currentPath = location.pathname + location.search;
   return html`<div class="notice doubtful">
     <strong role="alert">${error.message}</strong>
-    ${loaded ? `The values are ${span(Date.now() - loaded)} old.` : null}
-    ${others.length ? "Open this page on" : null}
-    ${others.map(([name, host]) => html`<a href="https://${host}${here}">${name}</a> `)}
+    ${loadedAt ? `The values are ${formatDuration(Date.now() - loadedAt)} old.` : null}
+    ${otherNodes.length ? "Open this page on" : null}
+    ${otherNodes.map(([name, host]) => html`<a href="https://${host}${currentPath}">${name}</a> `)}
   </div>`;
 }
 
 /**
- * @param {{section: string, content: Element, error?: Error, isCutOff: boolean, loaded: number}}
- *   visit
+ * @param {{section: string, content: Element, error?: Error, isDisconnected: boolean,
+ *   loadedAt: number}} visit
  */
-export const frame = ({ section, content, error, isCutOff, loaded }) => html`
+export const frame = ({ section, content, error, isDisconnected, loadedAt }) => html`
   <header>
     <button class="unseen" @click=${() => document.querySelector("main")?.focus()}>
       Skip to the content
@@ -45,7 +45,7 @@ export const frame = ({ section, content, error, isCutOff, loaded }) => html`
     <nav aria-label="Pages">
       ${Object.entries(SECTIONS).map(
         ([path, name]) =>
-          html`<a href=${address(path)} aria-current=${path === section ? "page" : nothing}
+          html`<a href=${pageUrl(path)} aria-current=${path === section ? "page" : nothing}
             >${name}</a
           >`,
       )}
@@ -61,11 +61,11 @@ export const frame = ({ section, content, error, isCutOff, loaded }) => html`
   <main tabindex="-1">
     ${
       error &&
-      (isCutOff
-        ? cutOff(error, loaded)
+      (isDisconnected
+        ? disconnectedBanner(error, loadedAt)
         : html`<p class="notice bad" role="alert">${error.message}</p>`)
     }
     ${content}
-    ${loaded || error || !session() ? null : html`<p class="dim" role="status">Loading …</p>`}
+    ${loadedAt || error || !session() ? null : html`<p class="dim" role="status">Loading …</p>`}
   </main>
 `;

@@ -1,13 +1,13 @@
-// What one command prints, read by its offset so that no line is lost or comes twice.
-// The text stands in plain blocks, so search, selection and screen readers are the browser's own.
+// The output of one command, fetched by byte offset so that no line is lost or duplicated. It is
+// rendered as plain blocks, so the browser's search and selection and screen readers all work.
 
-import { address } from "../address.js";
+import { pageUrl } from "../address.js";
 import { call } from "../api.js";
-import { visible } from "./json.js";
+import { escapeInvisible } from "./json.js";
 
 const BLOCK_LINES = 1000;
 const BLOCK_CHARS = 256 << 10;
-/** Characters that are kept of each end. */
+/** Number of characters shown at each end of a long output. */
 const END_CHARS = 16 << 20;
 
 /** @param {string} text @returns {Uint8Array} */
@@ -16,7 +16,7 @@ function fromBase64(text) {
   if (native) return native(text);
   const raw = atob(text);
   const bytes = new Uint8Array(raw.length);
-  for (let at = 0; at < raw.length; at++) bytes[at] = raw.charCodeAt(at);
+  for (let index = 0; index < raw.length; index++) bytes[index] = raw.charCodeAt(index);
   return bytes;
 }
 
@@ -39,7 +39,7 @@ export class Output {
   #tail = [];
   #gap = Object.assign(document.createElement("p"), {
     className: "notice doubtful",
-    textContent: "The middle is left out here. Save has all of it.",
+    textContent: "The middle is left out here. Save downloads the full output.",
   });
 
   /** @param {string} job @param {string} command */
@@ -54,30 +54,30 @@ export class Output {
     });
   }
 
-  /** Reads what is new, for as long as the page shows this output. */
+  /** Fetches new output while the element is on the page. */
   async read() {
     const box = this.element;
-    const ask = () => call("job_output", [...this.name, this.#from]);
-    /** @type {ReturnType<typeof ask> | undefined} */
-    let ahead;
+    const fetchChunk = () => call("job_output", [...this.name, this.#from]);
+    /** @type {ReturnType<typeof fetchChunk> | undefined} */
+    let prefetched;
     while (!this.isComplete && box.isConnected) {
-      const answer = await (ahead ?? ask());
+      const answer = await (prefetched ?? fetchChunk());
       const { piece, next, running } = answer;
       const bytes = fromBase64(piece.base64);
       this.#wasLive ||= Boolean(running);
-      // Asking for a height makes the browser lay the page out.
-      const follows = this.#wasLive && box.scrollHeight - box.scrollTop - box.clientHeight < 40;
+      // Reading a height forces a layout, so do it only for live output.
+      const isAtBottom = this.#wasLive && box.scrollHeight - box.scrollTop - box.clientHeight < 40;
       this.#from += bytes.length;
-      // The member reads the next piece while the page takes this one.
-      if (next !== null) ahead = ask();
+      // Prefetch the next chunk while this one is rendered.
+      if (next !== null) prefetched = fetchChunk();
       this.isComplete = next === null && !running;
-      this.#append(visible(this.#decoder.decode(bytes, { stream: !this.isComplete })));
+      this.#append(escapeInvisible(this.#decoder.decode(bytes, { stream: !this.isComplete })));
       if (this.isComplete && this.#from < answer.output_bytes) {
-        const kept = this.#from.toLocaleString("en");
-        const textContent = `The node kept only the first ${kept} bytes (exec.output_bytes_max).`;
+        const size = this.#from.toLocaleString("en");
+        const textContent = `The node kept only the first ${size} bytes (exec.output_bytes_max).`;
         box.after(Object.assign(this.#gap.cloneNode(), { textContent }));
       }
-      if (follows) box.scrollTop = box.scrollHeight;
+      if (isAtBottom) box.scrollTop = box.scrollHeight;
       if (next === null) return;
     }
   }
@@ -112,11 +112,11 @@ export class Output {
     [this.#block, this.#lines, this.#chars] = [document.createElement("pre"), 0, 0];
   }
 
-  /** A link cannot carry the page's key, so the member gives a code for one download. */
+  /** Downloads the output with a one-time code, because a link cannot send the session key. */
   async save() {
     const { code } = await call("console_code", this.name);
     Object.assign(document.createElement("a"), {
-      href: address(`save/${code}`),
+      href: pageUrl(`save/${code}`),
       download: `${this.name.join("-")}.txt`,
     }).click();
   }

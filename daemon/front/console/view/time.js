@@ -1,15 +1,15 @@
-// Times in the browser's zone, and lengths of time.
+// Formats timestamps in the browser's time zone, and durations.
 
 import { html } from "../lib/lit-html.js";
 
-// Sweden writes dates as ISO 8601 does.
+// The Swedish locale formats dates as in ISO 8601.
 const LOCAL = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
 const zone = new Intl.DateTimeFormat("en", { timeZoneName: "short" }).formatToParts().at(-1)?.value;
 
-/** A heading that names the zone. @param {string} word */
-export const zoned = (word) => `${word} (${zone})`;
+/** Appends the time zone to a heading. @param {string} heading */
+export const withZone = (heading) => `${heading} (${zone})`;
 
-/** A time of today has no date. @param {string | undefined} text */
+/** Renders a timestamp, omitting the date if it is today. @param {string | undefined} text */
 export function time(text) {
   if (!text) return null;
   const local = LOCAL.format(new Date(text)).replace(LOCAL.format().slice(0, 11), "");
@@ -17,15 +17,19 @@ export function time(text) {
 }
 
 /** @param {number} milliseconds */
-export function span(milliseconds) {
+export function formatDuration(milliseconds) {
   const seconds = Math.round(milliseconds / 1000);
   if (milliseconds < 1000) return `${Math.max(0, Math.round(milliseconds))} ms`;
   if (seconds < 120) return `${seconds} s`;
   return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
 }
 
-/** RFC 3339 for "2h", "7d" or a date. The daemon refuses any other text. @param {string} [text] */
-export function moment(text) {
+/**
+ * Converts "2h", "7d" or a date to RFC 3339. Other input is returned unchanged, and the daemon
+ * rejects it.
+ * @param {string} [text]
+ */
+export function toTimestamp(text) {
   const [, count, unit] = /^(\d{1,5}) *([smhd])$/.exec(text ?? "") ?? [];
   const seconds = { s: 1, m: 60, h: 3600, d: 86400 }[unit];
   // JavaScript reads a bare date as UTC, and one with a time in the browser's zone.

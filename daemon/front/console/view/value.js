@@ -1,39 +1,54 @@
-// Values of any shape, and changes of the configuration.
+// Renders arbitrary JSON values and configuration changes.
 
-import { address } from "../address.js";
+import { pageUrl } from "../address.js";
 import { html } from "../lib/lit-html.js";
-import { isMap, visible } from "./json.js";
-import { time, zoned } from "./time.js";
-import { facts, jobLink, table, word } from "./widgets.js";
+import { isMap, escapeInvisible } from "./json.js";
+import { time, withZone } from "./time.js";
+import { definitionList, jobLink, table, badge } from "./widgets.js";
 
-/** JSON sorts keys by their names, and people read these first. */
-const FIRST = ["summary", "name", "device", "devices", "target", "result", "runs", "from", "to"];
+/** Keys to show first. The daemon's JSON has its keys in alphabetical order. */
+const LEADING_KEYS = [
+  "summary",
+  "name",
+  "device",
+  "devices",
+  "target",
+  "result",
+  "runs",
+  "from",
+  "to",
+];
 /** @param {Iterable<string>} keys */
 const ordered = (keys) =>
-  [...keys].sort((a, b) => (FIRST.indexOf(a) + 1 || 99) - (FIRST.indexOf(b) + 1 || 99));
+  [...keys].sort(
+    (a, b) => (LEADING_KEYS.indexOf(a) + 1 || 99) - (LEADING_KEYS.indexOf(b) + 1 || 99),
+  );
 
-/** A value as JSON, so that 1 and "1" differ. @param {unknown} value */
+/** Renders a value as JSON, so that 1 and "1" look different. @param {unknown} value */
 export function code(value) {
   const short = JSON.stringify(value) ?? "";
-  return html`<code>${visible(short.length > 60 ? JSON.stringify(value, null, 2) : short)}</code>`;
+  return html`<code
+    >${escapeInvisible(short.length > 60 ? JSON.stringify(value, null, 2) : short)}</code
+  >`;
 }
 
 /**
- * A list of maps is a table, and a map a list of facts.
+ * Renders any value: a list of maps as a table, and a map as a definition list.
  * @param {any} value
  * @param {string} [key]
  * @returns {unknown}
  */
-export function shown(value, key) {
+export function renderValue(value, key) {
   if (value === undefined || value === null) return null;
   if (typeof value === "string") {
     if (["job", "plan"].includes(key ?? "") && /^\d+\.\d+$/.test(value)) return jobLink(value);
-    return value.includes("\n") ? html`<code>${visible(value)}</code>` : word(value);
+    if (key === "compared" && value === "newer") return "update available";
+    return value.includes("\n") ? html`<code>${escapeInvisible(value)}</code>` : badge(value);
   }
   if (Array.isArray(value) && value.length && value.every(isMap)) {
     const keys = ordered(new Set(value.flatMap(Object.keys)));
     return table(
-      keys.map((head) => ({ head, cell: (row) => shown(row[head], head) })),
+      keys.map((head) => ({ head, cell: (row) => renderValue(row[head], head) })),
       value,
     );
   }
@@ -41,7 +56,7 @@ export function shown(value, key) {
     ? ordered(Object.keys(value)).filter((name) => value[name] !== null)
     : [];
   return keys.length
-    ? facts(Object.fromEntries(keys.map((name) => [name, shown(value[name], name)])))
+    ? definitionList(Object.fromEntries(keys.map((name) => [name, renderValue(value[name], name)])))
     : code(value);
 }
 
@@ -52,7 +67,9 @@ export const diff = (changes, before = "Before", after = "After") =>
       {
         head: "Path",
         cell: ({ path }) =>
-          html`<a href=${address(`config/${path}`)}><code>${visible(path || "/")}</code></a>`,
+          html`<a href=${pageUrl(`config/${path}`)}
+            ><code>${escapeInvisible(path || "/")}</code></a
+          >`,
       },
       {
         head: before,
@@ -72,18 +89,18 @@ export const diff = (changes, before = "Before", after = "After") =>
   );
 
 /** @type {Record<string, string>} */
-const TAKES_BACK = { config_undo: "An undo.", config_rollback: "A rollback." };
+const REVERT_LABELS = { config_undo: "An undo.", config_rollback: "A rollback." };
 
 /** The columns for `config_log`. @type {import("./widgets.js").Column[]} */
-export const LOG = [
+export const LOG_COLUMNS = [
   { head: "Revision", cell: (row) => row.revision, wide: true },
   { head: "Job", cell: (row) => jobLink(row.job) },
   {
     head: "Change",
     cell: (row) =>
-      html`<code>${visible(row.summary)}</code>
-        <div class="dim">${TAKES_BACK[row.name]} ${visible(row.reason ?? "")}</div>`,
+      html`<code>${escapeInvisible(row.summary)}</code>
+        <div class="dim">${REVERT_LABELS[row.name]} ${escapeInvisible(row.reason ?? "")}</div>`,
   },
   { head: "User", cell: (row) => row.user, wide: true },
-  { head: zoned("Time"), cell: (row) => time(row.time), wide: true },
+  { head: withZone("Time"), cell: (row) => time(row.time), wide: true },
 ];

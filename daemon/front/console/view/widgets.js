@@ -1,38 +1,41 @@
-// The small parts that pages share.
+// UI components shared by the pages.
 
-import { address, go } from "../address.js";
+import { pageUrl, navigate } from "../address.js";
 import { html, noChange, nothing } from "../lib/lit-html.js";
-import { visible } from "./json.js";
+import { escapeInvisible } from "./json.js";
 
-const WORDS = {
+const WORDS_BY_TONE = {
   good: "ok up online updated ready returned",
   bad: "failed indeterminate hung bad silent refused down offline problem",
   doubtful: "declined cancelled timeout conflict unknown partly off drained draining suspended",
   busy: "running waiting open master joining",
 };
 const TONES = new Map(
-  Object.entries(WORDS).flatMap(([tone, words]) => words.split(" ").map((one) => [one, tone])),
+  Object.entries(WORDS_BY_TONE).flatMap(([tone, words]) =>
+    words.split(" ").map((state) => [state, tone]),
+  ),
 );
 
-/** A text, coloured if it is a state or an outcome. @param {string} text */
-export function word(text) {
+/** Renders a string, as a coloured badge if it is a state or an outcome. @param {string} text */
+export function badge(text) {
   const tone = TONES.get(text.replace(/\*$/, ""));
-  return tone ? html`<span class="badge ${tone}">${text}</span>` : visible(text);
+  return tone ? html`<span class="badge ${tone}">${text}</span>` : escapeInvisible(text);
 }
 
-/** A description of the daemon, whose only mark-up is `code`. @param {string} text */
+/** Renders text from the daemon, in which backticks mark code. @param {string} text */
 export const prose = (text) =>
-  text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
+  text.split("`").map((segment, index) => (index % 2 ? html`<code>${segment}</code>` : segment));
 
 /** @param {string} [id] */
-export const jobLink = (id) => (id ? html`<a href=${address(`jobs/${id}`)}>${id}</a>` : null);
+export const jobLink = (id) => (id ? html`<a href=${pageUrl(`jobs/${id}`)}>${id}</a>` : null);
 
 /** @param {unknown} title @param {unknown} content */
 export const card = (title, content) =>
   html`<section class="card">${title ? html`<h2>${title}</h2>` : null}${content}</section>`;
 
 /** @param {string} tone @param {string} text */
-export const notice = (tone, text) => html`<p class="notice ${tone}">${prose(visible(text))}</p>`;
+export const notice = (tone, text) =>
+  html`<p class="notice ${tone}">${prose(escapeInvisible(text))}</p>`;
 
 /**
  * A `wide` column is left out on a phone.
@@ -43,29 +46,29 @@ export const notice = (tone, text) => html`<p class="notice ${tone}">${prose(vis
  * @param {Column[]} columns
  * @param {any[]} rows
  * @param {string} [empty]
- * @param {(at: number) => boolean} [isDrawn] whether the page shows this row already
+ * @param {(index: number) => boolean} [isDrawn] whether the page shows this row already
  */
 export function table(columns, rows, empty = "Nothing.", isDrawn = () => false) {
   if (!rows.length) return html`<p class="dim">${empty}</p>`;
-  const width = (/** @type {Column} */ column) => (column.wide ? "wide" : nothing);
+  const classOf = (/** @type {Column} */ column) => (column.wide ? "wide" : nothing);
   return html`<div class="scroll" tabindex="0">
     <table>
       <thead>
         <tr>
           ${columns.map(
             (column) =>
-              html`<th class=${width(column)} aria-sort=${column.sort ?? nothing}>
+              html`<th class=${classOf(column)} aria-sort=${column.sort ?? nothing}>
                 ${column.head}
               </th>`,
           )}
         </tr>
       </thead>
       <tbody>
-        ${rows.map((row, at) =>
-          isDrawn(at)
+        ${rows.map((row, index) =>
+          isDrawn(index)
             ? noChange
             : html`<tr>
-                ${columns.map((column) => html`<td class=${width(column)}>${column.cell(row)}</td>`)}
+                ${columns.map((col) => html`<td class=${classOf(col)}>${col.cell(row)}</td>`)}
               </tr>`,
         )}
       </tbody>
@@ -77,12 +80,12 @@ export function table(columns, rows, empty = "Nothing.", isDrawn = () => false) 
 export const ACTIONS = html`<span class="unseen">Actions</span>`;
 
 /**
- * Names beside values; a value that is missing has no line.
- * @param {Record<string, unknown>} all
+ * Renders a definition list, omitting null and undefined values.
+ * @param {Record<string, unknown>} entries
  */
-export const facts = (all) =>
+export const definitionList = (entries) =>
   html`<dl>
-    ${Object.entries(all).map(([name, value]) =>
+    ${Object.entries(entries).map(([name, value]) =>
       value === undefined || value === null
         ? null
         : html`<dt>${name}</dt>
@@ -90,34 +93,34 @@ export const facts = (all) =>
     )}
   </dl>`;
 
-/** A button that cannot be pressed. @param {string} label @param {string} why */
-export const forbidden = (label, why) =>
-  html`<button disabled>${label}</button> <small>${why}</small>`;
+/** A disabled button, followed by the reason. @param {string} label @param {string} denial */
+export const disabledButton = (label, denial) =>
+  html`<button disabled>${label}</button> <small>${denial}</small>`;
 
 /**
  * A button that opens a job's form.
  * @param {string} label
  * @param {string} job
- * @param {Record<string, unknown>} typed
- * @param {string} [whyNot]
+ * @param {Record<string, unknown>} inputs
+ * @param {string} [denial]
  */
-export const action = (label, job, typed, whyNot) =>
-  whyNot
-    ? forbidden(label, whyNot)
-    : html`<a class="button" href=${address(`start/${job}`, typed)}>${label}</a>`;
+export const jobButton = (label, job, inputs, denial) =>
+  denial
+    ? disabledButton(label, denial)
+    : html`<a class="button" href=${pageUrl(`start/${job}`, inputs)}>${label}</a>`;
 
 /**
- * A form that puts its fields into the address.
+ * A filter form that stores its fields in the URL's query string.
  * @param {string} path
  * @param {Record<string, string>} query
  * @param {Record<string, string>} examples by field
  */
-export function filter(path, query, examples, label = "Show") {
+export function filterForm(path, query, examples, label = "Show") {
   /** @param {SubmitEvent} event */
   const submit = (event) => {
     event.preventDefault();
-    go(
-      address(
+    navigate(
+      pageUrl(
         path,
         Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target))),
       ),
