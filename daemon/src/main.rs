@@ -69,6 +69,9 @@ enum Command {
         /// Read the console's files from this directory, so that a change needs only a reload
         #[arg(long, value_name = "DIR")]
         console: Option<PathBuf>,
+        /// Add twelve simulated machines, firmware images and some history (needs python3)
+        #[arg(long)]
+        demo: bool,
     },
     /// Verify log, snapshots, history and chain of a stopped node
     Check(offline_commands::CheckArguments),
@@ -139,8 +142,8 @@ fn main() -> ExitCode {
         }
         Command::Join(args) => run_join(args),
         Command::Run { data, settings } => exit_code(run::run(&data, &settings)),
-        Command::Dev { nodes, data, listen, exec, console } => {
-            match dev::dev(&dev::DevOptions { nodes, data, listen, exec, console }) {
+        Command::Dev { nodes, data, listen, exec, console, demo } => {
+            match dev::dev(&dev::DevOptions { nodes, data, listen, exec, console, demo }) {
                 Ok(code) => code,
                 Err(error) => report_failure(&error),
             }

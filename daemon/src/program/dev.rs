@@ -4,12 +4,15 @@
 //! As an operator would, it creates the first node with `init` and the others with a token and
 //! `join`. `node_process` manages the processes, and `setup_client` runs the setup jobs.
 
+mod demo;
 mod node_process;
 mod setup_client;
+mod simulator;
 
 use crate::local::ca;
 use crate::local::identity::{self, Identity};
 use crate::local::keys;
+use demo::Demo;
 use nix::sys::signal::Signal;
 use node_process::{NodeProcess, StopSignals};
 use serde_json::{Value, json};
@@ -43,6 +46,8 @@ pub struct DevOptions {
     pub exec: Option<String>,
     /// The folder with the console's files, in place of the embedded ones.
     pub console: Option<PathBuf>,
+    /// Whether to add simulated machines and some history.
+    pub demo: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +85,8 @@ pub enum DevError {
     /// A job that the cluster needs could not be run.
     #[error("the cluster cannot be set up")]
     Call(#[source] CallError),
+    #[error("the demo's machines did not start: {0}. If another demo runs, take another --listen")]
+    Simulator(String),
     /// A stop signal arrived.
     #[error("stopped before the cluster was up")]
     Stopped,
@@ -116,6 +123,7 @@ impl Drop for ClusterFolder {
 struct DevCluster {
     // Dropped before `folder`, so that no node writes to the directory while it is removed.
     nodes: Vec<NodeProcess>,
+    demo: Option<Demo>,
     password: PathBuf,
     folder: ClusterFolder,
     signals: StopSignals,
@@ -139,11 +147,19 @@ pub fn dev(options: &DevOptions) -> Result<ExitCode, DevError> {
     let signals = StopSignals::install()?;
     let folder = create_folder(options)?;
     let password = folder.path.join("password");
-    let mut cluster = DevCluster { nodes: Vec::new(), password, folder, signals };
+    let mut cluster = DevCluster { nodes: Vec::new(), demo: None, password, folder, signals };
     if std::io::stderr().is_terminal() {
         eprintln!("starting a cluster in {}", cluster.folder.path.display());
     }
+    if options.demo {
+        let first_node = options.listen.ip();
+        cluster.demo = Some(Demo::start(&cluster.folder.path, first_node, &mut cluster.signals)?);
+    }
     cluster.bring_up(options).inspect_err(|error| cluster.folder.keep_if_not_ready(error))?;
+    if let Some(demo) = &cluster.demo {
+        let client = cluster.admin_client()?;
+        cluster.signals.unless_stopped(demo.populate(&client))??;
+    }
     let json_file = cluster.write_json()?;
     cluster.print_hints(options, &json_file);
     match &options.exec {
@@ -296,6 +312,9 @@ impl DevCluster {
     fn start(&mut self, id: u32, options: &DevOptions) -> Result<(), DevError> {
         let data = self.data_folder(id);
         Identity::read(&data).map_err(DevError::Identity)?;
+        if let Some(demo) = &self.demo {
+            demo.configure_node(id, &data)?;
+        }
         let settings = crate::local::settings::Settings::load(&data, std::iter::empty(), &[]);
         let address = match settings {
             Ok(settings) => settings.advertised_address(),
@@ -321,12 +340,19 @@ impl DevCluster {
         self.nodes.iter().map(NodeProcess::url).collect::<Vec<_>>().join(",")
     }
 
+    fn admin_client(&self) -> Result<AdminClient, DevError> {
+        let addresses = self.nodes.iter().map(|node| node.address.clone()).collect();
+        AdminClient::new(addresses, &self.ca_file(), &self.password).map_err(DevError::Call)
+    }
+
+    fn chat_url(&self) -> Option<&str> {
+        self.demo.as_ref()?.chat_url()
+    }
+
     /// Runs a job as `admin`, waits for it to finish, and returns its output.
     fn run_job(&mut self, job: &str, params: Value) -> Result<Value, DevError> {
-        let addresses = self.nodes.iter().map(|node| node.address.clone()).collect();
-        let calls = AdminClient::new(addresses, &self.ca_file(), &self.password);
-        let calls = calls.map_err(DevError::Call)?;
-        self.signals.unless_stopped(calls.exec(job, params))?.map_err(DevError::Call)
+        let client = self.admin_client()?;
+        self.signals.unless_stopped(client.exec(job, params))?.map_err(DevError::Call)
     }
 
     fn write_json(&self) -> Result<PathBuf, DevError> {
@@ -359,17 +385,24 @@ impl DevCluster {
         let (ca, password) = (ca.display(), self.password.display());
         println!("user: admin   password file: {password}   CA: {ca}");
         println!("described in {}", json_file.display());
+        if let Some(demo) = &self.demo {
+            println!("{}", demo.summary());
+        }
         if options.exec.is_some() {
             return;
         }
         println!("console: {url}/console/   (the browser will not know the certificate)");
-        println!("try:");
+        println!("try this in a second terminal:");
         executable_folder()
             .iter()
             .for_each(|own| println!("  export PATH=\"$PATH:{}\"", own.display()));
         print!("  export TIEBEAM_URL={url} TIEBEAM_MEMBERS={} TIEBEAM_CA={ca}", self.urls());
         print!(" TIEBEAM_USER=admin");
         println!(" TIEBEAM_PASSWORD_FILE={password}");
+        if let Some(chat) = self.chat_url() {
+            println!("  export {}={chat}", demo::CHAT_VARIABLE);
+            println!("  tiebeam devices");
+        }
         println!("  tiebeam console");
         println!("  tiebeam exec node_list");
         println!("  tiebeam config set app/hello world && tiebeam config log");
@@ -389,6 +422,7 @@ impl DevCluster {
             .env("TIEBEAM_CA", self.ca_file())
             .env("TIEBEAM_USER", "admin")
             .env("TIEBEAM_PASSWORD_FILE", &self.password)
+            .envs(self.chat_url().map(|url| (demo::CHAT_VARIABLE, url)))
             .env("TIEBEAM_DEV", json_file);
         // A signal to this process stops the command, which still gives an exit status.
         let (status, _) = self.signals.run(shell, Some(Signal::SIGTERM))?;
@@ -424,6 +458,7 @@ mod tests {
     fn options(listen: &str) -> DevOptions {
         DevOptions {
             console: None,
+            demo: false,
             nodes: None,
             data: None,
             listen: listen.parse().expect("an address"),

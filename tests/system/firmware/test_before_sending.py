@@ -3,9 +3,9 @@
 import hashlib
 
 import pytest
+from bmc_simulator.tree import TASKS, UPDATES
 from tiebeam import ResultCode
 
-from lab.bmcs.tree import TASKS, UPDATES
 from lab.flash import Flash
 
 

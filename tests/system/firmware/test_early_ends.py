@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from lab.bmcs import wait_polls
 from lab.cluster import wait_for
 from lab.flash import Flash
 
@@ -29,7 +30,7 @@ def test_after_a_cancel_the_bmc_goes_on_and_the_device_is_held_until_that_is_on_
     cluster.client.cancel(flash.job)
     flash.ends("unknown", writes=1)
 
-    flash.bmc.wait_looks(10)
+    wait_polls(flash.bmc, 10)
     assert site.held(flash.device)
     assert (flash.bmc.deleted, flash.bmc.count["torn"]) == ([], 0)
     write.open()

@@ -1,9 +1,9 @@
 """BMCs that fetch nothing get the file with the request. No fence stops a second write."""
 
 import pytest
+from bmc_simulator.bmc import PUSH_KEYS
+from bmc_simulator.tree import INVENTORY, MANAGER, UPDATES, collection, link, members
 
-from lab.bmcs.bmc import PUSH_KEYS
-from lab.bmcs.tree import INVENTORY, MANAGER, UPDATES, collection, link, members
 from lab.flash import LARGE, Flash
 from lab.fleet import Fleet, counts
 from lab.site import open_site

@@ -1,8 +1,8 @@
 """From the request until the version: which words of a BMC are believed."""
 
 import pytest
+from bmc_simulator.tree import UPDATES
 
-from lab.bmcs.tree import UPDATES
 from lab.cluster import wait_for
 from lab.flash import Flash
 

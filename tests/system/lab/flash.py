@@ -67,9 +67,9 @@ class Flash:
 
     def goes_on(self, looks):
         """Asserts that the job looks so many more times without an end."""
-        goal = self.bmc.count["looks"] + looks
+        goal = self.bmc.count["polls"] + looks
         until = time.monotonic() + PATIENCE
-        while self.bmc.count["looks"] < goal:
+        while self.bmc.count["polls"] < goal:
             assert not self.cluster.client.wait(self.job, 0.2), self.cluster.result(self.job)
             assert time.monotonic() < until, f"{looks} more polls: not within {PATIENCE} s"
 

@@ -3,10 +3,10 @@
 import hashlib
 
 import pytest
+from bmc_simulator.dell import BIOS, DRIVERS, IDRAC, RAID
+from bmc_simulator.dell_catalog import Package, catalog, export
 
 from lab.bmcs import Idrac
-from lab.bmcs.dell import BIOS, DRIVERS, IDRAC, RAID
-from lab.catalogs import Package, catalog, export
 from lab.packages import write_zip
 
 

@@ -1,10 +1,10 @@
 """Images from Dell's catalog: what they fit, and how they are planned and written."""
 
 import pytest
+from bmc_simulator.dell import BIOS, CPLD, DISK, IDRAC, MELLANOX, PORTS, PSU, SLOT_PORTS
+from bmc_simulator.dell_catalog import Package, export
 
 from lab.bmcs import Idrac, Script, dell
-from lab.bmcs.dell import BIOS, CPLD, DISK, IDRAC, MELLANOX, PORTS, PSU, SLOT_PORTS
-from lab.catalogs import Package, export
 from lab.rack import column
 
 COMPONENTS = {

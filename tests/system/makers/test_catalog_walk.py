@@ -6,10 +6,10 @@ import time
 from pathlib import Path
 
 import pytest
+from bmc_simulator.dell import BIOS, IDRAC, PORTS
+from bmc_simulator.dell_catalog import Package, catalog, export
 
 from lab.bmcs import Idrac
-from lab.bmcs.dell import BIOS, IDRAC, PORTS
-from lab.catalogs import Package, catalog, export
 from lab.rack import Rack
 from lab.shell import Shell
 from lab.site import open_site

@@ -2,9 +2,9 @@
 
 import pytest
 import tiebeam
+from bmc_simulator.dell import BIOS, JOBS, PSU
 
 from lab.bmcs import Idrac, Ilo
-from lab.bmcs.dell import BIOS, JOBS, PSU
 from lab.rack import column
 
 

@@ -3,9 +3,9 @@
 import json
 
 import pytest
+from bmc_simulator.dell import BIOS, DISK, DRIVERS, SLOT_PORTS
 
 from lab.bmcs import CrayEx, Idrac, Ilo, Xcc, image_bytes
-from lab.bmcs.dell import BIOS, DISK, DRIVERS, SLOT_PORTS
 from lab.rack import column
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from lab.bmcs import Ilo, image_bytes
 from lab.bmcs.hpe import CPLD, ILO, ROM
-from lab.catalogs import fwpkg, payload
+from lab.hpe_packages import fwpkg, payload
 from lab.rack import column
 
 NEW_ROM = "A47 v2.90 (09/21/2023)"

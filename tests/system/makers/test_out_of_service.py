@@ -1,10 +1,10 @@
 """When a machine leaves vCenter or Slurm for an update, and how long it may take."""
 
 import pytest
+from bmc_simulator.dell import BIOS, IDRAC, PORTS
+from bmc_simulator.dell_catalog import Package, export
 
 from lab.bmcs import Idrac
-from lab.bmcs.dell import BIOS, IDRAC, PORTS
-from lab.catalogs import Package, export
 from lab.cluster import wait_for
 from lab.rack import Rack, column
 from lab.site import open_site

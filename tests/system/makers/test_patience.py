@@ -81,8 +81,8 @@ def test_neither_the_next_image_nor_the_next_machine_begins_in_an_ilos_self_test
     rack.image(hpe.CPLD, "0x31", "host", component="cpld")
     self_test, job = first.gate("post"), rack.begin(no_way_back=True, older=True)
     self_test.wait()
-    goal = first.count["looks"] + 15
-    wait_for("more looks", lambda: first.count["looks"] >= goal or second.posts)
+    goal = first.count["polls"] + 15
+    wait_for("more looks", lambda: first.count["polls"] >= goal or second.posts)
     assert (len(first.posts), first.host.resets, second.posts) == (1, RESTART, [])
     self_test.open()
     rack.cluster.result(job).check()

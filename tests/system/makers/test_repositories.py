@@ -3,10 +3,10 @@
 import hashlib
 
 import pytest
+from bmc_simulator.dell import BIOS, IDRAC
+from bmc_simulator.dell_catalog import Package, export
 
 from lab.bmcs import Idrac
-from lab.bmcs.dell import BIOS, IDRAC
-from lab.catalogs import Package, export
 from lab.packages import described
 from lab.repository import BUCKET
 

@@ -1,6 +1,7 @@
 """What each maker's BMC is sent, and how few requests a look takes."""
 
 import pytest
+from bmc_simulator.tree import INVENTORY, MANAGER, ROOT
 
 from lab.bmcs import (
     Ami,
@@ -16,7 +17,6 @@ from lab.bmcs import (
     openbmc,
     supermicro,
 )
-from lab.bmcs.tree import INVENTORY, MANAGER, ROOT
 from lab.rack import column
 
 

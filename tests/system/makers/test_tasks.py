@@ -86,10 +86,10 @@ def test_an_ilo_that_says_complete_is_not_waited_for(rack, shows_progress):
     flash, restarting = rack.flash(bmc, hpe.ROM), bmc.gate("restart")
     writing = flash.start_until("write")
     flash.spares_the_host(3)
-    looks = bmc.count["looks"]
+    looks = bmc.count["polls"]
     writing.open()
     flash.wait_at(restarting)
-    assert bmc.count["looks"] - looks < 20, "a BMC that says nothing gets 60 looks"
+    assert bmc.count["polls"] - looks < 20, "a BMC that says nothing gets 60 looks"
     restarting.open()
     flash.ends("updated", writes=1)
 
@@ -185,6 +185,6 @@ def test_a_job_that_fails_while_the_restart_waits_gets_no_restart(rack):
         return "wait_s" in str(rack.cluster.client.call("job_info", [flash.job]).get("progress"))
 
     wait_for("the wait before the restart", waits)
-    bmc.updates[0].job.say("Failed", "RED007")
+    bmc.updates[0].job.set_state("Failed", "RED007")
     flash.ends("failed", writes=0, saying=SIGNATURE)
     assert not bmc.host.resets

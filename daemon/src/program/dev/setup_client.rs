@@ -71,8 +71,17 @@ impl AdminClient {
 
     /// Runs a job, waits for it to finish, and returns its output.
     pub async fn exec(&self, job: &str, params: Value) -> Result<Value, CallError> {
+        self.exec_with_reason(job, params, None).await
+    }
+
+    pub async fn exec_with_reason(
+        &self,
+        job: &str,
+        params: Value,
+        reason: Option<&str>,
+    ) -> Result<Value, CallError> {
         let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec",
-            "params": [job, {"params": params}]});
+            "params": [job, {"params": params, "reason": reason}]});
         let reply = self.send_to_master(&call).await?;
         match reply.status {
             401 => Err(CallError::Login(self.password_file.clone())),

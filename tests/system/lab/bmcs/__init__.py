@@ -1,23 +1,22 @@
-"""Simulated Redfish BMCs that fetch images, count what they write, and misbehave on request.
+"""The BMC simulator with the tests' additions: more makers, recorded trees and a real sshd.
 
-All BMCs of a `Farm` live in one thread beside the test. A test reads and sets their attributes
-directly. `lab.site` joins a farm to a cluster.
-
-`Bmc` follows the standard. The makers' classes follow recorded trees and the makers' own clients,
-and none was compared with hardware.
+`lab.site` joins a farm to a cluster. The makers' classes follow recorded trees and the makers' own
+clients, and none was compared with hardware.
 """
 
+from bmc_simulator import dell
+from bmc_simulator.bmc import PASSWORD, USER, Bmc
+from bmc_simulator.dell import Idrac
+from bmc_simulator.tree import FIVE_TARGETS
+from bmc_simulator.update import Script, image_bytes
+
 from .ami import Ami
-from .bmc import PASSWORD, USER, Bmc
 from .cray import CrayEx
-from .dell import Idrac
-from .farm import Farm
+from .farm import Farm, recorded_trees, wait_polls
 from .hpe import Ilo
 from .lenovo import Xcc
 from .openbmc import OpenBmc
 from .supermicro import Supermicro
-from .tree import FIVE_TARGETS, recorded_trees
-from .update import Script, image_bytes
 
 __all__ = [
     "FIVE_TARGETS",
@@ -33,6 +32,8 @@ __all__ = [
     "Script",
     "Supermicro",
     "Xcc",
+    "dell",
     "image_bytes",
     "recorded_trees",
+    "wait_polls",
 ]

@@ -1,9 +1,9 @@
 """A node card of HPE's Cray EX, after a recorded EX425 and the Firmware Action Service."""
 
-from . import tree
-from .bmc import Bmc
-from .tree import INVENTORY, ROOT, collection, link
-from .update import Update
+from bmc_simulator import tree
+from bmc_simulator.bmc import Bmc
+from bmc_simulator.tree import INVENTORY, ROOT, collection, link
+from bmc_simulator.update import Update
 
 MANAGER = f"{ROOT}/Managers/BMC"
 NODE = f"{ROOT}/Chassis/Node0"
@@ -23,16 +23,16 @@ class CrayUpdate(Update):
 class CrayEx(Bmc):
     """Its system says HPE, as a ProLiant does. The model that images name is the enclosure's."""
 
-    update_kind = CrayUpdate
+    update_class = CrayUpdate
 
     def __init__(self, farm, name, enclosure="WNC"):
-        made = tree.made_up(f"SN-{name}", TARGETS, ["Node0"], "HPE", "HPE CRAY EX425 (MILAN)")
-        made = tree.moved(tree.moved(made, tree.MANAGER, MANAGER), tree.CHASSIS, NODE)
-        made[MANAGER]["Description"] = "Shasta Manager"
-        made[ENCLOSURE] = link(ENCLOSURE) | {"Id": "Enclosure", "ChassisType": "Enclosure"}
-        made[ENCLOSURE] |= {"Manufacturer": "HPE", "Model": enclosure}
-        made[f"{ROOT}/Chassis"] = collection([NODE, ENCLOSURE])
+        resources = tree.generate(f"SN-{name}", TARGETS, ["Node0"], "HPE", "HPE CRAY EX425 (MILAN)")
+        resources = tree.moved(tree.moved(resources, tree.MANAGER, MANAGER), tree.CHASSIS, NODE)
+        resources[MANAGER]["Description"] = "Shasta Manager"
+        resources[ENCLOSURE] = link(ENCLOSURE) | {"Id": "Enclosure", "ChassisType": "Enclosure"}
+        resources[ENCLOSURE] |= {"Manufacturer": "HPE", "Model": enclosure}
+        resources[f"{ROOT}/Chassis"] = collection([NODE, ENCLOSURE])
         allowed = {"TransferProtocol": ["HTTP", "HTTPS"]}
         allowed["Targets"] = [f"{INVENTORY}/{target}" for target in TARGETS]
-        tree.declare_update(made, ["TransferProtocol"], **allowed)
-        super().__init__(farm, name, made)
+        tree.declare_update(resources, ["TransferProtocol"], **allowed)
+        super().__init__(farm, name, resources)

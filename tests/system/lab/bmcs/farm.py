@@ -1,97 +1,105 @@
-"""The thread, the address and the keys that many BMCs share."""
+"""The tests' farm, with its own address, renewable certificates and recorded trees."""
 
-import asyncio
 import contextlib
+import datetime
 import functools
-import itertools
+import json
 import os
 import resource
 import subprocess
-import threading
 from pathlib import Path
 
-from lab.cluster import need, own_address
+from bmc_simulator import farm, tree, wire
+from bmc_simulator.bmc import Bmc
+from bmc_simulator.thread import run_in
+from bmc_simulator.update import Script
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
-from . import tree, wire
-from .bmc import Bmc
-from .thread import from_test
-from .update import Script
+from lab.cluster import need, own_address, wait_for
+
+from .ssh_host import SshHost
 
 
-class Farm:
-    """BMCs on the ports of one loopback address. They run inside a `with`."""
+def recorded_trees():
+    """The names of the trees in the folder that TIEBEAM_REDFISH_TREES names, if any."""
+    folder = os.environ.get("TIEBEAM_REDFISH_TREES")
+    return sorted(file.stem for file in Path(folder).glob("*.json")) if folder else []
+
+
+def _recorded_tree(name):
+    file = Path(os.environ["TIEBEAM_REDFISH_TREES"], f"{name}.json")
+    return {path.rstrip("/"): body for path, body in json.loads(file.read_text()).items()}
+
+
+def wait_polls(bmc, polls):
+    """Waits until the BMC was polled so many more times."""
+    goal = bmc.count["polls"] + polls
+    wait_for(f"{polls} polls of {bmc.name}", lambda: bmc.count["polls"] >= goal)
+
+
+def _new_key():
+    return ec.generate_private_key(ec.SECP256R1())
+
+
+def _tls_for(key, folder):
+    """A server's TLS with a new self-signed certificate for the key."""
+    name = x509.Name.from_rfc4514_string("CN=bmc")
+    serial = x509.random_serial_number()
+    life = datetime.datetime(2020, 1, 1), datetime.datetime(2049, 1, 1)
+    draft = x509.CertificateBuilder(name, name, key.public_key(), serial, *life)
+    pem, form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    secret = key.private_bytes(pem, form, serialization.NoEncryption())
+    file = folder / f"{serial}.pem"
+    file.write_bytes(draft.sign(key, hashes.SHA256()).public_bytes(pem) + secret)
+    return wire.server_tls(file)
+
+
+class Farm(farm.Farm):
+    host_class = SshHost
 
     def __init__(self, folder):
         folder.mkdir(exist_ok=True)
         self.folder = folder
-        self.host = own_address()
-        self.ports = itertools.count(23000)
-        self.key = wire.new_key()
-        self.tls = wire.tls_for(self.key, folder)
         self.login_key = folder / "login-key"
-        self.bmcs = []
         self.cleanup = contextlib.ExitStack()
-        self.loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self.loop.run_forever, daemon=True)
-        self._work = set()
-        self._errors = []
+        self._first_key = _new_key()
+        self._renewed_keys = {}
+        super().__init__(own_address(), _tls_for(self._first_key, folder))
 
     def __enter__(self):
         _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(most, 65536), most))
-        self._thread.start()
-        return self
+        return super().__enter__()
 
     def __exit__(self, *_):
-        self._end()
-        self.loop.call_soon_threadsafe(self.loop.stop)
-        self._thread.join()
-        self.loop.close()
+        super().__exit__()
         self.cleanup.close()
-        if self._errors:
-            raise ExceptionGroup("the simulated BMCs have failed", self._errors)
+        if self.errors:
+            raise ExceptionGroup("the simulated BMCs have failed", self.errors)
 
     def add(self, name, script=None, ssh=False, recorded=None, kind=None, **shape):
-        """A BMC with a recorded tree, or else with the `shape` that `tree.made_up` takes.
+        """A BMC with a recorded tree, or else with the `shape` that `tree.generate` takes.
 
         `kind` is the class of a maker's BMC, which takes the `shape` instead.
         """
         if kind:
             bmc = kind(self, name, **shape)
         elif recorded:
-            bmc = Bmc(self, name, tree.recorded(recorded))
+            bmc = Bmc(self, name, _recorded_tree(recorded))
         else:
-            bmc = Bmc(self, name, tree.made_up(f"SN-{name}", **shape))
+            bmc = Bmc(self, name, tree.generate(f"SN-{name}", **shape))
         bmc.script = script or Script()
-        self._start(bmc, ssh and self._sshd)
-        self.bmcs.append(bmc)
+        self.start(bmc)
+        for host in bmc.hosts if ssh else []:
+            run_in(self.loop, host.offer_login(self._sshd))
         return bmc
 
-    def spawn(self, coroutine):
-        work = self.loop.create_task(coroutine)
-        self._work.add(work)
-        work.add_done_callback(self._ended)
-        return work
-
-    def _ended(self, work):
-        self._work.remove(work)
-        if not work.cancelled() and work.exception():
-            self._errors.append(work.exception())
-
-    @from_test
-    async def _start(self, bmc, sshd):
-        await bmc.listen()
-        for host in bmc.hosts if sshd else []:
-            host.offer_login(sshd)
-
-    @from_test
-    async def _end(self):
-        for bmc in self.bmcs:
-            bmc.hang_up()
-        others = asyncio.all_tasks() - {asyncio.current_task()}
-        for work in others:
-            work.cancel()
-        await asyncio.gather(*others, return_exceptions=True)
+    def renew_tls(self, bmc, new_key):
+        if new_key:
+            self._renewed_keys[bmc] = _new_key()
+        return _tls_for(self._renewed_keys.get(bmc, self._first_key), self.folder)
 
     @functools.cached_property
     def _sshd(self):
@@ -105,7 +113,7 @@ class Farm:
         stubs.mkdir()
         for name in ("ps", "systemctl"):
             (stubs / name).symlink_to("/bin/true")
-        # The port of the login tells the machines apart: see `Host.set_users`.
+        # The port of the login tells the machines apart: see `SshHost.set_users`.
         (stubs / "who").write_text('#!/bin/sh\nexec cat "$HOME/${SSH_CONNECTION##* }.users"\n')
         (stubs / "who").chmod(0o755)
         options = [

@@ -3,11 +3,11 @@
 import io
 import zipfile
 
-from . import tree
-from .bmc import Bmc
-from .tree import MANAGER, ROOT, UPDATES
-from .update import Update
-from .wire import Answer
+from bmc_simulator import tree
+from bmc_simulator.bmc import Bmc
+from bmc_simulator.tree import MANAGER, ROOT, UPDATES
+from bmc_simulator.update import Update
+from bmc_simulator.wire import Response
 
 ILO = "iLO 5"
 ROM = "System ROM"
@@ -29,10 +29,10 @@ FAILURE = {"MessageId": "iLO.2.14.UpdateFailed", "MessageArgs": ["50"]}
 
 class IloUpdate(Update):
     def _new_task(self):
-        self._show("Uploading")
+        self._show_progress("Uploading")
         return super()._new_task() if self.bmc.has_tasks else {}
 
-    def _show(self, state, **more):
+    def _show_progress(self, state, **more):
         if self.bmc.shows_progress or state in ("Complete", "Error"):
             self.bmc.show(state, **more)
 
@@ -43,24 +43,24 @@ class IloUpdate(Update):
             return package.read(next(name for name in package.namelist() if name != "payload.json"))
 
     async def _write(self):
-        self._show("Updating")
+        self._show_progress("Updating")
         await super()._write()
         if self.stage == "staged" and self.target == ILO:
             self.bmc.farm.spawn(self.bmc.reboot())
 
     def _complete(self):
         super()._complete()
-        self._show("Complete")
+        self._show_progress("Complete")
 
-    def fail(self, words):
-        super().fail(words)
-        self._show("Error", Result=FAILURE)
+    def fail(self, message):
+        super().fail(message)
+        self._show_progress("Error", Result=FAILURE)
 
 
 class Ilo(Bmc):
     """The update service has the state of an update. Only with `tasks` is there a task, too."""
 
-    update_kind = IloUpdate
+    update_class = IloUpdate
 
     def __init__(self, farm, name, tasks=False):
         targets = {}
@@ -68,13 +68,16 @@ class Ilo(Bmc):
             own = {"Targets": [target], "DeviceClass": device_class}
             targets[str(number)] = {"Name": part, "Version": version, "Oem": {"Hpe": own}}
         model = "ProLiant XL675d Gen10 Plus"
-        made = tree.made_up(f"SN-{name}", targets, maker="HPE", model=model)
-        made[ROOT] |= {"Vendor": "HPE", "Product": model, "Oem": {"Hpe": {}}}
-        made[MANAGER] |= {"Model": "iLO 5", "FirmwareVersion": "iLO 5 v2.55"}
-        made[UPDATES]["HttpPushUri"] = "/cgi-bin/uploadFile"
-        tree.simple_update(made)["TransferProtocol@Redfish.AllowableValues"] = ["HTTP", "HTTPS"]
-        tree.offer_expansion(made, everything=False)
-        super().__init__(farm, name, made)
+        resources = tree.generate(f"SN-{name}", targets, maker="HPE", model=model)
+        resources[ROOT] |= {"Vendor": "HPE", "Product": model, "Oem": {"Hpe": {}}}
+        resources[MANAGER] |= {"Model": "iLO 5", "FirmwareVersion": "iLO 5 v2.55"}
+        resources[UPDATES]["HttpPushUri"] = "/cgi-bin/uploadFile"
+        tree.simple_update(resources)["TransferProtocol@Redfish.AllowableValues"] = [
+            "HTTP",
+            "HTTPS",
+        ]
+        tree.offer_expansion(resources, everything=False)
+        super().__init__(farm, name, resources)
         del self.host.resource["BootProgress"]
         self.items = {item["Name"]: item for item in self.items.values()}
         self.has_tasks = tasks
@@ -93,6 +96,6 @@ class Ilo(Bmc):
 
     def _accepted(self, update):
         if update.task:
-            return Answer(202, update.task, {"Location": update.task["@odata.id"]})
+            return Response(202, update.task, {"Location": update.task["@odata.id"]})
         info = [{"MessageId": "Base.1.4.Success"}]
-        return Answer(200, {"error": {"@Message.ExtendedInfo": info}})
+        return Response(200, {"error": {"@Message.ExtendedInfo": info}})

@@ -1,9 +1,9 @@
 """Lenovo's XClarity Controller, after a recorded SR670 V2 and python-redfish-lenovo."""
 
-from . import tree
-from .bmc import Bmc
-from .tree import INVENTORY, MANAGER, ROOT, UPDATES, collection, link, members
-from .update import Update
+from bmc_simulator import tree
+from bmc_simulator.bmc import Bmc
+from bmc_simulator.tree import INVENTORY, MANAGER, ROOT, UPDATES, collection, link, members
+from bmc_simulator.update import Update
 
 JOBS = f"{ROOT}/JobService/Jobs"
 BACKUP = f"{INVENTORY}/BMC-Backup"
@@ -39,16 +39,16 @@ class XccUpdate(Update):
         name = f"JobR{self.task['Id']:0>6}-Update"
         path = f"{JOBS}/{name}"
         self.task["PercentComplete"] = 100
-        words = f"The update operation has transitioned to the job at URI '{path}'."
-        self._say("Completed", words, code="Update.1.0.OperationTransitionedToJob")
+        message = f"The update operation has transitioned to the job at URI '{path}'."
+        self._set_task_state("Completed", message, code="Update.1.0.OperationTransitionedToJob")
         self.task["Messages"][-1]["MessageArgs"] = [path]
         # From here on, progress shows in the job alone.
         self.job = self.task = link(path) | {"Id": name, "Name": name}
         self.bmc.tree[path] = self.job
         self.bmc.tree[JOBS] = collection([*members(self.bmc.tree, JOBS), path])
 
-    def _say(self, state, words, status="OK", code="Update.1.0.UpdateInProgress"):
-        super()._say(state, words, status, code)
+    def _set_task_state(self, state, message, status="OK", code="Update.1.0.UpdateInProgress"):
+        super()._set_task_state(state, message, status, code)
         if self.job:
             self.job.update(JobState=self.job.pop("TaskState"))
             self.job.update(JobStatus=self.job.pop("TaskStatus"))
@@ -60,18 +60,23 @@ class Xcc(Bmc):
     With `hands_over` the task ends once the file is verified, and a job writes.
     """
 
-    update_kind = XccUpdate
+    update_class = XccUpdate
 
     def __init__(self, farm, name, hands_over=False, fetches=True):
-        made = tree.made_up(f"SN-{name}", TARGETS, maker="Lenovo", model="ThinkSystem SR670 V2")
-        made[ROOT] |= {"Vendor": "Lenovo", "JobService": link(f"{ROOT}/JobService")}
-        made |= {f"{ROOT}/JobService": {"Jobs": link(JOBS)}, JOBS: collection([])}
-        made[MANAGER]["Model"] = "Lenovo XClarity Controller"
-        made[UPDATES] |= {"MultipartHttpPushUri": "/mfwupdate", "MaxImageSizeBytes": 250_000_000}
-        action = tree.simple_update(made)
+        resources = tree.generate(
+            f"SN-{name}", TARGETS, maker="Lenovo", model="ThinkSystem SR670 V2"
+        )
+        resources[ROOT] |= {"Vendor": "Lenovo", "JobService": link(f"{ROOT}/JobService")}
+        resources |= {f"{ROOT}/JobService": {"Jobs": link(JOBS)}, JOBS: collection([])}
+        resources[MANAGER]["Model"] = "Lenovo XClarity Controller"
+        resources[UPDATES] |= {
+            "MultipartHttpPushUri": "/mfwupdate",
+            "MaxImageSizeBytes": 250_000_000,
+        }
+        action = tree.simple_update(resources)
         protocols = ["TFTP", "SFTP", "HTTP", "HTTPS"] if fetches else ["TFTP", "SFTP"]
         action["TransferProtocol@Redfish.AllowableValues"] = protocols
         action["Targets@Redfish.AllowableValues"] = [BACKUP]
-        tree.offer_expansion(made)
-        super().__init__(farm, name, made)
+        tree.offer_expansion(resources)
+        super().__init__(farm, name, resources)
         self.hands_over = hands_over

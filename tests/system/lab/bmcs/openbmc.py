@@ -2,10 +2,10 @@
 
 import zlib
 
-from . import tree
-from .bmc import Bmc
-from .tree import INVENTORY, ROOT, UPDATES, collection, link, members
-from .update import Update
+from bmc_simulator import tree
+from bmc_simulator.bmc import Bmc
+from bmc_simulator.tree import INVENTORY, ROOT, UPDATES, collection, link, members
+from bmc_simulator.update import Update
 
 MANAGER = f"{ROOT}/Managers/bmc"
 BMC = "BMC image"
@@ -25,11 +25,11 @@ class OpenBmcUpdate(Update):
     def _complete(self):
         is_deferred = self.request.get("@Redfish.OperationApplyTime", "OnReset") == "OnReset"
         if self.bmc.stages and is_deferred and self.stage == "writing":
-            words = f"The task with Id '{self.task['Id']}' has been paused."
-            self._say("Stopping", words, code="TaskEvent.1.0.TaskPaused")
+            message = f"The task with Id '{self.task['Id']}' has been paused."
+            self._set_task_state("Stopping", message, code="TaskEvent.1.0.TaskPaused")
         else:
-            words = f"The task with Id '{self.task['Id']}' has completed."
-            self._say("Completed", words, code="TaskEvent.1.0.TaskCompletedOK")
+            message = f"The task with Id '{self.task['Id']}' has completed."
+            self._set_task_state("Completed", message, code="TaskEvent.1.0.TaskCompletedOK")
 
     def restarted(self, kinds):
         was_staged = self.stage == "staged"
@@ -44,16 +44,16 @@ class OpenBmc(Bmc):
     With `stages` a task pauses until the restart.
     """
 
-    update_kind = OpenBmcUpdate
+    update_class = OpenBmcUpdate
 
     def __init__(self, farm, name, stages=False):
-        made = tree.made_up(f"SN-{name}", {}, ["system"], "Acme", "Open Board")
-        made = tree.moved(made, tree.MANAGER, MANAGER)
-        made[MANAGER] |= {"Model": "OpenBmc", "FirmwareVersion": "2.15.0"}
-        del made[UPDATES]["Actions"]
-        made[UPDATES]["HttpPushUri"] = f"{UPDATES}/update"
-        made[UPDATES]["MultipartHttpPushUri"] = f"{UPDATES}/update-multipart"
-        super().__init__(farm, name, made)
+        resources = tree.generate(f"SN-{name}", {}, ["system"], "Acme", "Open Board")
+        resources = tree.moved(resources, tree.MANAGER, MANAGER)
+        resources[MANAGER] |= {"Model": "OpenBmc", "FirmwareVersion": "2.15.0"}
+        del resources[UPDATES]["Actions"]
+        resources[UPDATES]["HttpPushUri"] = f"{UPDATES}/update"
+        resources[UPDATES]["MultipartHttpPushUri"] = f"{UPDATES}/update-multipart"
+        super().__init__(farm, name, resources)
         self.stages = stages
         self.set_version(BMC, "2.15.0")
         self.set_version(HOST, "1.0.0")
@@ -68,7 +68,7 @@ class OpenBmc(Bmc):
         self.items[target] = self.tree[item["@odata.id"]] = item
         self.tree[INVENTORY] = collection([each["@odata.id"] for each in self.items.values()])
 
-    def _wrong_update(self, body):
+    def _check_update(self, body):
         known = {"UpdateFile", "filename", "Targets", "@Redfish.OperationApplyTime"}
         if unknown := set(body) - known:
             return f"The property {min(unknown)} is unknown."

@@ -1,9 +1,9 @@
 """Supermicro's BMC, after a recorded SYS-821GE-TNHR, bmclib and NVIDIA's libredfish."""
 
-from . import tree
-from .bmc import Bmc
-from .tree import INVENTORY, MANAGER, ROOT, UPDATES, link
-from .update import Update
+from bmc_simulator import tree
+from bmc_simulator.bmc import Bmc
+from bmc_simulator.tree import INVENTORY, MANAGER, ROOT, UPDATES, link
+from bmc_simulator.update import Update
 
 SYSTEM = f"{ROOT}/Systems/1"
 TARGETS = {
@@ -27,22 +27,24 @@ class Supermicro(Bmc):
     An upload names the manager or the system's BIOS, whatever the action allows.
     """
 
-    update_kind = SupermicroUpdate
+    update_class = SupermicroUpdate
 
     def __init__(self, farm, name, lists_items=True, fetches=True):
-        made = tree.made_up(f"SN-{name}", TARGETS, maker="Supermicro", model="SYS-821GE-TNHR")
-        made[ROOT]["Oem"] = {"Supermicro": {}}
-        made[MANAGER] |= {"Model": "ASPEED", "FirmwareVersion": "01.01.06"}
-        made[SYSTEM]["Bios"] = link(f"{SYSTEM}/Bios")
-        made[f"{SYSTEM}/Bios"] = link(f"{SYSTEM}/Bios") | {"Id": "Bios"}
-        made[UPDATES]["MultipartHttpPushUri"] = f"{UPDATES}/upload"
+        resources = tree.generate(f"SN-{name}", TARGETS, maker="Supermicro", model="SYS-821GE-TNHR")
+        resources[ROOT]["Oem"] = {"Supermicro": {}}
+        resources[MANAGER] |= {"Model": "ASPEED", "FirmwareVersion": "01.01.06"}
+        resources[SYSTEM]["Bios"] = link(f"{SYSTEM}/Bios")
+        resources[f"{SYSTEM}/Bios"] = link(f"{SYSTEM}/Bios") | {"Id": "Bios"}
+        resources[UPDATES]["MultipartHttpPushUri"] = f"{UPDATES}/upload"
         items = [f"{INVENTORY}/{target}" for target in TARGETS] if lists_items else []
         protocols = ["HTTP", "HTTPS", "FTP"] if fetches else ["HTTPS", "FTP"]
-        tree.declare_update(made, TransferProtocol=protocols, Targets=[MANAGER, SYSTEM, *items])
-        tree.offer_expansion(made)
-        super().__init__(farm, name, made)
+        tree.declare_update(
+            resources, TransferProtocol=protocols, Targets=[MANAGER, SYSTEM, *items]
+        )
+        tree.offer_expansion(resources)
+        super().__init__(farm, name, resources)
 
-    def _wrong_update(self, body):
+    def _check_update(self, body):
         targets = body.get("Targets")
         if "UpdateFile" in body and targets not in [[each] for each in UPLOAD_TARGETS]:
             return f"Targets cannot be {targets}."

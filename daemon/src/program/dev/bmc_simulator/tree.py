@@ -1,9 +1,15 @@
-"""The resources of a BMC by path: made up here, or recorded from a real one."""
+"""A BMC's Redfish resources by path, and functions that generate them."""
+
+from __future__ import annotations
 
 import json
-import os
 import uuid
-from pathlib import Path
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from .wire import Json
+
+Tree = dict[str, Json]
 
 ROOT = "/redfish/v1"
 UPDATES = f"{ROOT}/UpdateService"
@@ -18,66 +24,55 @@ FIVE_TARGETS = dict.fromkeys(["BMC", "BIOS", "CPLD", "NIC", "PSU"], "1.0")
 RESET_TYPES = ("On", "ForceOff", "GracefulShutdown", "ForceRestart")
 
 
-def recorded_trees():
-    """The names of the trees in the folder that TIEBEAM_REDFISH_TREES names, if any."""
-    folder = os.environ.get("TIEBEAM_REDFISH_TREES")
-    return sorted(file.stem for file in Path(folder).glob("*.json")) if folder else []
-
-
-def recorded(name):
-    file = Path(os.environ["TIEBEAM_REDFISH_TREES"], f"{name}.json")
-    return {path.rstrip("/"): body for path, body in json.loads(file.read_text()).items()}
-
-
-def link(path):
+def link(path: str) -> Json:
     return {"@odata.id": path}
 
 
-def collection(paths):
+def collection(paths: Sequence[str]) -> Json:
     return {"Members": [link(path) for path in paths], "Members@odata.count": len(paths)}
 
 
-def members(tree, path):
+def members(tree: Tree, path: str) -> list[str]:
     return [each["@odata.id"].rstrip("/") for each in tree.get(path, {}).get("Members", [])]
 
 
-def moved(tree, old, new):
+def moved(tree: Tree, old: str, new: str) -> Tree:
     """A copy in which the resource at `old`, and all below it, is at `new`."""
     tree = json.loads(json.dumps(tree).replace(old, new))
     tree[new]["Id"] = new.rpartition("/")[2]
     return tree
 
 
-def offer_expansion(tree, everything=True):
+def offer_expansion(tree: Tree, everything: bool = True) -> None:
     flags = {"ExpandAll": everything, "Links": everything, "NoLinks": True, "Levels": True}
     tree[ROOT]["ProtocolFeaturesSupported"] = {"ExpandQuery": flags | {"MaxLevels": 1}}
 
 
-def simple_update(tree):
+def simple_update(tree: Tree) -> Any:
     return tree[UPDATES]["Actions"]["#UpdateService.SimpleUpdate"]
 
 
-def declare_update(tree, required=(), **allowed):
-    """Lists SimpleUpdate's parameters in an ActionInfo, and no longer in the action."""
+def declare_update(tree: Tree, required: Sequence[str] = (), **allowed: list[str]) -> None:
+    """Lists SimpleUpdate's parameters in an ActionInfo, instead of in the action."""
     path, action = f"{UPDATES}/SimpleUpdateActionInfo", simple_update(tree)
     del action["TransferProtocol@Redfish.AllowableValues"]
     action["@Redfish.ActionInfo"] = path
-    parameters = [{"Name": "ImageURI", "Required": True}]
+    parameters: list[Json] = [{"Name": "ImageURI", "Required": True}]
     for name, values in allowed.items():
         parameters.append({"Name": name, "Required": name in required, "AllowableValues": values})
     tree[path] = {**link(path), "Parameters": parameters}
 
 
-def _well():
+def _healthy() -> Json:
     return {"Status": {"State": "Enabled", "Health": "OK"}}
 
 
-def _action(path, name, **allowed):
+def _action(path: str, name: str, **allowed: Iterable[str]) -> Json:
     lists = {f"{key}@Redfish.AllowableValues": list(values) for key, values in allowed.items()}
     return {"Actions": {f"#{name}": {"target": f"{path}/Actions/{name}", **lists}}}
 
 
-def _services():
+def _services() -> Tree:
     parts = ["Systems", "Managers", "Chassis", "UpdateService", "SessionService"]
     return {
         ROOT: {
@@ -91,12 +86,12 @@ def _services():
         f"{ROOT}/Managers": collection([MANAGER]),
         MANAGER: {
             "ManagerType": "BMC",
-            **_well(),
+            **_healthy(),
             **_action(MANAGER, "Manager.Reset", ResetType=["GracefulRestart"]),
         },
         f"{ROOT}/Chassis": collection([CHASSIS]),
-        CHASSIS: {"ChassisType": "RackMount", "Power": link(POWER), **_well()},
-        POWER: {"PowerSupplies": [{"Name": f"Power Supply {at}", **_well()} for at in (1, 2)]},
+        CHASSIS: {"ChassisType": "RackMount", "Power": link(POWER), **_healthy()},
+        POWER: {"PowerSupplies": [{"Name": f"Power Supply {at}", **_healthy()} for at in (1, 2)]},
         UPDATES: {
             "ServiceEnabled": True,
             "FirmwareInventory": link(INVENTORY),
@@ -105,7 +100,14 @@ def _services():
     }
 
 
-def made_up(serial, targets=None, systems=("1",), maker="Acme", model="R1", resets=RESET_TYPES):
+def generate(
+    serial: str,
+    targets: Json | None = None,
+    systems: Sequence[str] = ("1",),
+    maker: str = "Acme",
+    model: str = "R1",
+    resets: Sequence[str] = RESET_TYPES,
+) -> Tree:
     """`targets` maps each item's id to its version, or to its fields.
 
     An item such as `Node0.BIOS` belongs to the system `Node0`.
@@ -122,7 +124,7 @@ def made_up(serial, targets=None, systems=("1",), maker="Acme", model="R1", rese
             "PowerState": "On",
             "BootProgress": {"LastState": "OSRunning"},
             "Links": {"Chassis": [link(CHASSIS)], "ManagedBy": [link(MANAGER)]},
-            **_well(),
+            **_healthy(),
             **_action(path, "ComputerSystem.Reset", ResetType=resets),
         }
     tree[INVENTORY] = collection([f"{INVENTORY}/{name}" for name in targets])

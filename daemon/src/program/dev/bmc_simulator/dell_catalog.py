@@ -1,14 +1,17 @@
-"""Firmware as Dell and HPE describe it: catalogs with their packages, and .fwpkg files."""
+"""Dell's catalog format, with update packages that a simulated iDRAC accepts."""
+
+from __future__ import annotations
 
 import gzip
 import hashlib
-import io
 import itertools
-import json
-import zipfile
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
-from .bmcs import dell, hpe, image_bytes
+from . import dell
+from .update import image_bytes
+from .wire import Json
 
 _numbers = itertools.count(1)
 # The words of LUCategory and the code of Category. Those for storage and power are assumed.
@@ -25,12 +28,12 @@ CATEGORIES = {
 }
 
 
-def _element(tag, inside="", **attributes):
+def _element(tag: str, inside: str = "", **attributes: object) -> str:
     pairs = "".join(f' {name}="{value}"' for name, value in attributes.items())
     return f"<{tag}{pairs}>{inside}</{tag}>\n" if inside else f"<{tag}{pairs}/>\n"
 
 
-def _display(text):
+def _display(text: str) -> str:
     return f'<Display lang="en"><![CDATA[{text}]]></Display>'
 
 
@@ -40,8 +43,8 @@ class Package:
 
     part: str
     version: str
-    models: tuple = ("R750",)
-    # What the iDRAC does with the file: host, bmc or none. `reboot_required` is the catalog's word.
+    models: tuple[str, ...] = ("R750",)
+    # The restart that the iDRAC needs: host, bmc or none. The catalog says `reboot_required`.
     restart: str | None = None
     reboot_required: bool = True
     package_type: str = "LW64"
@@ -49,13 +52,13 @@ class Package:
     date: str = "2026-03-01T10:00:00+05:30"
     # The form of the checksum: hashMD5, hash or Cryptography.
     checksum: str = "hashMD5"
-    pci: tuple | None = None
+    pci: tuple[str | None, ...] | None = None
     # Attributes of the entry that replace the true ones, and further children.
-    attributes: dict = field(default_factory=dict)
+    attributes: Json = field(default_factory=dict)
     children: str = ""
     id: str = field(default_factory=lambda: f"K{next(_numbers):04}")
 
-    def __post_init__(self):
+    def __post_init__(self) -> None:
         restart = self.restart or ("bmc" if self.part == dell.IDRAC else "host")
         self.content = image_bytes(self.part, self.version, restart, models=self.models)
         self.image = f"dell-{self.id.lower()}"
@@ -64,9 +67,9 @@ class Package:
         self.file = f"{kind}_{self.id}_{ending[self.package_type].format(self.version)}"
         self.path = f"FOLDER{self.id}M/1/{self.file}"
 
-    def entry(self):
+    def entry(self) -> str:
         sums, cryptography = self._checksums()
-        attributes = {"schemaVersion": "2.0", "packageID": self.id, "releaseID": self.id}
+        attributes: Json = {"schemaVersion": "2.0", "packageID": self.id, "releaseID": self.id}
         attributes |= {"path": self.path, "size": len(self.content), "dateTime": self.date}
         attributes |= {"vendorVersion": self.version, "dellVersion": "A00"}
         attributes["packageType"] = self.package_type
@@ -87,7 +90,7 @@ class Package:
             "SoftwareComponent", "".join(children), **attributes | sums | self.attributes
         )
 
-    def _checksums(self):
+    def _checksums(self) -> tuple[Json, str]:
         md5, sha256 = (hashlib.new(name, self.content).hexdigest() for name in ("md5", "sha256"))
         if self.checksum == "hashMD5":
             return {"hashMD5": md5}, ""
@@ -96,17 +99,17 @@ class Package:
         both = _element("Hash", md5, algorithm="MD5") + _element("Hash", sha256, algorithm="SHA256")
         return {}, _element("Cryptography", both)
 
-    def _device(self):
+    def _device(self) -> str:
         part = dell.PARTS[self.part]
         inside = _display(part.name.partition(",")[0])
         if any(pci := self.pci or part.pci):
             keys = ("vendorID", "deviceID", "subVendorID", "subDeviceID")
-            inside += _element("PCIInfo", **dict(zip(keys, pci, strict=True)))
+            inside += _element("PCIInfo", "", **dict(zip(keys, pci)))
         # A catalog has an id also for the parts whose item says 0.
         component = "111111" if part.component == "0" else part.component
         return _element("Device", inside, componentID=component, embedded=1)
 
-    def _brand(self):
+    def _brand(self) -> str:
         models = ""
         for model in self.models:
             number = f"{dell.SYSTEM_IDS[model]:04X}"
@@ -114,7 +117,9 @@ class Package:
         return _element("Brand", _display("PowerEdge") + models, key=3, prefix="PE")
 
 
-def catalog(packages, encoding="utf-16", more="", **attributes):
+def catalog(
+    packages: Sequence[Package], encoding: str = "utf-16", more: str = "", **attributes: str
+) -> bytes:
     """The bytes of a catalog. `more` is XML before the entries, and keywords go to the root."""
     head = f'<?xml version="1.0" encoding="{encoding.removesuffix("-sig")}"?>\n'
     entries = more + "".join(package.entry() for package in packages)
@@ -122,28 +127,10 @@ def catalog(packages, encoding="utf-16", more="", **attributes):
     return (head + _element("Manifest", entries, **attributes)).encode(encoding)
 
 
-def export(packages, name="Catalog.xml", **options):
+def export(
+    packages: Sequence[Package], name: str = "Catalog.xml", **options: Any
+) -> dict[str, bytes]:
     """A catalog and its packages, as contents by path."""
     text = catalog(packages, **options)
     files = {name: gzip.compress(text) if name.endswith(".gz") else text}
     return files | {package.path: package.content for package in packages}
-
-
-def payload(part, version, image=None, **fields):
-    """What HPE says of a package for a part of `hpe.PARTS`. `image` changes its one image."""
-    _, target, device_class = hpe.PARTS[part]
-    own = {"FileName": "flash.bin", "Type": "Firmware", "DirectFlashOk": True, "Order": 1}
-    own |= {"UefiFlashable": False, "ResetRequired": part != hpe.ILO, "ServerPowerOff": False}
-    own |= {"SysPowerON": False, "DelayAfterInstallSec": 0}
-    own = {key: value for key, value in (own | (image or {})).items() if value is not None}
-    device = {"DeviceName": part, "Target": target, "Version": version, "FirmwareImages": [own]}
-    top = {"PackageFormat": "FWPKG-v2", "UpdatableBy": ["Bmc"], "DeviceClass": device_class}
-    top |= {"Devices": {"Device": [device]}} | fields
-    return {key: value for key, value in top.items() if value is not None}
-
-
-def fwpkg(description, content):
-    with zipfile.ZipFile(file := io.BytesIO(), "w") as archive:
-        archive.writestr("payload.json", json.dumps(description))
-        archive.writestr("flash.bin", content)
-    return file.getvalue()

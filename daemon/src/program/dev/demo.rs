@@ -1,0 +1,163 @@
+//! `tiebeamd dev --demo`: fills a development cluster with simulated machines, firmware images and
+//! some history, so that a newcomer can try everything without hardware.
+
+use super::node_process::StopSignals;
+use super::setup_client::{AdminClient, CallError};
+use super::simulator::{self, Machines, Simulator};
+use super::{DevError, io_error};
+use serde_json::{Value, json};
+use std::io::Write;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use tiebeamd_store::durable;
+
+/// The variable with the URL of the stand-in for a chat.
+pub const CHAT_VARIABLE: &str = "TIEBEAM_DEMO_CHAT";
+/// Seconds between two polls of a BMC. The default of 30 would make an update take minutes.
+const POLL_S: f64 = 0.5;
+const IMAGES_PORT: u16 = 20080;
+
+/// The demo of one cluster. Its machines stop when it is dropped.
+pub struct Demo {
+    directory: PathBuf,
+    /// The first three numbers of the machines' addresses.
+    network: String,
+    /// `None` if there is no Python.
+    simulation: Option<(Simulator, Machines)>,
+}
+
+/// Picks loopback addresses that no node has. Clusters on different addresses get different ones,
+/// so that several demos can run at once.
+fn machine_network(first_node: IpAddr) -> String {
+    let [_, second, third, fourth] = match first_node {
+        IpAddr::V4(address) => address.octets(),
+        IpAddr::V6(_) => [0; 4],
+    };
+    format!("127.{}.{fourth}", second.wrapping_add(1 + third % 254))
+}
+
+impl Demo {
+    /// Starts the machines. Their files are in `demo` below the cluster's directory.
+    pub fn start(
+        cluster_directory: &Path,
+        first_node: IpAddr,
+        signals: &mut StopSignals,
+    ) -> Result<Demo, DevError> {
+        let directory = cluster_directory.join("demo");
+        durable::make_folder(&directory, 0o700).map_err(DevError::Write)?;
+        // The registered devices keep their addresses, even if `--listen` changes.
+        let network_file = directory.join("network");
+        let network =
+            std::fs::read_to_string(&network_file).unwrap_or_else(|_| machine_network(first_node));
+        durable::replace(&network_file, network.as_bytes(), 0o600).map_err(DevError::Write)?;
+        let mut simulation = None;
+        if simulator::is_python_installed() {
+            simulation = Some(Simulator::start(&directory, &network, signals)?);
+        }
+        Ok(Demo { directory, network, simulation })
+    }
+
+    fn machines(&self) -> Option<&Machines> {
+        self.simulation.as_ref().map(|(_, machines)| machines)
+    }
+
+    pub fn chat_url(&self) -> Option<&str> {
+        self.machines().map(|machines| machines.chat_url.as_str())
+    }
+
+    /// Lets a node serve firmware images, unless its settings file has that section already.
+    pub fn configure_node(&self, id: u32, data: &Path) -> Result<(), DevError> {
+        let file = data.join(crate::local::settings::FILE);
+        let settings = std::fs::read_to_string(&file).unwrap_or_default();
+        if self.simulation.is_none() || settings.lines().any(|line| line.starts_with("images:")) {
+            return Ok(());
+        }
+        let listen = format!("{}.{}:{IMAGES_PORT}", self.network, 100 + id);
+        let images = json!({"listen": listen, "folder": self.directory.join("images")});
+        let opened = std::fs::File::options().append(true).create(true).open(&file);
+        opened
+            .and_then(|mut file| writeln!(file, "\nimages: {images}"))
+            .map_err(io_error(format!("write {}", file.display())))
+    }
+
+    /// Runs the jobs that create the demo's content. Each part is created only once.
+    pub async fn populate(&self, client: &AdminClient) -> Result<(), DevError> {
+        let marker = self.directory.join("has-values");
+        if !marker.exists() {
+            add_values(client).await.map_err(DevError::Call)?;
+            durable::replace(&marker, b"", 0o600).map_err(DevError::Write)?;
+        }
+        let marker = self.directory.join("has-machines");
+        if let Some(machines) = self.machines().filter(|_| !marker.exists()) {
+            add_machines(client, machines).await.map_err(DevError::Call)?;
+            durable::replace(&marker, b"", 0o600).map_err(DevError::Write)?;
+        }
+        Ok(())
+    }
+
+    /// One sentence about the machines, for the start of `dev`.
+    pub fn summary(&self) -> String {
+        match self.machines() {
+            Some(Machines { devices, powered_off, fails_updates, .. }) => format!(
+                "demo: {} simulated machines. {powered_off} starts powered off, and updates of \
+                 {fails_updates} fail.",
+                devices.len()
+            ),
+            None => "demo: there are no simulated machines, because python3 (3.9 or newer) is \
+                     not installed."
+                .to_owned(),
+        }
+    }
+}
+
+async fn add_values(client: &AdminClient) -> Result<(), CallError> {
+    let web = json!({"host": "shop.example.org", "port": 80, "workers": 8});
+    for (path, value, reason) in [
+        ("app/web", web, "first deployment"),
+        ("app/web/port", json!(8080), "move behind the load balancer"),
+        ("app/web/workers", json!(16), "ticket 4702"),
+    ] {
+        let params = json!({"path": path, "value": value});
+        client.exec_with_reason("config_set", params, Some(reason)).await?;
+    }
+    Ok(())
+}
+
+async fn add_machines(client: &AdminClient, machines: &Machines) -> Result<(), CallError> {
+    let run = |job, params| client.exec_with_reason(job, params, Some("set up the demo"));
+    let credential = json!({"name": "bmc", "user": machines.user, "secret": machines.password});
+    run("credential_set", credential).await?;
+    let profile = json!({
+        "bmc": {"credential": "bmc"},
+        // A machine without ssh is `up` only if one of its ports accepts a connection.
+        "checks": [format!("port:{}", machines.service_port)],
+        "look_s": POLL_S,
+        "per_day": 8,
+    });
+    run("device_define", json!({"what": "profile", "name": "default", "as": profile})).await?;
+    let advice = json!({"when": {"state": "off"}, "do": "device_reboot"});
+    run("device_define", json!({"what": "advice", "name": "off", "as": advice})).await?;
+    let inventory = Value::Object(machines.devices.clone()).to_string();
+    run("device_import", json!({"format": "yaml", "text": inventory})).await?;
+    run("device_trust", json!({"devices": "all"})).await?;
+    run("firmware_image_load", json!({"from": "dell/Catalog.xml"})).await?;
+    let update = json!({"devices": machines.fails_updates, "targets": ["BIOS*"], "unseen": true});
+    match client.exec_with_reason("firmware_update", update, Some("CHG 790")).await {
+        // This update is meant to fail, so that the history has a failure to look at.
+        Ok(_) | Err(CallError::Job { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn machines_never_share_the_second_number_with_the_nodes() {
+        assert_eq!(machine_network([127, 0, 0, 11].into()), "127.1.11");
+        for third in 0..=255 {
+            assert!(!machine_network([127, 7, third, 1].into()).starts_with("127.7."));
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Runs the demo's simulated machines: the embedded Python package `bmc_simulator`, as a child
+//! process. The package is embedded so that an installed `tiebeamd` needs no checkout.
+
+use super::node_process::StopSignals;
+use super::{DevError, POLL_INTERVAL, io_error};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use std::fs::File;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use tiebeamd_store::durable;
+
+const PYTHON: &str = "python3";
+const PACKAGE: &str = "bmc_simulator";
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+macro_rules! embedded {
+    ($($name:literal)*) => { &[$(($name, include_str!(concat!("bmc_simulator/", $name)))),*] };
+}
+
+static SOURCES: &[(&str, &str)] = embedded! {
+    "__init__.py" "bmc.py" "chat.py" "dell.py" "dell_catalog.py" "demo.py" "farm.py" "host.py"
+    "thread.py" "tree.py" "update.py" "wire.py"
+};
+
+/// The description that the simulator prints once its machines listen.
+#[derive(Debug, Deserialize)]
+pub struct Machines {
+    /// The fields of each device, as `device_import` takes them.
+    pub devices: Map<String, Value>,
+    /// The user of every BMC.
+    pub user: String,
+    pub password: String,
+    /// The port on which a running machine accepts connections.
+    pub service_port: u16,
+    /// The name of the machine that starts powered off.
+    pub powered_off: String,
+    /// The name of the machine whose BMC rejects every image.
+    pub fails_updates: String,
+    pub chat_url: String,
+}
+
+/// The simulator's process. It is stopped on drop.
+pub struct Simulator(Child);
+
+/// Whether this machine has a Python that can run the simulator.
+pub fn is_python_installed() -> bool {
+    let check = "import ssl, sys; sys.exit(sys.version_info < (3, 9))";
+    let mut python = Command::new(PYTHON);
+    python.args(["-c", check]).stdin(Stdio::null()).stderr(Stdio::null());
+    python.status().is_ok_and(|status| status.success())
+}
+
+impl Simulator {
+    /// Starts the machines on the addresses of `network`, and waits until they listen.
+    pub fn start(
+        directory: &Path,
+        network: &str,
+        signals: &mut StopSignals,
+    ) -> Result<(Simulator, Machines), DevError> {
+        write_sources(&directory.join(PACKAGE))?;
+        write_certificate(&directory.join("bmc.pem"))?;
+        let description_file = directory.join("description.json");
+        let log_file = directory.join("simulator.log");
+        let create = |path| File::create(path).map_err(io_error("write the simulator's files"));
+        let child = Command::new(PYTHON)
+            .args(["-B", "-E", "-m", &format!("{PACKAGE}.demo"), ".", network])
+            .current_dir(directory)
+            // A terminal's Ctrl-C must not reach the simulator, which saves its state at its end.
+            .process_group(0)
+            .stdin(Stdio::piped())
+            .stdout(create(&description_file)?)
+            .stderr(create(&log_file)?)
+            .spawn()
+            .map_err(io_error("start python3"))?;
+        let mut simulator = Simulator(child);
+        let deadline = Instant::now() + START_TIMEOUT;
+        while simulator.is_running() && Instant::now() < deadline {
+            let description = std::fs::read(&description_file).unwrap_or_default();
+            if let Ok(machines) = serde_json::from_slice(&description) {
+                return Ok((simulator, machines));
+            }
+            signals.pause(POLL_INTERVAL)?;
+        }
+        let log = std::fs::read_to_string(&log_file).unwrap_or_default();
+        Err(DevError::Simulator(log.lines().last().unwrap_or("no response").to_owned()))
+    }
+
+    fn is_running(&mut self) -> bool {
+        matches!(self.0.try_wait(), Ok(None))
+    }
+}
+
+impl Drop for Simulator {
+    fn drop(&mut self) {
+        // The simulator exits when its standard input is closed.
+        self.0.stdin = None;
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while self.is_running() && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        // Both calls do nothing if the process has exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn write_sources(package: &Path) -> Result<(), DevError> {
+    durable::make_folder(package, 0o700).map_err(DevError::Write)?;
+    for (name, text) in SOURCES {
+        std::fs::write(package.join(name), text).map_err(io_error("write the simulator"))?;
+    }
+    Ok(())
+}
+
+/// An existing certificate stays, because the cluster has pinned its key.
+fn write_certificate(file: &Path) -> Result<(), DevError> {
+    if file.exists() {
+        return Ok(());
+    }
+    let certified = rcgen::generate_simple_self_signed(["bmc".to_owned()])
+        .map_err(|error| DevError::Simulator(error.to_string()))?;
+    let pem = certified.cert.pem() + &certified.signing_key.serialize_pem();
+    durable::replace(file, pem.as_bytes(), 0o600).map_err(DevError::Write)
+}
