@@ -191,9 +191,12 @@ impl RpcError {
     /// An error for a feature that this version does not implement.
     pub fn not_in_this_version(field: impl Into<String>) -> RpcError {
         let field = field.into();
-        RpcError::new(ErrorCode::InvalidParameter, format!("`{field}` is not built yet"))
-            .field(field)
-            .hint("not in this version")
+        RpcError::new(
+            ErrorCode::InvalidParameter,
+            format!("`{field}` is not available in this version"),
+        )
+        .field(field)
+        .hint("not in this version")
     }
 
     /// The error for a job id that does not exist or is hidden from the caller. Both cases look the

@@ -43,13 +43,12 @@ pub fn main() -> ExitCode {
     };
     let options = options::Options::from_matches(&matches);
     let json = options.json || options.output == Some(listing::ListingFormat::Json);
-    if options.output.is_some()
-        && !json
-        && !matches!(matches.subcommand_name(), Some("exec" | "result" | "follow"))
-    {
-        return report_failure(&Failure::usage("--output is for exec, result and follow"), false);
+    let mut screen = Screen::for_stdout(json);
+    // These commands print a job's output, and apply `--output` themselves.
+    if !matches!(matches.subcommand_name(), Some("exec" | "result" | "follow")) {
+        screen = screen.with_format(options.output);
     }
-    let mut session = Session::new(options, Screen::for_stdout(json));
+    let mut session = Session::new(options, screen);
     match commands::run(&matches, &mut session) {
         Ok(exit) => {
             session.refresh_member_cache();
@@ -71,8 +70,10 @@ fn suggest_job(error: &clap::Error) {
     let options = options::Options { retry_for: 1, ..options::Options::default() };
     let mut session = Session::new(options, Screen::for_stderr(false));
     let jobs = session.client().ok().and_then(|client| client.job_list().ok()).unwrap_or_default();
-    if let Some(job) = nearest(word, jobs.iter().map(String::as_str)) {
-        print_stderr(&format!("\nThere is a job of that name: `tiebeam {job}`\n"));
+    // A short word such as `get` is an abbreviation of many names, and means none of them.
+    let candidates = jobs.iter().filter(|job| 3 * word.len() >= 2 * job.len());
+    if let Some(job) = nearest(word, candidates.map(String::as_str)) {
+        print_stderr(&format!("\nDid you mean the job `tiebeam {job}`?\n"));
     }
 }
 

@@ -192,7 +192,8 @@ pub fn check_kwargs(declaration: &Declaration, kwargs: &Kwargs) -> Result<(), Rp
         return Err(invalid("volatile", "this call always leaves a record"));
     }
     if kwargs.dry_run && declaration.kind == Kind::Act && !declaration.supports_dry_run {
-        return Err(RpcError::not_in_this_version("dry_run"));
+        let message = format!("{} has no dry run", declaration.name);
+        return Err(RpcError { message, ..RpcError::not_in_this_version("dry_run") });
     }
     if kwargs.volatile && kwargs.not_before.is_some() {
         return Err(invalid("not_before", "a volatile job cannot begin later"));

@@ -234,6 +234,13 @@ fn build_row(device: &Device, checks: &[Check], mut finding: DeviceReport) -> Va
         }
         row.insert(check.to_string(), value);
     }
+    if checks.contains(&Check::State) && finding.state == Some(DeviceState::Partly) {
+        let can_be_up =
+            device_checks(device).any(|check| matches!(check, Check::Ssh | Check::Port(_)));
+        if !can_be_up {
+            why.push("state: no ssh and no port check is configured".to_owned());
+        }
+    }
     row.insert("device".to_owned(), json!(device.target.name));
     row.extend((!why.is_empty()).then(|| ("why".to_owned(), json!(why.join("; ")))));
     row.extend((bad > 0).then(|| ("bad".to_owned(), json!(bad))));

@@ -36,7 +36,9 @@ fn a_dry_run_of_any_act_is_refused_or_sends_nothing() {
     for declared in all.filter(|declared| !of_firmware.contains(&declared.name)) {
         if declared.kind == Kind::Act && previews.iter().all(|(job, _)| *job != declared.name) {
             let refusal = dry(declared.name, &declared.example_values()[0]);
-            assert_fields(&refusal, RpcError::not_in_this_version("dry_run").to_json());
+            let message = format!("{} has no dry run", declared.name);
+            let expected = RpcError { message, ..RpcError::not_in_this_version("dry_run") };
+            assert_fields(&refusal, expected.to_json());
         }
     }
     assert_outcome(&dry("device_hold", &json!({"devices": "t1", "why": "on loan"})), "OK");

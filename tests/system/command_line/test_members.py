@@ -45,7 +45,7 @@ def test_the_status_is_a_table_of_the_members_on_a_terminal(cluster, shell):
         assert list(said["cluster"]["members"].values()) == ["voter"] * 3
         return
     lines = [" ".join(line.split()) for line in printed.splitlines()]
-    assert {"ID NAME ADDRESS SEAT STATE VERSION", "survives the loss of 1 voter"} <= set(lines)
+    assert {"ID NAME ADDRESS ROLE STATE VERSION", "survives the loss of 1 voter"} <= set(lines)
     for node in cluster.nodes:
         assert f"{node.id} {node.name} {node.address} voter online {version}" in lines
     assert {"health ok", "health not ok"} & set(lines)

@@ -12,6 +12,7 @@ use super::params::{is_key_word, is_within_value};
 use crate::cli::output::failure::Failure;
 use std::ffi::OsString;
 use std::path::Path;
+use tiebeam_proto::nearest::nearest;
 
 /// Commands that take inline YAML.
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
@@ -38,6 +39,7 @@ pub fn normalise(
         words.insert(1, "exec".to_owned());
     }
     let Some(at) = command_position(&words, root) else { return Ok(words) };
+    join_job_name(&mut words, at, root);
     // Every job name contains an underscore, and no command name does.
     let is_job = |word: &String| word.contains('_') && root.find_subcommand(word).is_none();
     if words.get(at).is_some_and(is_job) {
@@ -51,10 +53,49 @@ pub fn normalise(
         return Ok(words);
     };
     let (options, inline) = split_options(rest, &[root, command]);
+    let is_help = |word: &String| word == "--help" || word == "-h";
+    if let Some(job) = inline.first().filter(|job| job.contains('_'))
+        && options.iter().any(is_help)
+    {
+        words.truncate(at);
+        words.extend(["help".to_owned(), job.clone()]);
+        words.extend(global_options(options.into_iter().filter(|word| !is_help(word)), root));
+        return Ok(words);
+    }
     words.extend(options);
     words.push("--".to_owned());
     words.extend(inline);
     Ok(words)
+}
+
+/// Turns `node list` into `node_list`. A mistyped command is left to clap, which suggests one.
+fn join_job_name(words: &mut Vec<String>, at: usize, root: &clap::Command) {
+    let Some([noun, verb]) = words.get(at..at + 2) else { return };
+    let is_word = |word: &str| {
+        word.starts_with(|c: char| c.is_ascii_lowercase())
+            && word.chars().all(|c| c.is_ascii_lowercase() || c == '_' || c == '-')
+    };
+    let commands = root.get_subcommands().map(clap::Command::get_name);
+    // `device` and `job` begin the names of both commands and jobs.
+    let is_command = nearest(noun, commands)
+        .is_some_and(|command| command == noun || !command.starts_with(noun.as_str()));
+    if is_word(noun) && !noun.contains('_') && is_word(verb) && !is_command {
+        let name = format!("{noun}_{}", verb.replace('-', "_"));
+        words.splice(at..at + 2, [name]);
+    }
+}
+
+/// Keeps the options that every command takes, with their values.
+fn global_options(mut words: impl Iterator<Item = String>, root: &clap::Command) -> Vec<String> {
+    let mut options = Vec::new();
+    while let Some(word) = words.next() {
+        match option_arity(&word, &[root]) {
+            Some(OptionArity::NextWord) => options.extend([word].into_iter().chain(words.next())),
+            Some(_) => options.push(word),
+            None => {}
+        }
+    }
+    options
 }
 
 /// The index of the subcommand: the first argument that is neither an option nor an option's value.

@@ -2,6 +2,7 @@
 
 pub mod argv;
 pub mod coerce;
+pub mod example;
 pub mod file_values;
 pub mod options;
 pub mod params;

@@ -1,12 +1,19 @@
 //! `tiebeam help JOB`: prints a job's help from its declaration.
 
 use super::execute::Execute;
+use crate::cli::args::example;
 use crate::cli::commands;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::failure::Failure;
 use crate::cli::output::screen::Screen;
 use crate::cli::session::Session;
 use serde_json::{Value, json};
+
+/// The positions of the examples and of the description in the list that `job_desc` returns.
+const EXAMPLES_INDEX: usize = 6;
+const DESCRIPTION_INDEX: usize = 11;
+/// Longer lines are hard to read.
+const WIDTH_MAX: usize = 100;
 
 /// Explain a job: parameters, who may run it, examples; or a command of this program
 ///
@@ -40,7 +47,8 @@ impl Execute for Help {
                         };
                         session.print(&command.render_long_help().to_string())?;
                     }
-                    None => return print_help(name, session),
+                    None if session.screen.json => return print_help(name, session),
+                    None => return print_manual(name, session),
                 }
             }
         }
@@ -48,7 +56,44 @@ impl Execute for Help {
     }
 }
 
-/// Prints a job's help.
+/// Prints a job's help in ConfD's form, and then its description and its examples as command lines.
+fn print_manual(job: &str, session: &mut Session) -> Result<Exit, Failure> {
+    let client = session.client()?;
+    let details = Value::from(client.job_desc(job)?.details);
+    let screen = session.screen;
+    let mut text = String::new();
+    for line in client.job_help(job)?.lines() {
+        // Scripts may read the examples as JSON, so only a terminal goes without them.
+        if !(screen.terminal && line.starts_with("Example: ")) {
+            text.push_str(&format!("{line}\n"));
+        }
+    }
+    if let Some(description) = details[DESCRIPTION_INDEX].as_str() {
+        text.push_str("Details:\n");
+        text.push_str(&wrap_indented(description, usize::from(screen.width).min(WIDTH_MAX)));
+    }
+    text.push_str("Command line:\n");
+    for params in details[EXAMPLES_INDEX].as_array().into_iter().flatten() {
+        text.push_str(&format!("  {}\n", example::command_line(job, params)));
+    }
+    session.print(&render(&text, &screen))?;
+    Ok(Exit::Ok)
+}
+
+fn wrap_indented(text: &str, width: usize) -> String {
+    let mut wrapped = String::new();
+    let mut line = String::from(" ");
+    for word in text.split_whitespace() {
+        if line.len() > 1 && line.len() + word.len() >= width {
+            wrapped.push_str(&format!("{line}\n"));
+            line.truncate(1);
+        }
+        line.push_str(&format!(" {word}"));
+    }
+    format!("{wrapped}{line}\n")
+}
+
+/// Prints a job's help as `confd_client` does.
 ///
 /// # Errors
 /// There is no such job, or the call failed.

@@ -4,6 +4,7 @@ use super::execute::Execute;
 use crate::StartOptions;
 use crate::cli::output::exit::Exit;
 use crate::cli::output::failure::Failure;
+use crate::cli::output::listing::ListingFormat;
 use crate::cli::output::screen::{Screen, Tone, tone_of};
 use crate::cli::session::Session;
 use serde_json::{Value, json};
@@ -12,7 +13,7 @@ use std::fmt::Write as _;
 /// Upper limit for `--retry-for`, in seconds. It is short because `status` should respond quickly.
 const RETRY_SECS: u64 = 3;
 /// Columns of the node table.
-const COLUMNS: [&str; 6] = ["id", "name", "address", "seat", "state", "version"];
+const COLUMNS: [&str; 6] = ["id", "name", "address", "role", "state", "version"];
 
 /// Show the cluster: master, revision, nodes, and which nodes are reachable from here
 ///
@@ -21,6 +22,10 @@ const COLUMNS: [&str; 6] = ["id", "name", "address", "seat", "state", "version"]
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "status", verbatim_doc_comment)]
 pub struct Status {}
+
+fn lists_only_nodes(screen: &Screen) -> bool {
+    matches!(screen.format, Some(ListingFormat::Csv | ListingFormat::Name))
+}
 
 impl Execute for Status {
     fn run(self, session: &mut Session) -> Result<Exit, Failure> {
@@ -39,7 +44,9 @@ impl Execute for Status {
             Err(error) => (Value::Null, Some(error)),
         };
         let mut members = Vec::new();
-        if session.screen.terminal && !session.screen.json && cluster.is_object() {
+        let shows_nodes =
+            lists_only_nodes(&session.screen) || session.screen.terminal && !session.screen.json;
+        if shows_nodes && cluster.is_object() {
             let read = |job| client.run(job, json!({}), &StartOptions::volatile()).ok();
             let output = |job| read(job).and_then(|one| one.result_output).unwrap_or_default();
             members = node_rows(&cluster, &output("node_list"), &output("node_state"));
@@ -68,7 +75,7 @@ pub fn node_rows(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
             "id": id,
             "name": nodes[id]["name"],
             "address": nodes[id]["address"],
-            "seat": role,
+            "role": role,
             "state": states[id],
             "version": cluster["versions"][id],
         })
@@ -79,6 +86,9 @@ pub fn node_rows(cluster: &Value, nodes: &Value, states: &Value) -> Vec<Value> {
 /// Renders the output of `cluster_info` (null if that call failed), the node table and the health
 /// checks.
 pub fn render(cluster: &Value, members: &[Value], health: &[Value], screen: &Screen) -> String {
+    if lists_only_nodes(screen) {
+        return screen.render_value(&json!(members));
+    }
     if screen.json || !screen.terminal {
         return screen.render_value(&json!({"cluster": cluster, "reached": health}));
     }
@@ -133,7 +143,7 @@ fn render_cluster(cluster: &Value, members: &[Value], screen: &Screen) -> String
 
 /// The number of online voters that may fail before the cluster loses its quorum.
 fn spare_voters(members: &[Value]) -> usize {
-    let voters = || members.iter().filter(|member| member["seat"] == "voter");
+    let voters = || members.iter().filter(|member| member["role"] == "voter");
     // A suspended node runs no commands, but it still votes.
     let votes = |member: &&Value| member["state"] == "online" || member["state"] == "suspended";
     voters().filter(votes).count().saturating_sub(voters().count() / 2 + 1)
@@ -152,9 +162,9 @@ mod tests {
     #[test]
     fn voters_to_spare_are_those_above_a_majority() {
         let spare = |states: &[&str]| {
-            let voter = |state| json!({"seat": "voter", "state": state});
+            let voter = |state| json!({"role": "voter", "state": state});
             let mut members: Vec<Value> = states.iter().map(voter).collect();
-            members.push(json!({"seat": "learner", "state": "online"}));
+            members.push(json!({"role": "learner", "state": "online"}));
             spare_voters(&members)
         };
         let (on, off) = ("online", "offline");

@@ -145,8 +145,10 @@ impl Failure {
         }
         let mut text =
             format!("{} {}\n", screen.bold_red("error:"), screen.safe_text(&self.full_message()));
+        // The name is for scripts. To a person it only repeats the message.
+        let name = Some(self.name()).filter(|_| !screen.terminal);
         for (label, value) in [
-            ("name", Some(self.name())),
+            ("name", name),
             ("field", self.field()),
             ("hint", self.hint().map(cli_hint).as_deref()),
             ("request_id", self.request_id()),

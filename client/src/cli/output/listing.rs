@@ -1,6 +1,6 @@
 //! Prints an output that is a list of records as a table, as CSV, or as names only.
 
-use super::screen::{Screen, tone_of};
+use super::screen::{Screen, Tone, tone_of};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_proto::natural;
@@ -8,6 +8,8 @@ use tiebeam_proto::natural;
 /// Columns that come first, in this order. The others stay in JSON's alphabetical order.
 const LEADING: [&str; 10] =
     ["name", "device", "permit", "id", "devices", "target", "result", "runs", "from", "to"];
+/// The same for the records of commands such as `history`. `-o name` prints the first column.
+const RECORD_LEADING: [&str; 6] = ["path", "device", "job", "name", "time", "revision"];
 /// The widest cell for a default table. Output with a wider cell is printed as YAML.
 const CELL_CHARS_MAX: usize = 200;
 
@@ -58,9 +60,17 @@ fn csv_cell(value: &Value) -> String {
     text
 }
 
+/// `compared` describes the image, but next to the installed version it reads as the opposite.
+fn table_cell(column: &str, text: &str, screen: &Screen) -> (String, Tone) {
+    if screen.terminal && column == "compared" && text == "newer" {
+        return ("update available".to_owned(), Tone::Warning);
+    }
+    (text.to_owned(), tone_of(text))
+}
+
 impl Listing {
     /// Builds a listing from a list, a map of maps, or a map with `rows`.
-    fn from_output(output: &Value) -> Option<Listing> {
+    fn from_output(output: &Value, leading: &[&str]) -> Option<Listing> {
         let named = |row: &Value| if row.is_object() { row.clone() } else { json!({"name": row}) };
         let mut rest = output.as_object().cloned().unwrap_or_default();
         let rows: Vec<Value> = match rest.remove("rows").as_ref().unwrap_or(output) {
@@ -84,11 +94,26 @@ impl Listing {
             BTreeSet::from_iter(rows.iter().filter_map(Value::as_object).flat_map(Map::keys));
         let mut columns = Vec::from_iter(keys.into_iter().cloned());
         columns.sort_by_key(|key| {
-            LEADING.iter().position(|first| first == key).unwrap_or(LEADING.len())
+            leading.iter().position(|first| first == key).unwrap_or(leading.len())
         });
         let cells =
             rows.iter().map(|row| columns.iter().map(|key| cell(&row[key])).collect()).collect();
         Some(Listing { columns, cells, rows, rest })
+    }
+
+    fn render(&self, format: ListingFormat, screen: &Screen) -> Option<String> {
+        match format {
+            ListingFormat::Yaml | ListingFormat::Json => None,
+            ListingFormat::Table => Some(self.table(screen)),
+            ListingFormat::Csv => Some(screen.safe_text(&self.csv()).into_owned()),
+            ListingFormat::Name => Some(self.names(screen)),
+        }
+    }
+
+    /// A row without a name, such as a login in the history, gives no line.
+    fn names(&self, screen: &Screen) -> String {
+        let names = self.cells.iter().filter_map(|row| row.first()).filter(|name| !name.is_empty());
+        names.map(|name| screen.safe_line(name).into_owned() + "\n").collect()
     }
 
     fn table(&self, screen: &Screen) -> String {
@@ -96,11 +121,13 @@ impl Listing {
             |at: &usize| !screen.terminal || self.cells.iter().any(|row| !row[*at].is_empty());
         let used = Vec::from_iter((0..self.columns.len()).filter(is_used));
         let toned = |row: &Vec<String>| {
-            used.iter().map(|at| (row[*at].clone(), tone_of(&row[*at]))).collect()
+            used.iter().map(|at| table_cell(&self.columns[*at], &row[*at], screen)).collect()
         };
         let header = Vec::from_iter(used.iter().map(|at| self.columns[*at].as_str()));
         let table = screen.render_table(&header, &Vec::from_iter(self.cells.iter().map(toned)));
-        let rest = self.rest.iter().filter(|(_, value)| screen.terminal && !cell(value).is_empty());
+        // The header shows the columns already.
+        let rest = self.rest.iter().filter(|(key, _)| *key != "columns");
+        let rest = rest.filter(|(_, value)| screen.terminal && !cell(value).is_empty());
         table
             + &String::from_iter(rest.map(|(key, value)| {
                 screen.safe_line(&format!("{key}: {}", cell(value))).into_owned() + "\n"
@@ -130,21 +157,16 @@ impl Listing {
 pub fn render(output: &Value, format: Option<ListingFormat>, screen: &Screen) -> Option<String> {
     let effective_format =
         format.or(screen.terminal.then_some(ListingFormat::Table)).filter(|_| !screen.json)?;
-    let listing =
-        Listing::from_output(output).filter(|listing| format.is_some() || listing.is_tabular())?;
-    match effective_format {
-        ListingFormat::Yaml | ListingFormat::Json => None,
-        ListingFormat::Table => Some(listing.table(screen)),
-        ListingFormat::Csv => Some(screen.safe_text(&listing.csv()).into_owned()),
-        ListingFormat::Name => Some(
-            listing
-                .cells
-                .iter()
-                .filter_map(|row| row.first())
-                .map(|name| screen.safe_line(name).into_owned() + "\n")
-                .collect(),
-        ),
+    let listing = Listing::from_output(output, &LEADING)?;
+    if format.is_none() && !listing.is_tabular() {
+        return None;
     }
+    listing.render(effective_format, screen)
+}
+
+/// As [`render`], for the data of a command such as `history`.
+pub fn render_records(records: &Value, format: ListingFormat, screen: &Screen) -> Option<String> {
+    Listing::from_output(records, &RECORD_LEADING)?.render(format, screen)
 }
 
 #[cfg(test)]

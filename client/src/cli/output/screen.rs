@@ -4,6 +4,7 @@
 //! the terminal. Colours appear only on a terminal, and not with `NO_COLOR`. Tables are aligned on
 //! a terminal and tab-separated in a pipe. Only `for_stdout` and `for_stderr` read the environment.
 
+use super::listing::{self, ListingFormat};
 use super::times;
 use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Table, presets};
 use serde_json::Value;
@@ -20,8 +21,10 @@ const TEXT_WIDTH_MIN: u16 = 12;
 /// The output settings of one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Screen {
-    /// Whether to print JSON (`-j`).
+    /// Whether to print data for programs (`-j`, `-o`), instead of text for people.
     pub json: bool,
+    /// The format of that data, if it is not JSON.
+    pub format: Option<ListingFormat>,
     /// Whether the stream is a terminal.
     pub terminal: bool,
     /// Whether to use colours.
@@ -61,17 +64,49 @@ impl Screen {
         let dumb = std::env::var_os("TERM").is_some_and(|text| text == "dumb");
         let size = rustix::termios::tcgetwinsize(std::io::stderr()).ok();
         let width = size.map(|size| size.ws_col).filter(|columns| *columns > 0).unwrap_or(WIDTH);
-        Screen { json, terminal, colour: terminal && !no_colour && !dumb, width, local: terminal }
+        Screen {
+            json,
+            format: None,
+            terminal,
+            colour: terminal && !no_colour && !dumb,
+            width,
+            local: terminal,
+        }
+    }
+
+    /// Applies `--output`. `table` gives the terminal's layout, also in a pipe. The other formats
+    /// have the data of the command's `-j`.
+    #[must_use]
+    pub fn with_format(self, format: Option<ListingFormat>) -> Screen {
+        match format {
+            None | Some(ListingFormat::Json) => self,
+            Some(ListingFormat::Table) => Screen { terminal: true, ..self },
+            Some(_) => Screen { json: true, format, ..self },
+        }
     }
 
     /// The settings for a pipe.
     pub fn plain() -> Screen {
-        Screen { json: false, terminal: false, colour: false, width: WIDTH, local: false }
+        Screen {
+            json: false,
+            format: None,
+            terminal: false,
+            colour: false,
+            width: WIDTH,
+            local: false,
+        }
     }
 
     /// A terminal with colours, 80 columns.
     pub fn colourful() -> Screen {
-        Screen { json: false, terminal: true, colour: true, width: WIDTH, local: false }
+        Screen {
+            json: false,
+            format: None,
+            terminal: true,
+            colour: true,
+            width: WIDTH,
+            local: false,
+        }
     }
 
     /// The settings for a pipe with `-j`.
@@ -93,6 +128,11 @@ impl Screen {
 
     /// Renders a value as JSON with `-j`, and otherwise as a bare string or YAML.
     pub fn render_value(&self, value: &Value) -> String {
+        if let Some(format) = self.format {
+            let screen = Screen { json: false, format: None, ..*self };
+            let listing = listing::render_records(value, format, &screen);
+            return listing.unwrap_or_else(|| screen.render_value(value));
+        }
         let mut text = if self.json {
             let text = serde_json::to_string_pretty(value).unwrap_or_default();
             // JSON escapes only characters below 0x20, so C1 controls and direction marks still
