@@ -1,34 +1,46 @@
 #!/usr/bin/env bash
-# Three nodes before the reader's eyes: a change, the master killed, a change without it, the node
-# back again. Run by: tiebeamd dev --exec etc/tour.sh
+# A short tour: a job and its five stages, a killed master, and "what happened?".
+# Run it with: tiebeamd dev --exec etc/tour.sh
 set -euo pipefail
 
 # field NAME: that field of every node, from the file in which `dev` describes its cluster.
 field() { sed -n "s/^ *\"$1\": \"\?\([^\",]*\)\"\?,\?\$/\1/p" "$TIEBEAM_DEV"; }
-say() { printf '\n# %s\n' "$*"; }
-# Any member may be asked; the client goes on to the next one, and to the master.
-ask() { tiebeam $(field url | sed 's/^/--url /') "$@"; }
-show() { printf '$ tiebeam %s\n' "$*"; ask "$@"; }
-master() { ask exec cluster_info | sed -n 's/^master: //p'; }
 of_node() { paste <(field id) <(field "$2") | sed -n "s/^$1\t//p"; }
+master() { tiebeam exec --volatile cluster_info | sed -n 's/^master: //p'; }
+say() { printf '\n# %s\n' "$*"; }
+# Prints a command and runs it. `-o table` keeps the tables if the tour's output is a pipe.
+show() {
+    local word line='$ tiebeam'
+    for word in "$@"; do
+        if [[ $word == *' '* ]]; then line+=" '$word'"; else line+=" $word"; fi
+    done
+    printf '%s\n' "$line"
+    tiebeam -o table "$@"
+}
 
-say "Three nodes. A change is acknowledged when a majority has it on disk."
-show exec node_state
-show config set app/colour blue
+say "Three nodes run on this machine. One of them is the master."
+show status
+
+say "Every change is a job."
+show config set app/colour blue --reason 'first try'
+
+say "The job went through five stages. Its record says who ran it, why, and what it changed."
+show show
 
 old=$(master)
-say "Node $old is the master. It dies at once: kill -9. The next change finds the new master."
+say "Now the master, node $old, is killed with kill -9. The next change finds the new master by itself."
 kill -9 "$(of_node "$old" pid)"
-show config set app/colour green
-show exec node_state
+show config set app/colour green --reason 'after the crash'
+show status
 
-say "Node $(master) is the master now, and nothing that was acknowledged is lost."
-show config log
-
-say "Node $old starts as after any stop, and catches up. There is no repair mode."
+say "Node $old is started again, and catches up. It needs no repair."
 tiebeamd run --data "$(of_node "$old" data)" 2>/dev/null &
-again=$!
-trap 'kill $again; wait $again' EXIT
-show exec node_wait_ready "nids: [$old]" "timeout: 60"
-show exec node_state
-show exec history_verify
+restarted=$!
+trap 'kill $restarted; wait $restarted' EXIT
+tiebeam exec node_wait_ready "nids: [$old]" "timeout: 60" >/dev/null
+show config log app/colour
+
+say "What happened to that node?"
+show what-happened "n$old"
+
+say "That was the tour. To look around yourself, run: tiebeamd dev --demo"

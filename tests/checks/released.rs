@@ -49,7 +49,8 @@ const PINNED: &str = "
         f0354c4a0a3e968f86fe7d6ba81d46aa675090c14f76885b15ba9c70fb30c14c
 ";
 
-const RESTORE_HINT: &str = "It stands for data or code that users of a released version still have. \
+const RESTORE_HINT: &str = "\
+    It stands for data or code that users of a released version still have. \
                    Restore the file, and make the product accept it.";
 
 fn sha256(bytes: &[u8]) -> String {

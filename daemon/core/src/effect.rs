@@ -63,7 +63,7 @@ pub enum EventBody {
     Node {
         node: u32,
         /// `added`, `joined`, `promoted`, `demoted` or `removed`; for a status notice,
-        /// `clock_suspect`, `clock_trusted` or `report_hand_edit`.
+        /// `clock_suspect`, `clock_trusted` or `hand_edit`.
         change: Arc<str>,
         #[serde(skip_serializing_if = "Option::is_none")]
         detail: Option<Arc<str>>,

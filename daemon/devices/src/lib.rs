@@ -1,9 +1,9 @@
 //! Pure rules for devices: machines that the cluster manages, and that need not run the daemon.
 //!
-//! The [`registry`] holds each device's [`device_config`], and [`select`] and [`hostlist`] choose among the
-//! devices. Jobs use the [`probe_protocol`] to query the probe, which is the process that talks to
-//! devices. The probe returns a [`check_result`] for each [`check`]. [`state`] and [`table`] evaluate these
-//! results, and [`advice`] suggests an action.
+//! The [`registry`] holds each device's [`device_config`], and [`select`] and [`hostlist`] choose
+//! among the devices. Jobs use the [`probe_protocol`] to query the probe, which is the process that
+//! talks to devices. The probe returns a [`check_result`] for each [`check`]. [`state`] and
+//! [`table`] evaluate these results, and [`advice`] suggests an action.
 //!
 //! An [`act`] is one request that changes a device. The `escalation` chooses the request from the
 //! [`machine_status`], and [`restart_watch`] detects whether the machine has restarted.

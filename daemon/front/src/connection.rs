@@ -168,7 +168,7 @@ fn builder(version: HttpVersion) -> Builder<TokioExecutor> {
         HttpVersion::Http1 => Builder::new(TokioExecutor::new()).http1_only(),
         HttpVersion::Http2 => Builder::new(TokioExecutor::new()).http2_only(),
     };
-    // `Activity` enforces the header timeout instead, and pauses it between requests.
+    // `ConnectionActivity` enforces the header timeout instead, and pauses it between requests.
     builder.http1().header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()

@@ -12,7 +12,8 @@ use tiebeam_core::path::path;
 /// The prefix of a group selector.
 const GROUP_PREFIX: &str = "group:";
 /// The help text of a parameter that selects nodes.
-pub(crate) const NODES_HELP: &str = "which nodes: an id, a name, `label=value`, `group:g`, `all`, or a \
+pub(crate) const NODES_HELP: &str = "\
+    which nodes: an id, a name, `label=value`, `group:g`, `all`, or a \
                                 list of these; all if not given";
 /// The help text of a mandatory parameter that selects nodes.
 pub(crate) const REQUIRED_NODES_HELP: &str =

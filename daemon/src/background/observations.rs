@@ -47,7 +47,9 @@ pub async fn run(engine: Arc<Engine>) {
         }
         engine.auth.flush_audit(false);
         tokio::select! {
-            is_sent = propose_pending(&engine) => pause = if is_sent { FLUSH_INTERVAL } else { RETRY_DELAY },
+            is_sent = propose_pending(&engine) => {
+                pause = if is_sent { FLUSH_INTERVAL } else { RETRY_DELAY };
+            }
             () = engine.stop.cancelled() => return,
         }
     }

@@ -2,8 +2,8 @@
 //! for.
 //!
 //! `peer` is the channel between members, and `rpc` sends requests over it. `member_report` encodes
-//! a member's progress, which `commit_waiters` wait for. `succession` decides which members may lead.
-//! `forwarded_calls` tracks the calls from followers. `snapshot_source` serves snapshots, and
+//! a member's progress, which `commit_waiters` wait for. `succession` decides which members may
+//! lead. `forwarded_calls` tracks the calls from followers. `snapshot_source` serves snapshots, and
 //! `snapshot_offer` holds the snapshot that this node must fetch. `clock_skew` compares wall
 //! clocks.
 

@@ -18,7 +18,7 @@ const CACHE_ENTRIES_MAX: usize = 50_000;
 pub struct FirstJobCache(Mutex<HashMap<u64, u64>>);
 
 impl Engine {
-    /// Builds the `Viewer` that decides which jobs this user may see.
+    /// Builds the `JobViewer` that decides which jobs this user may see.
     pub fn viewer(&self, user: &str) -> JobViewer {
         JobViewer::new(&self.applied.state(), user, self.first_job_of(user))
     }

@@ -16,7 +16,9 @@ pub async fn propose_via_master(engine: &Engine, body: Body) -> bool {
     let request = rpc::post("/propose".to_owned(), bytes);
     let mut role = engine.role.clone();
     tokio::select! {
-        response = engine.cluster.request_peer(master, request, rpc::RESPONSE_TIMEOUT) => response.is_ok(),
+        response = engine.cluster.request_peer(master, request, rpc::RESPONSE_TIMEOUT) => {
+            response.is_ok()
+        }
         // A hung master never responds, so stop waiting when the leader changes.
         _ = role.wait_for(|role| role.leader != Some(master)) => false,
     }

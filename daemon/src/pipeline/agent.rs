@@ -61,7 +61,9 @@ async fn track_command(engine: Arc<Engine>, agent: SharedAgent, mut tracker: Com
         }
         let result = tokio::select! {
             result = perform_action(&engine, &tracker, next) => Some(result),
-            () = wait_for_stop(&engine, tracker.command_id().0), if tracker.can_be_stopped() => None,
+            () = wait_for_stop(&engine, tracker.command_id().0), if tracker.can_be_stopped() => {
+                None
+            }
             () = engine.stop.cancelled(), if tracker.can_resume_later() => return,
         };
         match result {

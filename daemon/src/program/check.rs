@@ -274,13 +274,15 @@ fn check_truncation(
     let alone = newest.is_some_and(|newest| newest.is_only_voter(identity));
     if last < snapshot_index && alone {
         println!(
-            "log: WRONG: it ends at index {last}, before the snapshot at {snapshot_index}: its end is lost"
+            "log: WRONG: it ends at index {last}, before the snapshot at {snapshot_index}: \
+             its end is lost"
         );
         return Ok(false);
     }
     if last < snapshot_index {
         println!(
-            "log: note: it begins anew behind the snapshot at {snapshot_index}, which the master sent"
+            "log: note: it begins anew behind the snapshot at {snapshot_index}, \
+             which the master sent"
         );
     }
     let replayed = OfflineState::read(data).and_then(|offline| offline.replay_all());

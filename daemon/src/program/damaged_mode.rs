@@ -22,7 +22,8 @@ pub struct DamagedService {
 }
 
 /// Recovery instructions for the operator.
-const HINT: &str = "tiebeamd check shows where the damage is. One of several nodes: node_remove on another one, \
+const HINT: &str = "\
+    tiebeamd check shows where the damage is. One of several nodes: node_remove on another one, \
     then tiebeamd join with an empty data directory. A single node: put back a copy of the \
     data directory, or tiebeamd restore with a backup";
 

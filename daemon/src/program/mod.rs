@@ -1,9 +1,9 @@
 //! The subcommands of `tiebeamd`: `run`, `dev`, `init`, `join`, `check`, `backup`, `restore` and
 //! `recover`.
 //!
-//! `startup` assembles a running node, `damaged_mode` is the service of a node with corrupt files, and
-//! `offline_state` reads the State of a stopped node. `offline_commands` has the arguments and output of the
-//! commands that need no daemon.
+//! `startup` assembles a running node, `damaged_mode` is the service of a node with corrupt files,
+//! and `offline_state` reads the State of a stopped node. `offline_commands` has the arguments and
+//! output of the commands that need no daemon.
 
 pub mod backup;
 pub mod check;

@@ -116,13 +116,9 @@ impl Service for ClientService {
                 "job_info" | "job_result" | "job_output" | "job_history" | "job_file"
             );
         }
-        let name = match params {
-            Params::Positional(list) => list.first(),
-            Params::Named(map) => map.get("name"),
-        };
         let level = self.engine().applied.state().feature_level;
-        let job =
-            name.and_then(Value::as_str).and_then(|name| tiebeam_jobs::find_at_level(name, level));
+        let job = super::methods::job_name(params)
+            .and_then(|name| tiebeam_jobs::find_at_level(name, level));
         job.is_some_and(|job| job.declaration.kind == tiebeam_proto::Kind::Read)
     }
 

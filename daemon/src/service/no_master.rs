@@ -16,11 +16,7 @@ const JOB: &str = "what_happened";
 
 /// Whether a call is a `job_exec` of `what_happened`.
 pub fn is_what_happened(method: &str, params: &Params) -> bool {
-    let name = match params {
-        Params::Positional(list) => list.first(),
-        Params::Named(map) => map.get("name"),
-    };
-    method == "job_exec" && name.is_some_and(|name| name == JOB)
+    method == "job_exec" && super::methods::job_name(params) == Some(JOB)
 }
 
 /// Runs `what_happened` locally for a call that found no master. Returns `None` for any other call,

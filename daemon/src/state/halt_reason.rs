@@ -2,7 +2,8 @@
 
 use tiebeam_replica::node::Halt;
 
-const JOIN_AGAIN: &str = "remove this node with node_remove and join it again (\"Use the same machine again\" in \
+const JOIN_AGAIN: &str = "\
+    remove this node with node_remove and join it again (\"Use the same machine again\" in \
     operating.md)";
 
 /// The reason for a halt, as it is logged and sent to the other members.

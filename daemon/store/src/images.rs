@@ -160,7 +160,7 @@ impl ImageStore {
             match () {
                 () if name == "given" || referenced.contains(&name) => {}
                 () if !is_expired(since, UNREFERENCED_TTL) => {
-                    drop(unreferenced.insert(name, since))
+                    unreferenced.insert(name, since);
                 }
                 () if is_digest(&name) => fs::remove_file(entry.path())?,
                 () => fs::remove_dir_all(entry.path())?,

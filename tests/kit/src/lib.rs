@@ -13,7 +13,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// Pauses double up to this one, because a poll of a real node is a request.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// The result of one poll. `true` or `Partial` ends the wait.
+/// The result of one poll. `true` or `Some` ends the wait.
 pub trait PollResult {
     /// The value that the wait returns.
     type Value;
@@ -38,7 +38,7 @@ impl<T> PollResult for Option<T> {
     }
 }
 
-/// Polls until the result is `true` or `Partial`.
+/// Polls until the result is `true` or `Some`.
 ///
 /// # Panics
 /// After [`PATIENCE`].

@@ -125,7 +125,10 @@ fn log_entry(revision: u64, record: &JobRecord, has_values: bool) -> Value {
         "job": record.job,
         "name": record.name,
         "reason": record.reason,
-        "summary": if has_values { rows::changes(&record.change) } else { summarize_changes(&record.change) },
+        "summary": match has_values {
+            true => rows::changes(&record.change),
+            false => summarize_changes(&record.change),
+        },
     })
 }
 

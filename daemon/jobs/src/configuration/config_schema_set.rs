@@ -105,7 +105,8 @@ pub(crate) fn plaintext_secrets(config: &Tree, covered: &Path, wanted: &Value) -
     places
 }
 
-/// Whether the schema has a secret mark in a position that [`schema::secret_places`] ignores.
+/// Whether the schema has a secret mark in a position that [`schema::collect_secret_paths`]
+/// ignores.
 fn has_ignored_secret_mark(wanted: &Value) -> bool {
     let Some(object) = wanted.as_object().filter(|_| !schema::is_secret(wanted)) else {
         return false;

@@ -144,7 +144,8 @@ mod tests {
     fn a_certificate_comes_back_only_with_its_key() {
         let at = path(&["ssl"]);
         let shown = |digest: &str| json!({"secret": digest});
-        let now = json!({"certificate": "NEW", "key": sealed_value("t", "sha256:n"), "cert_verify": "none"});
+        let key = sealed_value("t", "sha256:n");
+        let now = json!({"certificate": "NEW", "key": key, "cert_verify": "none"});
         let then = json!({"certificate": "OLD", "authority": "A", "key": shown("sha256:o"),
             "cert_verify": "optional"});
         let mut left_out = Vec::new();

@@ -1,6 +1,6 @@
-//! The jobs of the group `devices`. Jobs that change the registry share `registry_edit`, jobs that probe
-//! machines share `survey`, and jobs that change machines share `act`. `summary` formats results,
-//! and `rights` checks permits.
+//! The jobs of the group `devices`. Jobs that change the registry share `registry_edit`, jobs that
+//! probe machines share `survey`, and jobs that change machines share `act`. `summary` formats
+//! results, and `rights` checks permits.
 
 pub(crate) mod act;
 mod advice;

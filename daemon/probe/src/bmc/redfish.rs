@@ -272,13 +272,14 @@ async fn send_reset(
     needed_s: u64,
 ) -> Result<String, CheckFailure> {
     let Some(target_url) = reset_action(system)["target"].as_str() else {
-        return Err(CheckFailureKind::Refused.with_reason(match system["Actions"].get("#Chassis.Reset") {
+        let reason = match system["Actions"].get("#Chassis.Reset") {
             Some(_) => {
                 "the BMC offers only Chassis.Reset, which is not used: it switches every machine \
                  in the enclosure"
             }
             None => "the BMC offers no power action",
-        }));
+        };
+        return Err(CheckFailureKind::Refused.with_reason(reason));
     };
     let listed = reset_types(client, system).await?;
     let fitting: &[&str] = match to {

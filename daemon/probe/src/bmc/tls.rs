@@ -74,8 +74,8 @@ impl ServerCertVerifier for KeyProofVerifier {
     }
 }
 
-/// Verifies a handshake signature for a certificate that rustls cannot parse, such as X.509 version
-/// 1. That is enough, because a pin covers only the key. For any other certificate, returns
+/// Verifies a handshake signature for a certificate that rustls cannot parse, such as an X.509 v1
+/// one. That is enough, because a pin covers only the key. For any other certificate, returns
 /// `error`.
 fn verify_by_key(
     message: &[u8],

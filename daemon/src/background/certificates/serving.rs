@@ -203,7 +203,8 @@ pub async fn watch_ssl_section(engine: Arc<Engine>, mut served: Option<u64>) {
 }
 
 /// The warning for a certificate from another CA.
-const FOREIGN_CA_WARNING: &str = "clients that trust only the cluster's ca.crt refuse this certificate: give them its CA \
+const FOREIGN_CA_WARNING: &str = "\
+    clients that trust only the cluster's ca.crt refuse this certificate: give them its CA \
     certificate";
 
 /// Validates a certificate that a user has submitted for serving.

@@ -131,7 +131,8 @@ fn complete_uri(uri: &mut Uri) {
     *uri = Uri::from_parts(parts).unwrap_or_default();
 }
 
-/// Discards the cached connection if `used` is closed or not ready.
+/// Discards the cached connection if `used` is closed or not ready. If another request has
+/// reconnected meanwhile, that costs one more dial.
 async fn discard_connection(link: &Link, used: &SendRequest<Full<Bytes>>) {
     let mut client = link.client.lock().await;
     if used.is_closed() || !used.is_ready() {

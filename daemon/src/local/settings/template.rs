@@ -12,10 +12,10 @@ use serde_json::Value;
 const HEAD: &str = "\
 # Node settings of tiebeamd. They are this node's own and are not replicated.
 #
-# Every key stands here with its default; take the `#` away in front of a key (and of its
-# section) to change it. An unknown key is an error. Flags win over environment variables,
-# those over this file. SIGHUP makes tiebeamd read this file again; what needs a restart
-# is then named in its log. Sizes are bytes or have a unit: 64KiB, 20GiB.
+# Every key is listed with its default. To change one, remove the `#` before it and before its
+# section. An unknown key is an error. Flags override environment variables, which override
+# this file. SIGHUP makes tiebeamd read this file again, and log the changes that need
+# a restart. Sizes are bytes or have a unit: 64KiB, 20GiB.
 ";
 
 /// The commented file for these settings.
@@ -29,7 +29,8 @@ pub fn render_file(settings: &Settings) -> String {
     let is_set = |key: &SettingKey| value(&now, key) != value(&default, key);
     let mut text = HEAD.to_owned();
     let mut section = "";
-    for key in KEYS {
+    // `peer.listen: null` is accepted, because older files have it. The key has no other value.
+    for key in KEYS.iter().filter(|key| key.path != "peer.listen") {
         let (own, name) = key.path.split_once('.').unwrap_or(("", key.path));
         if own != section {
             let used = KEYS.iter().any(|k| k.path.split('.').next() == Some(own) && is_set(k));

@@ -2,8 +2,8 @@
 //!
 //! `--only-voter` handles a permanently lost quorum. This node continues alone with its entire log,
 //! in a new incarnation of the cluster. `--skip-entry` handles an entry that no node can apply
-//! ([`skip_entry`]). Both need exclusive access to the data directory, ask for the cluster's name, and
-//! leave a record in the history.
+//! ([`skip_entry`]). Both need exclusive access to the data directory, ask for the cluster's name,
+//! and leave a record in the history.
 //!
 //! **An interrupted recovery is simply run again.** A marker file exists from the first change to
 //! the last, and no daemon starts while it exists. The commit point is the snapshot with the new

@@ -160,6 +160,15 @@ pub fn openrpc() -> Value {
     })
 }
 
+/// The job that a call of `job_exec` or `job_start` names.
+pub fn job_name(params: &Params) -> Option<&str> {
+    let name = match params {
+        Params::Positional(list) => list.first(),
+        Params::Named(map) => map.get("name"),
+    };
+    name?.as_str()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -150,7 +150,7 @@ pub enum HistoryError {
         reason: &'static str,
     },
     /// A filter uses a feature that this version does not implement.
-    #[error("`{0}` is not built yet")]
+    #[error("`{0}` is not available in this version")]
     NotInThisVersion(&'static str),
     /// The history thread has stopped for the given reason.
     #[error("the history has stopped: {0}")]

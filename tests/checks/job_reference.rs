@@ -1,0 +1,137 @@
+//! Generates the manual's job reference from the declarations, and checks that the page is current.
+//!
+//! `UPDATE_GOLDEN=1` writes the page.
+
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::path::Path;
+use std::process::Command;
+use tiebeam::cli::args::{example, params};
+use tiebeam_core::declaration::{Declaration, Param, Secrecy};
+use tiebeam_proto::Kind;
+
+const PAGE: &str = "../daemon/docs/job-reference.md";
+const INTRODUCTION: &str = "\
+# Job reference
+
+<!-- Generated from the declarations by tests/checks/job_reference.rs. Do not edit. -->
+
+Run a job with `tiebeam exec JOB name: value`, as the page [command line](command-line.md) \
+explains, or by the [API](api.md).
+`tiebeam help JOB` prints the same text for the version that your cluster runs.
+
+| group | jobs |
+|---|---|
+";
+
+fn declarations() -> impl Iterator<Item = &'static Declaration> {
+    tiebeam_jobs::JOBS.iter().map(|job| &job.declaration)
+}
+
+/// Escapes the characters that Markdown would read as markup, except within backticks.
+fn escape(text: &str) -> String {
+    let escape_prose = |(index, piece): (usize, &str)| match index % 2 {
+        0 => piece.replace('*', "\\*").replace('<', "\\<"),
+        _ => piece.to_owned(),
+    };
+    Vec::from_iter(text.split('`').enumerate().map(escape_prose)).join("`")
+}
+
+fn parameter_row(param: &Param) -> String {
+    let mut notes = vec![param.kind.name().to_owned()];
+    if param.mandatory {
+        notes.push("required".to_owned());
+    }
+    notes.extend(param.substitutes.iter().map(|other| format!("or `{other}`")));
+    if param.secrecy != Secrecy::Open {
+        notes.push("secret".to_owned());
+    }
+    let about = escape(param.about).replace('|', "\\|");
+    format!("| `{}` | {} | {about} |\n", param.name, notes.join(", "))
+}
+
+fn rights(job: &Declaration) -> String {
+    if job.everyone {
+        return "every user".to_owned();
+    }
+    let mut holders = Vec::from_iter(job.groups.iter().map(|group| format!("`{group}`")));
+    holders.extend(job.self_param.map(|_| "users for themselves".to_owned()));
+    holders.extend(job.scope.map(|_| "holders of a permit".to_owned()));
+    holders.join(", ")
+}
+
+fn job_section(job: &Declaration) -> String {
+    let effect = match job.kind {
+        Kind::Read => "Only reads",
+        Kind::Modify => "Changes the cluster's state",
+        Kind::Act => "Acts on nodes or devices",
+    };
+    let mut text = format!("\n### {}\n\n{}.", job.name, escape(job.summary));
+    let _ = writeln!(text, " {effect}. Allowed for {}.\n", rights(job));
+    let _ = writeln!(text, "{}\n", escape(job.description));
+    if !job.params.is_empty() {
+        text.push_str("| parameter | type | means |\n|---|---|---|\n");
+        text.extend(job.params.iter().map(parameter_row));
+        text.push('\n');
+    }
+    text.push_str("```sh\n");
+    for params in job.example_values() {
+        let _ = writeln!(text, "{}", example::command_line(job.name, &params));
+    }
+    text + "```\n"
+}
+
+fn page() -> String {
+    let mut groups: BTreeMap<&str, BTreeMap<&str, &Declaration>> = BTreeMap::new();
+    for job in declarations() {
+        groups.entry(job.group).or_default().insert(job.name, job);
+    }
+    let mut text = INTRODUCTION.to_owned();
+    for (group, jobs) in &groups {
+        let links = Vec::from_iter(jobs.keys().map(|name| format!("[{name}](#{name})")));
+        let _ = writeln!(text, "| {group} | {} |", links.join(", "));
+    }
+    for (group, jobs) in &groups {
+        let _ = writeln!(text, "\n## {}{}", group[..1].to_uppercase(), &group[1..]);
+        text.extend(jobs.values().map(|job| job_section(job)));
+    }
+    text
+}
+
+#[test]
+fn the_page_is_current() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE);
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(&file, page()).expect("the page is written");
+    }
+    let is_current = tiebeam_tests::node::read(&file) == page();
+    assert!(is_current, "{PAGE} is outdated: run this test with UPDATE_GOLDEN=1");
+}
+
+#[test]
+fn every_example_passes_the_shell_and_the_parser_unchanged() {
+    for job in declarations() {
+        for expected in job.example_values() {
+            let line = example::command_line(job.name, &expected);
+            let script = format!("printf '%s\\0' {line}");
+            let printed = Command::new("/bin/sh").args(["-c", &script]).output().expect("a shell");
+            let printed = String::from_utf8(printed.stdout).expect("UTF-8");
+            let words = Vec::from_iter(printed.split_terminator('\0').skip(3).map(str::to_owned));
+            let parsed = params::parse_words(&words).expect(&line);
+            let parsed = Map::from_iter(parsed.into_iter().map(|(name, one)| (name, one.value)));
+            assert_eq!(Value::Object(parsed), expected, "{line}");
+        }
+    }
+}
+
+#[test]
+fn no_default_follows_a_bare_semicolon() {
+    for job in declarations() {
+        for param in job.params {
+            let last_clause = param.about.rsplit_once("; ").map(|(_, clause)| clause);
+            let is_bare_value = last_clause.is_some_and(|clause| !clause.contains(' '));
+            assert!(!is_bare_value, "{} {}: {}", job.name, param.name, param.about);
+        }
+    }
+}

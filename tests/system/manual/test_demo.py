@@ -1,0 +1,88 @@
+"""The demo, and the pages of the manual that show its output."""
+
+import json
+import os
+import re
+import shutil
+import socket
+from pathlib import Path
+
+import pytest
+
+from lab.cluster import program, wait_for
+from lab.demo import JOB_ID, open_demo, steps
+
+DOCS = Path(__file__).parents[3] / "daemon/docs"
+PAGES = ["tutorial", "configuration", "command-line", "devices", "acts", "firmware", "feeds"]
+
+
+def shape(output):
+    """The lines of an output, without what differs from run to run."""
+    output = re.sub(r"sha256:\w+", "sha256:", output)
+    output = re.sub(r"\d+(\.\d+)?( (µs|ms|s|min)\b)?", "0", output)
+    return [" ".join(line.split()) for line in output.splitlines() if line.strip()]
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_a_page_shows_what_the_demo_prints(tmp_path, page):
+    page_steps = steps((DOCS / f"{page}.md").read_text())
+    assert page_steps
+    real_ids = {}
+    with open_demo(tmp_path) as demo:
+        for step in page_steps:
+            command = JOB_ID.sub(lambda id: real_ids[id[0]], step.command)
+            if command.startswith("curl"):
+                wait_for("a chat message", lambda command=command: demo.run(command)[1])
+            status, output = demo.run(command)
+            assert status == step.status, f"{command}\n{output}"
+            assert shape(output) == shape(step.output), f"{command}\n{output}"
+            real_ids.update(zip(JOB_ID.findall(step.output), JOB_ID.findall(output), strict=True))
+
+
+def devices(demo):
+    status, output = demo.run("tiebeam devices -j | cat")
+    assert status == 0, output
+    return {row["device"]: row for row in json.loads(output)}
+
+
+def accepts(address):
+    host, _, port = address.partition(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
+
+
+def test_an_installed_demo_keeps_its_machines_across_a_restart_and_stops_them(tmp_path):
+    for name in ("tiebeamd", "tiebeam"):
+        shutil.copy(program(name), tmp_path)
+    options = ["--nodes", "1", "--data", tmp_path / "data"]
+    with open_demo(tmp_path, *options, executable=tmp_path / "tiebeamd") as demo:
+        assert "12 simulated machines" in demo.banner and "/console/" in demo.banner
+        states = {name: row["state"] for name, row in devices(demo).items()}
+        assert states == dict.fromkeys(states, "up") | {"node-04": "off"} and len(states) == 12
+        assert demo.run("tiebeam exec device_power devices: web-01 to: off")[0] == 0
+        bmc = demo.run("tiebeam config get devices/web-01/bmc/address")[1].strip()
+        assert accepts(bmc)
+    assert not accepts(bmc)
+    with open_demo(tmp_path, *options) as demo:
+        off = [name for name, row in devices(demo).items() if row["state"] != "up"]
+        assert sorted(off) == ["node-04", "web-01"]
+        # A machine with only a BMC is never `up`, and its row says why.
+        assert demo.run("tiebeam exec device_set devices: db-01 checks: '[health]'")[0] == 0
+        assert (
+            demo.run("tiebeam exec device_define what: profile name: default as: '{checks: []}'")[0]
+            == 0
+        )
+        row = devices(demo)["db-01"]
+        if row["echo"] == "ok":
+            assert (row["state"], row["why"]) == (
+                "partly",
+                "state: no ssh and no port check is configured",
+            )
+
+
+def test_without_python_the_demo_says_so_and_starts_without_machines(tmp_path):
+    environment = os.environ | {"PATH": str(tmp_path)}
+    with open_demo(tmp_path, "--nodes", "1", environment=environment) as demo:
+        assert "no simulated machines, because python3" in demo.banner
+        assert devices(demo) == {}
+        assert demo.run("tiebeam config get app/web/port") == (0, "8080\n")
